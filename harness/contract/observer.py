@@ -17,6 +17,7 @@ from harness.errors import Diverged
 Observed = nn.Module | torch.Tensor | Callable[[], torch.Tensor]  # a model, its flat parameters, or a function for them
 
 CHECKS = 1000  # of whether the model is still finite, at equal distances in samples
+CHECK_STEPS = 16  # of a worker between two checks, at least: a check is off the clock, but it slows the next step
 
 _NOTHING = torch.empty(0)  # made at import: during a simulated run it would be charged as an operator
 
@@ -40,6 +41,7 @@ class Observer:
         self._sum: torch.Tensor | None = None  # of all parameters at the last check, in the host's memory
         self._model: Observed | None = None  # the last one observed
         self._part: torch.Tensor | None = None
+        self._unchecked = 0  # updates of this worker since its last check
 
     def observe(self, model: Observed, samples: int, updates: int, part: torch.Tensor | None) -> None:
         """Count `samples` processed in `updates` updates of `model`; see `Worker.observe`."""
@@ -60,7 +62,9 @@ class Observer:
             self._report_own(reached)
         elif bisect_right(self._milestones, before) < reached:
             self._report(reached - 1)
-        if before // self._check_samples < self._seen[0] // self._check_samples:
+        self._unchecked += max(1, updates)
+        if self._unchecked >= CHECK_STEPS and before // self._check_samples < self._seen[0] // self._check_samples:
+            self._unchecked = 0
             self._check_finite()
 
     def finish(self) -> None:

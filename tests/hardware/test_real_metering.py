@@ -114,7 +114,7 @@ def test_pauses_of_many_never_hold_up_more_than_the_run():
     ("chosen", "workers", "shares"),
     [
         (["algorithm=all_reduce"], 3, [1, 0, 0]),
-        (["algorithm=gossip"], 3, [1, 1, 1]),
+        (["algorithm=gossip"], 3, [1 / 3] * 3),
         (["algorithm=parameter_server", "algorithm.consistency=asynchronous"], 2, [0.5, 0.5, 1]),
     ],
 )

@@ -57,16 +57,16 @@ def observer(budget_samples):
     return Observer(place, program), seen
 
 
-@pytest.mark.parametrize(("samples", "looks"), [(1, 1000), (10, 1000), (50, 200)])
-def test_there_are_a_thousand_looks_or_one_an_update(samples, looks):
-    watching, seen = observer(10_000)
-    for _ in range(10_000 // samples):
+@pytest.mark.parametrize(("samples", "looks"), [(1, 1000), (2, 1000), (10, 200)])
+def test_there_are_a_thousand_looks_or_one_in_16_updates(samples, looks):
+    watching, seen = observer(32_000)
+    for _ in range(32_000 // samples):
         watching.observe(torch.ones(3), samples, 1, None)
     assert seen.pauses == looks + 1  # and a milestone
 
 
 def test_large_numbers_whose_sum_is_infinite_are_finite():
     watching, _ = observer(1000)
-    watching.observe(torch.full((4,), 3e38), 1, 1, None)
-    with pytest.raises(Diverged, match=r"after 2 samples: lower algorithm\.learning_rate"):
-        watching.observe(torch.tensor([1.0, float("inf"), float("-inf")]), 1, 1, None)
+    watching.observe(torch.full((4,), 3e38), 16, 16, None)
+    with pytest.raises(Diverged, match=r"after 32 samples: lower algorithm\.learning_rate"):
+        watching.observe(torch.tensor([1.0, float("inf"), float("-inf")]), 16, 16, None)

@@ -110,11 +110,12 @@ def break_down(ledgers: Sequence[Ledger], start_s: float, shares: Sequence[float
 def shares_of(program: Program, num_ranks: int) -> list[float]:
     """Return the fraction of a run that a pause of each rank delays.
 
-    In lock step all ranks wait for one that pauses; if rank 0 observes for all, only its pauses count. Otherwise
-    workers wait for a server, but not for another worker.
+    If rank 0 observes for all workers in lock step, they all wait for its pauses. Otherwise each worker's pause delays
+    its own part of the work: workers that pause after the same step lose that time once, even if one is ahead of the
+    others. All of them wait for a server.
     """
-    if program.algorithm.synchronous:
-        return [1.0] + [float(program.observes_own)] * (num_ranks - 1)
+    if program.algorithm.synchronous and not program.observes_own:
+        return [1.0] + [0.0] * (num_ranks - 1)
     workers = program.workers(num_ranks)
     return [1.0 / workers] * workers + [1.0] * (num_ranks - workers)
 
