@@ -19,7 +19,7 @@ from harness.contract.clock import Clock
 from harness.contract.interleaving import Decisions, Interleaving
 from harness.contract.measures import Conclusion, check_kind
 from harness.contract.observer import Observed, Observer
-from harness.contract.place import Place
+from harness.contract.place import Place, turn_of
 from harness.contract.program import Program
 from harness.errors import UserError, require
 from harness.kernels.access import Access
@@ -346,7 +346,7 @@ class Worker:
         """
         mine, waits = int(threading.get_ident() != self._thread), True
         while waits:
-            with self.lock(f"turn of rank {self.rank}"):
+            with self.lock(turn_of(self.rank)):
                 if self._turns.foreseen() in (None, mine):
                     self._turns.decide(mine)
                     waits = False
@@ -365,7 +365,7 @@ class Worker:
             part: int64 positions of these parameters in the flat model, if it is split; parts may overlap.
 
         Raises:
-            Diverged: if a parameter is not finite, at a milestone or at one of 1,000 checks spread over the run.
+            Diverged: if a parameter is not finite, at a milestone or at one of up to 1,000 checks spread over the run.
         """
         self._observer.observe(model, samples, updates, part)
 

@@ -61,6 +61,7 @@ class Passing:
     version: int = 0  # the number of steps that led to the weights it goes through
     stashed: Stashed | None = None
     outputs: torch.Tensor | None = None  # the loss, at the last stage
+    answer: Message | None = None  # with the gradient of the outputs, once it is expected
 
 
 class StashingStage:
@@ -80,6 +81,7 @@ class StashingStage:
         self.depth = worker.num_workers - worker.rank
         self._free = deque(Stashed(held.stages[worker.rank], gradient) for _ in range(self.depth))
         self._shapes: dict[int, list[torch.Tensor]] = {}  # by samples of a batch: the last one may be smaller
+        self._under_way: deque[Passing] = deque()
         self._sent: deque[Message] = deque()
         self._arrival: Message | None = None  # of the batch that was announced last
 
@@ -109,6 +111,9 @@ class StashingStage:
             steps: the number of steps that led to them.
         """
         stashed = batch.stashed = self._free.popleft()
+        self._under_way.append(batch)
+        if not self._free:  # the oldest batch goes backward next
+            self._expect_gradient(self._under_way[0])
         stashed.weights.copy_(weights)
         batch.version, rank = steps, self._worker.rank
         inputs = self._rows(batch)[0] if batch.arrival is None else batch.arrival.wait().requires_grad_()
@@ -118,12 +123,17 @@ class StashingStage:
         else:
             self._send(batch.outputs.detach(), rank + 1)
 
+    def _expect_gradient(self, batch: Passing) -> None:
+        """Begin to receive the gradient of a batch's outputs: gloo sends it only to a stage that expects it."""
+        if batch.answer is None and not self._is_last:
+            batch.answer = self._receive(len(batch.samples), self._worker.rank + 1, self._worker.rank + 1)
+
     def backward(self, batch: Passing) -> None:
-        """Let a batch go backward through the weights that it went forward with."""
+        """Let the oldest batch go backward through the weights that it went forward with."""
         assert batch.outputs is not None and batch.stashed is not None
         rank = self._worker.rank
-        received = None if self._is_last else self._receive(len(batch.samples), rank + 1, rank + 1).wait()
-        batch.outputs.backward(received)
+        self._expect_gradient(self._under_way.popleft())
+        batch.outputs.backward(None if batch.answer is None else batch.answer.wait())
         if batch.arrival is not None:
             assert batch.arrival.tensor.grad is not None
             self._send(batch.arrival.tensor.grad, rank - 1)

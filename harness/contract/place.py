@@ -22,6 +22,11 @@ from harness.samples.rows import Rows, copied
 COUNTERS = ("dealt", "samples", "updates", "advanced")
 
 
+def turn_of(rank: int) -> str:
+    """Return the name of the lock of `Worker.turn`, which no other rank takes."""
+    return f"turn of rank {rank}"
+
+
 @dataclass(frozen=True)
 class Observation:
     """A snapshot of the model, taken off the clock and evaluated after the run.

@@ -73,3 +73,15 @@ def test_worker_and_threads_leave_a_crowded_core_and_come_back(group, monkeypatc
         gloo_threads.release()
         wait_until(lambda: "twinclock_gloo" not in [thread.name for thread in threading.enumerate()])
         os.sched_setaffinity(0, everywhere)
+
+
+@pytest.mark.parametrize(("is_crowded", "times"), [(False, 1), (True, 0)])
+def test_a_worker_gives_way_to_its_own_threads_but_not_to_other_programs(monkeypatch, is_crowded, times):
+    given = []
+    monkeypatch.setattr(os, "sched_yield", lambda: given.append(1))
+    monkeypatch.setattr(gloo_threads, "are_others_busy", lambda *seconds: is_crowded)
+    gloo_threads.keep_quiet(os.sched_getaffinity(0))
+    gloo_threads.give_way()
+    gloo_threads.release()
+    wait_until(lambda: "twinclock_gloo" not in [thread.name for thread in threading.enumerate()])
+    assert len(given) == times

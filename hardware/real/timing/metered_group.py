@@ -205,6 +205,7 @@ class MeteredGroup(dist.ProcessGroup):
 
     def send(self, tensors: list[Tensor], destination: int, tag: int) -> dist.Work:
         """Send a message to one rank."""
+        gloo_threads.give_way()  # a message leaves only once gloo's thread has read its receiver's notice
         return self._message(self._library.send, False, tensors, destination, tag)
 
     def recv(self, tensors: list[Tensor], source: int, tag: int) -> dist.Work:

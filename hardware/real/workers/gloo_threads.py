@@ -3,7 +3,8 @@
 gloo has a thread that waits for sockets. When a message comes, Linux lets this thread interrupt whatever its core does.
 If that is a call of gloo that has locked the connection, the thread tries for the lock again and again until its time
 slice is over, and the worker stands still for milliseconds. Threads of the policy SCHED_BATCH get the same share of the
-core but interrupt nobody. SCHED_IDLE would do as well, but such threads starve beside other programs.
+core but interrupt nobody. SCHED_IDLE would do as well, but such threads starve beside other programs. Since they
+interrupt nobody, the worker gives way to them where others may be waiting for their work.
 
 If other programs keep the core busy, a thread that may not interrupt them waits for milliseconds at every message. The
 threads then get the normal policy back, and both they and the worker may run on other cores, as without pinning.
@@ -18,10 +19,12 @@ from pathlib import Path
 
 NAMES = ("gloo_tcp_loop", "pt_gloo_runloop")  # as torch 2.13 names them
 LOOK_EVERY_S = 0.5
+FIRST_LOOK_S = 0.02  # several time slices
 FOREIGN_SHARE = 0.3  # of the time of the worker's cores, from which on other programs count as busy
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _released = threading.Event()
 _arranged: tuple[int, set[int]] | None = None  # the policy and the CPUs of this process's threads now
+_gives_way = False
 
 
 def keep_quiet(everywhere: set[int], shared: bool = False) -> None:
@@ -33,11 +36,18 @@ def keep_quiet(everywhere: set[int], shared: bool = False) -> None:
     """
     cpus = os.sched_getaffinity(0)
     _released.clear()
-    _arrange(os.SCHED_BATCH, cpus)
     if shared:
+        _arrange(os.SCHED_BATCH, cpus, gives_way=False)
         return
     arguments = cpus, everywhere, threading.current_thread()
+    _suit(_is_crowded_now(), cpus, everywhere)  # the worker itself stays until a longer look has confirmed it
     threading.Thread(target=_adapt, args=arguments, name="twinclock_gloo", daemon=True).start()
+
+
+def give_way() -> None:
+    """Let threads that wait for the caller's core run now, unless other programs would take it."""
+    if _gives_way:
+        os.sched_yield()
 
 
 def release() -> None:
@@ -81,18 +91,32 @@ def busy_s(cpus: set[int]) -> float:
     return ticks / _TICKS_PER_S
 
 
+def _is_crowded_now() -> bool:
+    """Compute for a moment, and return whether other programs have taken much of it."""
+    begin_s, before_s = time.perf_counter(), time.process_time()
+    while (passed_s := time.perf_counter() - begin_s) < FIRST_LOOK_S:
+        pass
+    return are_others_busy(passed_s, passed_s, time.process_time() - before_s)
+
+
 def _adapt(cpus: set[int], everywhere: set[int], worker: threading.Thread) -> None:
     before = time.perf_counter(), busy_s(cpus), time.process_time()
     while not _released.wait(LOOK_EVERY_S) and worker.is_alive():
         now = time.perf_counter(), busy_s(cpus), time.process_time()
         is_crowded = are_others_busy(*(after - earlier for after, earlier in zip(now, before, strict=True)))
-        _arrange(os.SCHED_OTHER if is_crowded else os.SCHED_BATCH, everywhere if is_crowded else cpus)
+        _suit(is_crowded, cpus, everywhere)
         with suppress(OSError):  # the worker has ended
             os.sched_setaffinity(worker.native_id or 0, everywhere if is_crowded else cpus)
         before = now
 
 
-def _arrange(policy: int, cpus: set[int]) -> None:
-    global _arranged
-    _arranged = policy, cpus
+def _suit(is_crowded: bool, cpus: set[int], everywhere: set[int]) -> None:
+    """Arrange gloo's threads for a core that is crowded, or the worker's own."""
+    policy, allowed = (os.SCHED_OTHER, everywhere) if is_crowded else (os.SCHED_BATCH, cpus)
+    _arrange(policy, allowed, gives_way=not is_crowded)
+
+
+def _arrange(policy: int, cpus: set[int], gives_way: bool) -> None:
+    global _arranged, _gives_way
+    _arranged, _gives_way = (policy, cpus), gives_way
     place(policy, cpus)

@@ -10,15 +10,16 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
-from hardware.real.locks import Locks, held
+from hardware.real.locks import LocalLocks, Locks, held
 from hardware.real.timing.counters import Counters
 from hardware.real.timing.spending import spend
 from hardware.real.timing.waits import Waits
+from hardware.real.workers import gloo_threads
 from hardware.real.workers.crew import Background, Crew, as_failure
 from hardware.real.workers.messages import Arrived, Failed, Line, Measured, waited_in_vain
 from hardware.timeline import IDLE, MEETING
 from harness.contract.measures import copied
-from harness.contract.place import Place
+from harness.contract.place import Place, turn_of
 from harness.errors import UserError
 from harness.kernels.access import Access
 from harness.kernels.base import Kernel, Model
@@ -46,6 +47,8 @@ class RankPlace(Place):
         self.crew, self.line = crew, line
         self._counters, self._locks = counters, locks
         self._background = Background(crew.timeout_s, self._tell)
+        self._has_background = False
+        self._turn, self._own_locks = turn_of(rank), LocalLocks(crew.timeout_s, self._background.check)
         self.waits = Waits(crew.events_kept)
         self.steps = array("d")  # host times at which the first batches were dealt
         self.spent_s = 0.0  # simulated computing time, without the CPU time it took
@@ -87,6 +90,7 @@ class RankPlace(Place):
 
     def background(self, activity: Callable[[], None]) -> None:
         """Start a helper activity, a thread of this process."""
+        self._has_background = True
         self._background.start(activity)
 
     def all_ranks(self) -> dist.ProcessGroup:
@@ -121,10 +125,12 @@ class RankPlace(Place):
         """Return a context that one thread of all processes may enter at a time."""
         self._background.check()
         self.settle()
-        return held(self._locks, name, self._name, self.waits)
+        return held(self._own_locks if name == self._turn else self._locks, name, self._name, self.waits)
 
     @override
     def dealt(self, num_samples: int) -> None:
+        if self._has_background:
+            gloo_threads.give_way()  # or the activity would answer only when the worker's time slice is over
         if len(self.steps) < self._events_kept:
             self.steps.append(time.perf_counter())
 

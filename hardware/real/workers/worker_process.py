@@ -34,6 +34,7 @@ from harness.worker import Worker
 
 PR_SET_PDEATHSIG = 1  # prctl(2)
 F_SETSIG = 10  # fcntl(2)
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3  # mallopt(3)
 
 
 def main(launch: Launch) -> None:
@@ -65,6 +66,13 @@ def die_with_parent() -> None:
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     if not parent.is_alive():
         os.kill(os.getpid(), signal.SIGKILL)
+
+
+def keep_freed_memory() -> None:
+    """Keep the memory of freed tensors of up to 32 MiB, so that the next step need not fault it in again."""
+    if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):  # only glibc has it
+        mallopt(M_MMAP_THRESHOLD, 32 << 20)
+        mallopt(M_TRIM_THRESHOLD, 256 << 20)
 
 
 def import_optimizers() -> None:
@@ -103,6 +111,7 @@ def _work(launch: Launch, line: Line) -> None:
     os.environ.clear()
     os.environ.update(launch.environment)
     print_into_log()
+    keep_freed_memory()
     if launch.crew.namespaces is not None:
         namespaces.enter(launch.crew.namespaces[launch.rank])
     os.sched_setaffinity(0, launch.crew.cpus[launch.rank])
