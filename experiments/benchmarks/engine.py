@@ -4,10 +4,12 @@
 
 The ratio is host seconds per blocking call at 1,024 ranks over those at 256, in the same run. These ranks are threads.
 Those of the launcher are processes: `launched_call_us` is the host time of an all-reduce of one number, over
-calls and 16 ranks, and `launched_start_ms` is what each further rank adds to the time of a command.
+calls and 16 ranks, and `launched_start_ms` is what each further rank adds to a command, from 64 to 128 ranks.
+`launched_start_few_ms` is the same from 4 to 60 ranks, for which the launcher uses no huge pages.
 """
 
 import json
+import re
 import resource
 import statistics
 import subprocess
@@ -25,7 +27,7 @@ from hardware.simulated.network.protocol import Gloo
 from hardware.simulated.network.topologies import Switch
 from hardware.simulated.place import SimulatedPlace
 
-ELEMENTS, REPEATS = 10, 3
+ELEMENTS, REPEATS = 10, 5
 NETWORK = Switch({}, {}, latency_s=50e-6, bandwidth_bytes_per_s=1.25e9)
 PROTOCOL = Gloo({}, segment_bytes=2**20, segments=2, in_flight=2, setup_s=0.0, overhead_s=0.0, efficiency=1.0)
 COMPUTE = Fixed("none", streams=False, seconds_per_sample=1e-6)
@@ -42,14 +44,14 @@ print((host_s() - begin_s) / calls / dist.get_world_size())
 
 
 def launched_s(num_ranks: int, num_calls: int) -> tuple[float, float]:
-    """Return the host seconds of a command of the launcher, and those of a blocking call in it, over its ranks."""
+    """Return the host seconds of the launcher after its imports, and those of a blocking call, over its ranks."""
     with tempfile.TemporaryDirectory() as folder:
         script = Path(folder, "script.py")
         script.write_text(SCRIPT)
         command = [sys.executable, "-m", "hardware.simulated.launch", "--num-workers", str(num_ranks), "--timeline", ""]
-        begin_s = time.perf_counter()
         done = subprocess.run([*command, str(script), str(num_calls)], capture_output=True, text=True, check=True)
-        return time.perf_counter() - begin_s, float(done.stdout.split()[-1])
+        (total_s,) = re.findall(r"in (\S+) host s", done.stderr)
+        return float(total_s), float(done.stdout.split()[-1])
 
 
 def host_s(num_ranks: int, num_calls: int) -> float:
@@ -82,8 +84,8 @@ def main() -> None:
         rows["ranks_1024_calls_50_s"].append(many_s[1024])
         for ranks in (256, 1024):
             rows[f"call_{ranks}_us"].append((many_s[ranks] - few_s[ranks]) / (48 * ranks) * 1e6)
-        few_ranks_s, many_ranks_s = launched_s(4, 1)[0], launched_s(68, 1)[0]
-        rows.setdefault("launched_start_ms", []).append((many_ranks_s - few_ranks_s) / 64 * 1e3)
+        for name, few, many in (("launched_start_few_ms", 4, 60), ("launched_start_ms", 64, 128)):
+            rows.setdefault(name, []).append((launched_s(many, 1)[0] - launched_s(few, 1)[0]) / (many - few) * 1e3)
         rows.setdefault("launched_call_us", []).append(launched_s(16, 300)[1] * 1e6)
     figures = {name: round(statistics.median(values), 3) for name, values in rows.items()}
     ratio = round(figures["call_1024_us"] / figures["call_256_us"], 3)

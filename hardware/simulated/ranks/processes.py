@@ -15,6 +15,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any
 
 from hardware.memory_file import memory_file
+from hardware.simulated.ranks import huge_pages
 from hardware.simulated.ranks.arena import leave_note, read_note, shared_memory
 from hardware.simulated.ranks.guard import adopt, fork, guarded, kill
 from hardware.simulated.ranks.output import Output
@@ -167,6 +168,8 @@ def forked(
         try:
             with adapted:
                 gc.freeze()  # a collection in a rank would copy what it looks at
+                if num_ranks >= huge_pages.FROM_RANKS:
+                    huge_pages.gather()
                 for rank in range(num_ranks):
                     processes.append(_fork(rank, shown, life, processes, guard))
                     os.write(guard, b"%d " % processes[-1].pid)
