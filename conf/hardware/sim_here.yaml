@@ -16,7 +16,10 @@ network:
 protocol:
   setup_s: ${calibrated:protocol.setup_s,0.0}                           # s before the first step of an exchange
   own_setup_s: ${calibrated:protocol.own_setup_s,{}}                    # the same beyond setup_s, by kind of collective
+  own_byte_s: ${calibrated:protocol.own_byte_s,{}}                      # the same for each byte of the payload
+  call_s: ${calibrated:protocol.call_s,0.0}                             # s in which a rank's core begins a collective, a send or a receive
   after_computing_s: ${calibrated:protocol.after_computing_s}           # s that an exchange costs a rank which has computed since its last one
+  skew: ${calibrated:protocol.skew,0.0}                                 # part of its computing for which a rank waits at the next collective, as cores differ in speed
   core_share: ${calibrated:protocol.core_share}                         # of an exchange's time, for which it needs the cores of its ranks
   message_share: ${calibrated:protocol.message_share,${.core_share}}    # the same for messages from rank to rank
   slice_s: ${calibrated:protocol.slice_s,0.0}                           # s for which a worker that computes keeps its core from its background activity, at most

@@ -27,6 +27,7 @@ SLOW = (  # a device on which only flops take time, and messages are long
     *(f"hardware.compute.{name}_s=0" for name in ("operator_overhead", "backward_overhead", "kernel_latency")),
     *(f"hardware.protocol.{name}_below_bytes=0" for name in ("tree", "ll", "ll128")),
     "hardware.protocol.switch_efficiency=0",  # all-reduces go around rings, too
+    "hardware.protocol.device_share=0",  # computing takes the same time whatever is sent beside it
 )
 SETTINGS = (
     *("hardware=sim_dgx", "hardware/compute=h100", f"hardware.num_workers={WORKERS}", *SLOW),

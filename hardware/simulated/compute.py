@@ -162,6 +162,9 @@ class Roofline(Compute):
         operator_launch_s: by torch's name of an operator, the extra seconds that it takes to begin.
         operator_efficiency: by torch's name of an operator, the fraction of `flops_per_s` that it reaches; 1 for
             others.
+        operator_byte_s: by torch's name of an operator, the extra seconds for each byte that it reads or writes, as
+            when a product rearranges its operands before it computes.
+        view_s: time to make a view of a tensor.
         cached_bytes_per_s: by size in bytes, the bandwidth of operators whose tensors have at most this size together,
             since they fit into a cache; larger ones get `memory_bytes_per_s`.
         host_bytes_per_s: memory bandwidth of all workers of a host together; None if each has its own.
@@ -189,6 +192,8 @@ class Roofline(Compute):
     own_phase_s: dict[str, NonNegative] = field(default_factory=dict)
     backward_start_s: NonNegative = 0.0
     warm_up_s: NonNegative = 0.0
+    operator_byte_s: dict[str, NonNegative] = field(default_factory=dict)
+    view_s: NonNegative = 0.0
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -252,9 +257,10 @@ class Roofline(Compute):
         if name in PICK:
             moved += min(nbytes(stored), nbytes(tensors(inputs[:1])))
         move_s = moved / self._bytes_per_s(moved)
+        extra_s = self.kernel_latency_s + moved * self.operator_byte_s.get(name, 0.0)
         dtype = next((tensor.dtype for tensor in stored.values() if tensor.dtype.is_floating_point), None)
         if dtype is None or name in PICK or name in MOVE:
-            return self.kernel_latency_s + move_s
+            return extra_s + move_s
         product = counted(operator)
         reached = self._reached(inputs[0].dtype if name == "_scaled_mm" else dtype, product)
         if product is not None:
@@ -265,7 +271,7 @@ class Roofline(Compute):
         else:
             flops = max([tensor.numel() for tensor in (loaded | stored).values()])
         reached *= self.operator_efficiency.get(name, 1.0)
-        return self.kernel_latency_s + max(move_s, flops / reached)
+        return extra_s + max(move_s, flops / reached)
 
     def _bytes_per_s(self, moved: float) -> float:
         """Return the bandwidth of an operator that moves this many bytes."""

@@ -156,6 +156,11 @@ class Part:
         return self.name in ("send", "receive")
 
     @property
+    def is_from_anyone(self) -> bool:
+        """Whether it is a receive that names no sender."""
+        return self.name == "receive" and self._peer is None
+
+    @property
     def began_s(self) -> float:
         """Virtual time at which the last participant arrived; infinite until known."""
         return float("inf") if self.exchange is None else self.exchange.began_s

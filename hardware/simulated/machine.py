@@ -16,12 +16,13 @@ from hardware.simulated import timeline
 from hardware.simulated.account import Split
 from hardware.simulated.compute import Compute, Roofline
 from hardware.simulated.devices.device import Device, HostDevice
+from hardware.simulated.devices.shared_core import SharedCore
 from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.fabric import Fabric
 from hardware.simulated.memory import SharedMemory
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.links import Traffic
-from hardware.simulated.network.protocol import Gloo, Protocol
+from hardware.simulated.network.protocol import Nccl, Protocol
 from hardware.simulated.pace import Pace
 from hardware.simulated.place import Machine, SimulatedPlace
 from hardware.simulated.prediction import Predicted
@@ -317,12 +318,11 @@ class Simulation:
 
 
 def _device(machine: Machine, pace: Pace) -> Device:
-    if machine.compute.streams:
-        return StreamDevice(machine.engine, pace, machine.compute.launch_s)
     protocol = machine.fabric.protocol
-    if not isinstance(protocol, Gloo):
-        return HostDevice(machine.engine, pace)
-    return HostDevice(machine.engine, pace, protocol.after_computing_s, protocol.core_shares, protocol.slice_s)
+    if machine.compute.streams:
+        share = protocol.device_share if isinstance(protocol, Nccl) else 0.0
+        return StreamDevice(machine.engine, pace, machine.compute.launch_s, share)
+    return HostDevice(machine.engine, pace, SharedCore.of(protocol, machine.num_ranks))
 
 
 def _deaths(machine: Machine, budget_samples: int) -> dict[str, Any]:

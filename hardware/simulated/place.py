@@ -350,6 +350,8 @@ class SimulatedPlace(Place):
             self.steps.begin()
         if self._machine.models is not None:
             engine.sync()
+        if self._helpers:
+            self.timelines.give_way()
         engine.current.now()
         account = self.timelines.account
         if len(account.steps) < account.events_kept:

@@ -12,7 +12,7 @@ import pytest
 from patience import PATIENCE_S, started, wait_for
 
 from hardware.simulated.launch.__main__ import main
-from hardware.simulated.ranks import arena, wire
+from hardware.simulated.ranks import arena, huge_pages, wire
 from hardware.simulated.ranks.guard import children
 from harness.cli import composed
 from harness.settings.build import build
@@ -93,6 +93,10 @@ TRAINS = """
         ("sim_ethernet", ["hardware.compute.jitter=exponential"]),
         ("sim_dgx", ["hardware.compute.jitter=exponential"]),
         ("sim_ethernet", ["hardware.protocol.after_computing_s=1e-4", "hardware.protocol.core_share=0.5"]),
+        (
+            "sim_ethernet",
+            ["hardware.protocol.call_s=1e-4", "hardware.protocol.skew=0.1", "hardware.compute.view_s=1e-6"],
+        ),
     ],
 )
 def test_processes_compute_what_threads_do_in_the_same_virtual_time(launch, hardware, settings):
@@ -113,6 +117,12 @@ def test_processes_compute_what_threads_do_in_the_same_virtual_time(launch, hard
     simulation.run(body, lambda: None)
     assert simulation.failure is None
     assert {rank: [tuple(pair) for pair in seen] for rank, seen in processes.items()} == threads
+
+
+def test_ranks_have_memory_of_their_own_also_if_the_launcher_has_huge_pages(launch, monkeypatch):
+    monkeypatch.setattr(huge_pages, "FROM_RANKS", 2)
+    status, lines, errors = launch(PROGRAMS / "only_master_prints.py")
+    assert (status, lines) == (0, RIGHT["only_master_prints"]), errors
 
 
 ENDS = {

@@ -236,3 +236,43 @@ def test_a_background_activity_waits_for_the_core_of_a_worker_that_computes(comp
 
     network = Switch({}, {}, LATENCY_S, 1e30)
     assert results(body, 2, network=network, protocol=replace(GLOO, slice_s=slice_s))[1] == pytest.approx(answered_s)
+
+
+def test_a_worker_gives_way_at_each_batch_and_loses_what_its_background_computes():
+    """The question arrives after 1 s, in a step of 3 s. Its answer takes 2 s of the core, and 0.5 s on the way."""
+
+    def body(worker):
+        number = torch.ones(1)
+        if worker.rank == 1:
+            dist.send(number, 0)
+            dist.recv(number, 0)
+            return worker.clock.now()
+        worker.background(lambda: (dist.recv(number, 1), compute_for(worker, 2.0), dist.send(number, 1)))
+        for _ in range(3):
+            compute_for(worker, 3.0)
+            worker._place.dealt(0)
+        return worker.clock.now()
+
+    network = Switch({}, {}, LATENCY_S, 1e30)
+    assert results(body, 2, network=network, protocol=replace(GLOO, slice_s=100.0)) == pytest.approx([11.0, 5.5])
+
+
+@pytest.mark.parametrize(
+    ("settings", "longer_s"),
+    [
+        ({"call_s": 0.25}, 0.5),
+        ({"skew": 0.1}, 0.4),
+        ({"after_computing_s": 0.25}, 0.25),
+        ({"after_computing_s": 100.0}, 2.0),  # 4 s of computing cannot drive that much out of the caches
+        ({"own_byte_s": {"all_reduce": 0.125}}, 4.0),
+    ],
+)
+def test_what_two_all_reduces_of_16_bytes_cost_after_4_s_of_computing(settings, longer_s):
+    def body(worker):
+        compute_for(worker, 4.0)
+        for _ in range(2):
+            dist.all_reduce(torch.ones(4))
+        return worker.clock.now()
+
+    plain_s, costly_s = (results(body, 2, protocol=each)[0] for each in (GLOO, replace(GLOO, **settings)))
+    assert costly_s - plain_s == pytest.approx(longer_s)

@@ -21,6 +21,7 @@ SPECIAL = {  # values that are not numbers to be doubled
     "compute.switch_efficiency": lambda before: None,  # the protocol's refers to it: test_simulated_machine
     "compute.operator_launch_s": {"mm": 1e-3},
     "compute.operator_efficiency": {"mm": 0.01},
+    "compute.operator_byte_s": {"mm": 1e-9},
     "compute.cached_bytes_per_s": {1e9: 1e6},
     "compute.host_bytes_per_s": 1e6,
     "compute.own_phase_s": {"fsdp": 1e-3},
@@ -36,6 +37,7 @@ SPECIAL = {  # values that are not numbers to be doubled
     "protocol.core_share": 0.5,
     "protocol.message_share": 0.5,
     "protocol.own_setup_s": {"all_reduce": 1e-3},
+    "protocol.own_byte_s": {"all_reduce": 1e-9},
     "protocol.tree_below_bytes": 0.0,
     "protocol.rings_above_bytes": 0.0,
     "protocol.ll_below_bytes": 0.0,
@@ -54,6 +56,7 @@ ELSEWHERE |= {
 ELSEWHERE |= {"link_bytes_per_s"}  # which other settings refer to: test_simulated_machine
 ELSEWHERE |= {"gpu"}  # of scripts for GPUs: test_gpu_scripts
 ELSEWHERE |= {"slice_s"}  # of workers with a background activity: test_simulated_gloo
+ELSEWHERE |= {"device_share"}  # of computing beside a collective: test_simulated_streams
 WITHOUT_EFFECT = {  # where a preset says so, or has only one of the two things the number tells apart
     ("sim_ring", "network.shape"): "one dimension",
     ("sim_netns4", "protocol.segment_bytes"): "links without latency",

@@ -1,9 +1,11 @@
 """Streams: what the host issues ahead runs when its stream comes to it, for unmodified programs of torch."""
 
+from dataclasses import replace
+
 import pytest
 import torch
 import torch.distributed as dist
-from simulated_ranks import compute_for, execute, results
+from simulated_ranks import NCCL, compute_for, execute, results
 from torch import nn
 from torch.distributed.fsdp import fully_shard
 from torch.distributed.pipelining import PipelineStage, Schedule1F1B, ScheduleGPipe
@@ -46,6 +48,24 @@ def test_two_streams_run_side_by_side_and_meet_at_an_event():
         return worker.clock.now()
 
     assert on_streams(body) == [4.0]
+
+
+@pytest.mark.parametrize("through", ["the work", "another stream"])
+@pytest.mark.parametrize(("computes_s", "end_s"), [(0.0, 8.0), (3.0, 8.0), (7.0, 9.0), (20.0, 22.0)])
+def test_a_collective_takes_its_share_from_what_computes_beside_it(computes_s, end_s, through):
+    """In the 8 s of an all-reduce that takes a quarter of the device, 6 s of work are done."""
+
+    def body(worker):
+        work, side = dist.all_reduce(torch.ones(8, dtype=torch.float64), async_op=True), torch.cpu.Stream()
+        compute_for(worker, computes_s)
+        with torch.cpu.stream(side if through == "another stream" else None):
+            work.wait()
+        torch.cpu.current_stream().wait_stream(side)
+        torch.cpu.synchronize()
+        return worker.clock.now()
+
+    options = {"network": Switch({}, {}, 0.0, 8.0), "protocol": replace(NCCL, device_share=0.25)}
+    assert on_streams(body, 2, **options) == pytest.approx([end_s] * 2)
 
 
 def test_a_stream_waits_for_another():

@@ -15,3 +15,4 @@ efficiency: {LL: 0.5, LL128: 0.9375, Simple: 1.0}               # payload of the
 inside_bytes_per_s: ${oc.select:hardware.network.inside_bandwidth_bytes_per_s,null}  # bytes/s inside a host, by which the quickest way there is chosen; null: by the sizes above
 switch_efficiency: ${of_device:switch_efficiency,0.0}           # share of that at which the switch inside a host can add up (NVLink SHARP): as the device file says
 switch_s: 2.5e-5                       # s of an all-reduce in that switch beyond its bytes: NCCL's tuner (src/graph/tuning.cc, NVLS)
+device_share: 0.18                     # of an accelerator, which a collective takes from computing beside it: 24 of an H100's 132 multiprocessors in a published trace (forums.developer.nvidia.com/t/337991); assumed for others

@@ -13,11 +13,14 @@ from typing_extensions import override
 
 from hardware.simulated.account import Account
 from hardware.simulated.devices.device_memory import DeviceMemory
+from hardware.simulated.devices.shared_core import UNSHARED, SharedCore
 from hardware.simulated.exchange import Part
 from hardware.simulated.pace import Pace
 from hardware.simulated.scheduler.activity import Signal, TimedOut
 from hardware.simulated.scheduler.engine import Engine
 from hardware.simulated.torch_backend.futures import ExchangeFuture, Outstanding
+
+RELOADING = 0.5  # part of a computation's time that it takes at most to reload what that drove out of caches; assumed
 
 
 class ExchangeFailed(dist.DistBackendError, TimedOut):
@@ -99,6 +102,9 @@ class Device(ABC):
         part.begin(self._engine.current.now())
         return ExchangeWork(self, part, tensors, source, timeout_s, partial(self._block_host, part))
 
+    def give_way(self) -> None:  # noqa: B027 - the host of an accelerator has cores to spare
+        """Offer the worker's core to its background activities."""
+
     def passed(self, signal: Signal) -> bool:
         """Return whether a signal has happened by the host's time."""
         return self._engine.poll(signal)
@@ -168,57 +174,68 @@ class HostDevice(Device):
     """A CPU: it issues and computes on one timeline, and `wait` blocks it.
 
     Args:
-        after_computing_s, core_shares, slice_s: see `Gloo`.
+        core: what exchanges and background activities cost it.
     """
 
     streams = False
 
-    def __init__(
-        self,
-        engine: Engine,
-        pace: Pace,
-        after_computing_s: float = 0.0,
-        core_shares: tuple[float, float] = (0.0, 0.0),
-        slice_s: float = 0.0,
-    ) -> None:
+    def __init__(self, engine: Engine, pace: Pace, core: SharedCore = UNSHARED) -> None:
         super().__init__(engine)
-        self._pace = pace
-        self._after_computing_s, self._core_shares, self._slice_s = after_computing_s, core_shares, slice_s
-        self._has_computed = False
+        self._pace, self._core = pace, core
+        self._since_exchange_s = self._since_collective_s = 0.0  # for which it has computed
+        self._offers = 0  # of the core to background activities
 
     @override
     def charge(self, launch_s: float, run_s: float) -> None:
+        if not self._engine.current.uncharged:
+            self._occupy(launch_s + run_s)
+            self._since_exchange_s += launch_s + run_s
+            self._since_collective_s += launch_s + run_s
+
+    def _occupy(self, seconds: float) -> None:
+        """Let the current activity use the core. One in the background delays a worker that is computing."""
         activity = self._engine.current
-        if not activity.uncharged:
-            begin_s = activity.local_s
-            activity.charge(self._pace.stretch(launch_s + run_s, begin_s))
-            self._record(begin_s, activity.local_s)
-            self._has_computed = True
+        begin_s, worker = activity.local_s, activity.beside
+        activity.charge(self._pace.stretch(seconds, begin_s))
+        self._record(begin_s, activity.local_s)
+        if worker is not None and self._core.slice_s and not worker.finished and worker.local_s >= begin_s:
+            before_s, worker.local_s = worker.local_s, worker.local_s + activity.local_s - begin_s
+            self._record(before_s, worker.local_s)
 
     def _record(self, begin_s: float, end_s: float) -> None:
         """Record that the host has computed from `begin_s` to `end_s`."""
         self.account.computing.add(begin_s, end_s)
 
     @override
+    def give_way(self) -> None:
+        if self._core.slice_s:
+            self._engine.sync()
+            self._offers += 1
+
+    @override
     def _block_host(self, part: Part, timeout_s: float) -> None:
-        if not (self._slice_s or any(self._core_shares)):
+        core = self._core
+        if not core.prolongs_waits:
             super()._block_host(part, timeout_s)
             return
         began_s = self._engine.current.now()
         super()._block_host(part, timeout_s)
-        if self._slice_s and not part.gives:
-            self._get_core(began_s + self._slice_s)
-        if share := self._core_shares[part.is_message]:  # the core now does what the exchange has kept it from
-            hidden_s = self.account.computing.within(part.began_s, min(began_s, part.ended.at_s))
-            if hidden_s > 0:
-                has_computed = self._has_computed
-                self.charge(0.0, share * hidden_s)
-                self._has_computed = has_computed
+        if core.slice_s and not part.gives:
+            self._get_core(began_s + core.slice_s, offers=1 + part.is_from_anyone)
+        share = core.message_share if part.is_message else core.core_share
+        if lost_s := share * self.account.computing.within(part.began_s, min(began_s, part.ended.at_s)):
+            self._occupy(lost_s)  # the core now does what the exchange has kept it from
 
-    def _get_core(self, until_s: float) -> None:
-        """Let a background activity that has a message wait until its worker computes no more, or has had its slice."""
-        current, worker = self._engine.current, self._engine.current.beside
-        while worker is not None and not worker.finished and current.local_s < min(until_s, worker.local_s):
+    def _get_core(self, until_s: float, offers: int) -> None:
+        """Let a background activity that has a message wait until its worker waits, gives way, or has had its slice.
+
+        Args:
+            offers: how often the worker must give way. A message from anyone needs the core for its notice first.
+        """
+        current, worker, enough = self._engine.current, self._engine.current.beside, self._offers + offers
+        while (
+            worker and not worker.finished and self._offers < enough and current.local_s < min(until_s, worker.local_s)
+        ):
             current.local_s = min(until_s, worker.local_s)
             self._engine.sync()  # the worker may now compute on
 
@@ -234,9 +251,15 @@ class HostDevice(Device):
         timeout_s: float,
         blocks: bool = False,
     ) -> dist.Work:
-        if self._has_computed and self._after_computing_s:
-            self.charge(self._after_computing_s, 0.0)
-        self._has_computed = False
+        core = self._core
+        if call_s := core.call_s + min(core.after_computing_s, RELOADING * self._since_exchange_s):
+            self._occupy(call_s)
+        self._since_exchange_s = 0.0
+        if core.skew and not part.is_message:
+            activity = self._engine.current
+            activity.charge(core.skew * self._since_collective_s)
+            self._record(activity.local_s, activity.local_s)  # it was idle, but the launcher must learn a rank's time
+            self._since_collective_s = 0.0
         return self.host_work(part, tensors, source, timeout_s)
 
     def handed(self, tensor: torch.Tensor) -> torch.Tensor:

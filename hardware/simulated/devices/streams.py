@@ -7,6 +7,9 @@ ProcessGroupNCCL uses CUDA streams in the same way, except that here messages to
 
 Values are computed when they are issued. A host that waits for an exchange is held, without spending virtual time,
 until its peers have called it and the values are there. It may then issue work at its own, earlier virtual time.
+
+A collective takes a share of the device from what computes beside it. Its end is not known when that computing is
+evaluated, so a stream makes up the lost time when it first waits for something that lies behind the collective.
 """
 # mypy: disable-error-code="call-arg, override"
 
@@ -30,6 +33,17 @@ from hardware.simulated.scheduler.engine import Engine
 from hardware.simulated.torch_backend.values import is_fake
 
 Task = Callable[["Stream"], None]
+
+
+class Mark(Signal):
+    """The signal that a stream has reached a point.
+
+    Attributes:
+        behind_s: `Stream.behind_s` at that point.
+    """
+
+    __slots__ = ("behind_s",)
+    behind_s: float
 
 
 class StreamCalls(ABC):
@@ -85,10 +99,12 @@ class Stream(StreamCalls):
 
     Attributes:
         end_s: virtual time at which all work that has been evaluated so far ends.
+        behind_s: the end of the last exchange that this work has waited for, directly or through other streams.
     """
 
     def __init__(self, device: "StreamDevice", carries: bool = False) -> None:
-        self.device, self.end_s = device, 0.0
+        self.device, self.end_s, self.behind_s = device, 0.0, 0.0
+        self._made_up = 0  # the number of collectives whose share it has made up for
         self.computing = device.account.stream()
         self._waiting = None if carries else device.account.waiting
         self._tasks: deque[tuple[Signal | Task, float]] = deque()  # tasks, and when they were issued
@@ -111,8 +127,13 @@ class Stream(StreamCalls):
 
     @override
     def mark(self) -> Signal:
-        signal, issued_s = Signal(), self.device.host_s()
-        self.put(lambda stream: signal.happen(max(stream.end_s, issued_s)))
+        signal, issued_s = Mark(), self.device.host_s()
+
+        def reach(stream: Stream) -> None:
+            signal.behind_s = stream.behind_s
+            signal.happen(max(stream.end_s, issued_s))
+
+        self.put(reach)
         return signal
 
     def _advance(self) -> None:
@@ -121,11 +142,25 @@ class Stream(StreamCalls):
             if not isinstance(task, Signal):
                 task(self)
             elif task.happened:
+                self.behind_s = max(self.behind_s, task.behind_s if isinstance(task, Mark) else task.at_s)
+                self._make_up()
                 self._waited(max(self.end_s, issued_s), task.at_s)
             else:
                 task.then(self._advance)
                 return
             self._tasks.popleft()
+
+    def _make_up(self) -> None:
+        """Compute for the time that collectives, which are now behind this stream, have taken from it."""
+        collectives, share = self.device.collectives, self.device.share
+        while self._made_up < len(collectives) and collectives[self._made_up][1] <= self.behind_s:
+            begin_s, end_s = collectives[self._made_up]
+            self._made_up += 1
+            if beside_s := self.computing.within(begin_s, end_s):
+                # what is made up before the collective's end is slowed as well
+                lost_s = share * min(beside_s / (1 - share), beside_s + max(0.0, end_s - self.end_s))
+                self.computing.add(self.end_s, self.end_s + lost_s)
+                self.end_s += lost_s
 
     def _waited(self, begin_s: float, end_s: float) -> None:
         self.end_s = max(self.end_s, end_s)
@@ -174,13 +209,18 @@ class StreamDevice(Device):
 
     Args:
         launch_s: seconds in which the host issues an exchange.
+        share: the part of the device that a collective takes while it runs, in [0, 1).
+
+    Attributes:
+        collectives: the virtual times at which collectives with a share began and ended, in the order of their ends.
     """
 
     streams = True
 
-    def __init__(self, engine: Engine, pace: Pace, launch_s: float) -> None:
+    def __init__(self, engine: Engine, pace: Pace, launch_s: float, share: float = 0.0) -> None:
         super().__init__(engine)
         self.pace, self._launch_s = pace, launch_s
+        self.share, self.collectives = share, list[tuple[float, float]]()
         self._default = Stream(self)
         self._streams = [self._default]
         self._lanes: dict[Hashable, Stream] = {}
@@ -320,3 +360,5 @@ class StreamDevice(Device):
     def _ended(self, part: Part) -> None:
         del self._open[part]
         self.account.exchanged(part)
+        if self.share and not part.is_message and part.began_s < part.ended.at_s:
+            self.collectives.append((part.began_s, part.ended.at_s))

@@ -25,6 +25,7 @@ import numpy as np
 import torch
 
 from hardware.simulated.cuda.opening import Opening, has_gpus
+from hardware.simulated.devices.shared_core import SharedCore
 from hardware.simulated.launch import debugger, patches
 from hardware.simulated.launch.script import Script
 from hardware.simulated.launch.virtual_time import RankClock
@@ -96,7 +97,7 @@ class Life:
         machine, pace = self.simulation.machine, self.simulation.paces[rank]
         if machine.compute.streams:
             return RankAccelerator(engine, pace, machine.compute.launch_s)
-        return RankHost(engine, pace, getattr(machine.fabric.protocol, "after_computing_s", 0.0))
+        return RankHost(engine, pace, SharedCore.of(machine.fabric.protocol, machine.num_ranks))
 
     def _compute(self, engine: RankEngine, device: RankHost, rank: int) -> None:
         """Run the script; its operators cost virtual time."""

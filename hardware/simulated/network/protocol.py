@@ -11,7 +11,7 @@ from hardware.simulated.network import plans
 from hardware.simulated.network.algorithms import ALGORITHMS, Request
 from hardware.simulated.network.plans import Plan
 from harness.errors import UserError, require
-from harness.rules import Component, Count, Fraction, NonNegative, Positive, UpToOne
+from harness.rules import BelowOne, Component, Count, Fraction, NonNegative, Positive, UpToOne
 
 _COMMON = {  # what every library chooses
     "broadcast": "tree",
@@ -119,6 +119,7 @@ class Gloo(Protocol):
     Args:
         setup_s: seconds before the first step of every collective.
         own_setup_s: the same beyond `setup_s`, by kind of collective.
+        own_byte_s: the same for each byte of the payload, which c10d copies in some kinds.
         overhead_s: seconds of every transfer beyond the links' latency.
         efficiency: payload over bytes on the wire.
         rendezvous: whether senders wait for a notice; otherwise, messages leave at once.
@@ -127,11 +128,14 @@ class Gloo(Protocol):
         first_window_bytes: the same for the first round trip of a connection, after which it doubles with each
             (`slow_start.py`); None if connections begin with large windows.
         buffer_bytes: the largest message that the kernel takes from its sender at once.
+        call_s: seconds in which a rank's core begins a collective, a send or a receive.
         after_computing_s: seconds that an exchange costs a rank whose caches have lost the library meanwhile.
+        skew: the part of its computing since its last collective for which a rank waits at the next one, because
+            cores of the same kind are not equally fast at every moment.
         core_share: the part of an exchange's time for which its ranks' cores cannot compute.
         message_share: the same for messages from rank to rank; None for `core_share`.
         slice_s: seconds for which a rank that computes keeps its core, since its background activity began to wait for
-            a message.
+            a message, unless it takes a batch before. With 0, background activities have cores of their own.
     """
 
     setup_s: NonNegative
@@ -147,6 +151,9 @@ class Gloo(Protocol):
     slice_s: NonNegative = 0.0
     message_share: UpToOne | None = None
     own_setup_s: dict[str, NonNegative] = field(default_factory=dict)
+    own_byte_s: dict[str, NonNegative] = field(default_factory=dict)
+    call_s: NonNegative = 0.0
+    skew: NonNegative = 0.0
 
     library: ClassVar[str] = "gloo"
     notices_deaths: ClassVar[bool] = True  # over TCP, which the kernel closes when a process ends
@@ -157,11 +164,6 @@ class Gloo(Protocol):
         "broadcast": "tree_at_once",
         "reduce": "ring",
     }
-
-    @property
-    def core_shares(self) -> tuple[float, float]:
-        """The parts of a collective's and of a message's time for which its ranks' cores cannot compute."""
-        return self.core_share, self.core_share if self.message_share is None else self.message_share
 
     @property
     @override
@@ -184,7 +186,7 @@ class Gloo(Protocol):
             made = self.priced(plans.notified(made), hosts, payload_bytes)
         elif self.rendezvous and kind != "message":  # `message_begins_s` accounts for the notice of a message
             made = replace(made, trips=2)
-        own_s = self.own_setup_s.get(kind, 0.0)
+        own_s = self.own_setup_s.get(kind, 0.0) + self.own_byte_s.get(kind, 0.0) * payload_bytes
         return replace(made, setup_s=made.setup_s + own_s) if own_s else made
 
     @override
@@ -231,6 +233,7 @@ class Nccl(Protocol):
         switch_efficiency: the fraction of that rate at which the switch between the accelerators can sum; 0 for a
             switch that cannot.
         switch_s: seconds of an all-reduce in the switch beyond the time for its bytes.
+        device_share: the part of an accelerator that a collective takes from computing while it runs.
     """
 
     tree_below_bytes: NonNegative
@@ -244,6 +247,7 @@ class Nccl(Protocol):
     inside_bytes_per_s: Positive | None = None
     switch_efficiency: UpToOne = 0.0
     switch_s: NonNegative = 2.5e-5
+    device_share: BelowOne = 0.0
 
     library: ClassVar[str] = "nccl"
     notices_deaths: ClassVar[bool] = False  # kernels on the device wait on, until torch's watchdog ends them

@@ -46,7 +46,7 @@ class RankChannel:
         """Call a collective; all arguments go to `Channel.meet` in the launcher."""
         factor = [call.factor] if isinstance(call.factor, torch.Tensor) else []
         parcel = Parcel(self._arena, [*call.inputs, *factor], call.outputs, call.matched)
-        part = self._begun(parcel)
+        part = self._begun(parcel, is_message=False)
         matched = parcel.places(call.matched)
         inputs = matched if call.inputs is call.matched else parcel.places(call.inputs)
         outputs = inputs if call.outputs is call.inputs else parcel.places(call.outputs)
@@ -59,12 +59,12 @@ class RankChannel:
     def post(self, sends: bool, rank: int, peer: int | None, tag: int, tensor: torch.Tensor) -> "RankPost":
         """Post one side of a message."""
         parcel = Parcel(self._arena, [tensor], [] if sends else [tensor], [])  # a message may fill a part of it
-        part = self._begun(parcel, peer)
+        part = self._begun(parcel, is_message=True, peer=peer)
         self._engine.tell("post", part.ended.number, self._number, parcel.specs[0], sends, rank, peer, tag)
         return RankPost(part)
 
-    def _begun(self, parcel: Parcel, peer: int | None = None) -> RankPart:
-        part = RankPart(self._engine.signal(), parcel, peer)
+    def _begun(self, parcel: Parcel, is_message: bool, peer: int | None = None) -> RankPart:
+        part = RankPart(self._engine.signal(), parcel, is_message, peer)
         self._engine.begin(part)
         self._engine.tell_place()
         return part

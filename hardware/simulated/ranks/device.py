@@ -10,6 +10,7 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from hardware.simulated.devices.device import ExchangeWork, HostDevice
+from hardware.simulated.devices.shared_core import UNSHARED, SharedCore
 from hardware.simulated.devices.streams import StreamCalls
 from hardware.simulated.pace import Pace
 from hardware.simulated.ranks.engine import KnownSignal, RankEngine, RankPart
@@ -19,15 +20,12 @@ from hardware.simulated.scheduler.activity import Signal
 class RankHost(HostDevice):
     """A host whose exchanges take place in the launcher, which also records when the host computes.
 
-    Args:
-        after_computing_s: see `Gloo`.
-
     Attributes:
         is_apart: returns whether tensors on the CPU are the host's, and not the device's.
     """
 
-    def __init__(self, engine: RankEngine, pace: Pace, after_computing_s: float = 0.0) -> None:
-        super().__init__(engine, pace, after_computing_s)
+    def __init__(self, engine: RankEngine, pace: Pace, core: SharedCore = UNSHARED) -> None:
+        super().__init__(engine, pace, core)
         self.engine = engine
         self.is_apart: Callable[[], bool] = lambda: False
 

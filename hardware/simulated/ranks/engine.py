@@ -37,14 +37,15 @@ class RankPart:
 
     Args:
         parcel: the tensors that it gives and gets.
+        is_message: whether it is one side of a message, not a part in a collective.
 
     Attributes:
         ended: happens when the rank hears that its part has ended.
         peer: the group's rank on the other side of a message, once that is known.
     """
 
-    def __init__(self, ended: KnownSignal, parcel: Parcel, peer: int | None = None) -> None:
-        self.ended, self.parcel, self.peer = ended, parcel, peer
+    def __init__(self, ended: KnownSignal, parcel: Parcel, is_message: bool, peer: int | None) -> None:
+        self.ended, self.parcel, self.is_message, self.peer = ended, parcel, is_message, peer
 
 
 class RankEngine:

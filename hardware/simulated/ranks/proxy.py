@@ -11,6 +11,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
+from hardware.simulated.devices.shared_core import SharedCore
 from hardware.simulated.devices.streams import Stream, StreamDevice
 from hardware.simulated.exchange import Part
 from hardware.simulated.fabric import Channel
@@ -53,7 +54,7 @@ class Proxy:
         self._activity: Activity
         self._answered = True  # whether the rank got its answer before this thread had its turn
         self._finished = False
-        self._waits_cost = any(getattr(self._fabric.protocol, "core_shares", ()))
+        self._waits_cost = SharedCore.of(self._fabric.protocol, simulation.machine.num_ranks).prolongs_waits
 
     def live(self) -> None:
         """Serve the rank until it ends; this is the body of its activity.

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
 _aten = torch.ops.aten
 _DEVICE = torch.ops.prim.device.default
+_DETACH = _aten.detach.default  # autograd calls it for saved tensors only while operators are watched
 _UNLAUNCHED = {"prim", "profiler"}  # namespaces of operators that only ask for the device, or label a trace
 _READS = {_aten._local_scalar_dense.default, _aten.nonzero.default, _aten.equal.default, _aten.masked_select.default}
 
@@ -46,7 +47,10 @@ class Meter(Operators):
         if self._made is not None and not func.is_view:
             self._made(output)
         on_host = self._roofline.streams and self._steps.concern(func, args, output)
-        if not (func.is_view or func.namespace in _UNLAUNCHED or func in ALIAS or self._free()):
+        if func.is_view or func in ALIAS:
+            if self._roofline.view_s and func is not _DETACH and not self._free():
+                self._charge(self._roofline.view_s, 0.0)
+        elif not (func.namespace in _UNLAUNCHED or self._free()):
             run_s = 0.0 if on_host else self._roofline.operator_s(func, args, kwargs or {}, output)
             self._charge(self._launch_s(func), run_s)
         if func in _READS and not on_host:

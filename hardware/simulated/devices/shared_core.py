@@ -1,0 +1,41 @@
+"""The core of a worker on a CPU, which also runs the worker's exchanges and its background activities."""
+
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Self
+
+from hardware.simulated.network.protocol import Gloo, Protocol
+
+
+@dataclass(frozen=True)
+class SharedCore:
+    """The costs of sharing the core; `Gloo` describes them. By default there are none."""
+
+    call_s: float = 0.0
+    after_computing_s: float = 0.0
+    skew: float = 0.0
+    core_share: float = 0.0
+    message_share: float = 0.0
+    slice_s: float = 0.0
+
+    @cached_property
+    def prolongs_waits(self) -> bool:
+        """Whether a wait for an exchange may last beyond the exchange's end."""
+        return bool(self.core_share or self.message_share or self.slice_s)
+
+    @classmethod
+    def of(cls, protocol: Protocol, num_ranks: int) -> Self:
+        """Return the costs for each of some ranks that use a library."""
+        if not isinstance(protocol, Gloo):
+            return cls()
+        return cls(
+            call_s=protocol.call_s,
+            after_computing_s=protocol.after_computing_s,
+            skew=protocol.skew if num_ranks > 1 else 0.0,
+            core_share=protocol.core_share,
+            message_share=protocol.core_share if protocol.message_share is None else protocol.message_share,
+            slice_s=protocol.slice_s,
+        )
+
+
+UNSHARED = SharedCore()
