@@ -4,19 +4,16 @@ import os
 
 import pytest
 
-from harness.calibrate import bandwidth, beside, core, everything, memory, messages, operators, steps, waking
+from harness.calibrate import bandwidth, core, everything, loops, memory, messages
 
 needs_two_cores = pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs 2 cores")
 QUICK = {
-    everything: {"ROUNDS": 1},
+    everything: {"LEAST_ROUNDS": 1, "MEASURING_S": 0.0},
     memory: {"ROUNDS": 12, "UPDATES": 16, "MEMORY_BYTES": 1 << 24, "REPETITIONS": 4, "WARM": 2048, "DOZE_ROUNDS": 60},
     core: {"SAMPLES": 1000, "FEWER": 1000, "TRIALS": 2, "ROUNDS": 2, "REPETITIONS": 2, "SIDE": 64, "LARGE": 1 << 16},
     bandwidth: {"LARGE": 1 << 16, "AT_LEAST": 1 << 14, "REPETITIONS": 2},
-    operators: {"SCALES": (1, 2), "BLOCK_S": 1e-6, "ROUNDS": 2},
-    steps: {"STEPS": 10},
-    waking: {"MEETINGS": 3},
-    beside: {"BLOCKS": 2, "TURNS": 2, "ANSWERS": 3},
-    messages: {"REPETITIONS": 1, "SIZES_BYTES": (4, 65_536)},
+    loops: {"REAL": loops.SIMULATED, "PASSES": 1},
+    messages: {"SIZES_BYTES": (1024, 65_536)},
 }
 
 

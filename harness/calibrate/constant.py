@@ -10,6 +10,8 @@ from harness.errors import UserError
 
 LOW = 0.25  # the quantile of trials that counts; slower ones were interrupted by the system
 NOISY = 0.3  # spread beyond which a constant is not to be trusted
+NAMED = 6  # constants in a warning, at most
+TRIES = 20  # of a measurement whose results are impossible, before it is given up
 UNFIT = 0.15  # error of a fit beyond which its constants are not to be trusted
 
 
@@ -37,8 +39,8 @@ def warning(found: Sequence[Constant]) -> str:
     """Return a warning about constants that are not to be trusted; "" if there are none."""
     noisy = [each.name for each in found if each.spread is not None and each.spread > NOISY]
     unfit = [each.name for each in found if each.misfit is not None and each.misfit > UNFIT]
-    reasons = [f"repetitions of {', '.join(noisy)} often differ by more than {100 * NOISY:.0f} %"] * bool(noisy)
-    reasons += [f"predictions of {', '.join(unfit)} are off by more than {100 * UNFIT:.0f} %"] * bool(unfit)
+    reasons = [f"repetitions of {_listed(noisy)} often differ by more than {100 * NOISY:.0f} %"] * bool(noisy)
+    reasons += [f"predictions of {_listed(unfit)} are off by more than {100 * UNFIT:.0f} %"] * bool(unfit)
     if not reasons:
         return ""
     return (
@@ -47,24 +49,42 @@ def warning(found: Sequence[Constant]) -> str:
     )
 
 
-def repeated(measure: Callable[[], Iterable[Constant]], times: int) -> Iterator[Constant]:
-    """Measure constants several times, all in turn. Repetitions with impossible results do not count.
+def _listed(names: Sequence[str]) -> str:
+    return ", ".join(names[:NAMED]) + (f" and {len(names) - NAMED} more" if len(names) > NAMED else "")
 
-    Raises:
-        UserError: if no repetition counts.
 
-    Yields:
-        see `medians`.
-    """
-    rounds, refused = list[list[Constant]](), list[UserError]()
-    for _ in range(times):
+class Repetitions:
+    """The repetitions of a measurement. Those with impossible results, for which it raises UserError, do not count."""
+
+    def __init__(self, measure: Callable[[], Iterable[Constant]]) -> None:
+        self._measure, self._rounds, self._refused = measure, list[list[Constant]](), list[UserError]()
+
+    def add(self) -> None:
+        """Measure once more."""
         try:
-            rounds.append(list(measure()))
+            self._rounds.append(list(self._measure()))
         except UserError as error:
-            refused.append(error)
-    if not rounds:
-        raise refused[0]
-    yield from medians(rounds)
+            self._refused.append(error)
+
+    def constants(self) -> Iterator[Constant]:
+        """Return the `medians` of the repetitions.
+
+        Raises:
+            UserError: if none counts, of `TRIES` at least.
+        """
+        while not self._rounds and len(self._refused) < TRIES:
+            self.add()
+        if not self._rounds:
+            raise self._refused[0]
+        return medians(self._rounds)
+
+
+def repeated(measure: Callable[[], Iterable[Constant]], times: int) -> Iterator[Constant]:
+    """Measure constants several times in a row; see `Repetitions`."""
+    repetitions = Repetitions(measure)
+    for _ in range(times):
+        repetitions.add()
+    yield from repetitions.constants()
 
 
 def medians(rounds: Iterable[Iterable[Constant]]) -> Iterator[Constant]:

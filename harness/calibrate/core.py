@@ -20,8 +20,8 @@ from harness.problems.synthetic import sparse_rows
 
 SAMPLES, FEATURES, NONZEROS = 200_000, 47_236, 75.0  # rows of 120 MB, a model of 189 KB
 FEWER = 40_000  # samples, for models that are larger than a cache
-CHUNK = 1024  # samples in a call
-TRIALS, ROUNDS, REPETITIONS = 5, 7, 5
+CHUNK = 8192  # samples in a call, as in a usual run
+TRIALS, ROUNDS, REPETITIONS = 3, 7, 15
 SIDE = 1024  # rows and columns of the matrices whose product is timed
 LITTLE, LITTLES = 8, 2000  # numbers of the smallest operator, and how many of them are timed
 LARGE = 1 << 25  # numbers of the largest
@@ -33,9 +33,24 @@ def constants(cpu: int) -> Iterator[Constant]:
     Yields:
         the constants of Roofline, then those of SharedMemory.
     """
+    yield from peaks(cpu)
+    yield from repeated(kernels(cpu), REPETITIONS)
+
+
+def peaks(cpu: int) -> list[Constant]:
+    """Measure the speed of torch's largest and smallest operators on a CPU."""
+    return _on(cpu, _operators)
+
+
+def kernels(cpu: int) -> Callable[[], list[Constant]]:
+    """Make rows, and return a function that measures the cost of native kernels on them."""
+    return partial(_on, cpu, partial(_passes, *_cases()))
+
+
+def _on(cpu: int, measure: Callable[[], Iterator[Constant]]) -> list[Constant]:
     found: list[Constant] = []
-    probes.on_cores([cpu], [lambda: found.extend([*_operators(), *_kernel()])])
-    yield from found
+    probes.on_cores([cpu], [lambda: found.extend(measure())])
+    return found
 
 
 def _operators() -> Iterator[Constant]:
@@ -58,11 +73,6 @@ def _operators() -> Iterator[Constant]:
         torch.set_num_threads(threads)
 
 
-def _kernel() -> Iterator[Constant]:
-    """Measure the cost of native kernels."""
-    yield from repeated(partial(_passes, *_cases()), REPETITIONS)
-
-
 def _cases() -> tuple[SparseLinearKernel, dict[str, tuple[torch.Tensor, Access]]]:
     """Return a kernel, and the orders and locks to time it with."""
     rows, labels = sparse_rows(SAMPLES, FEATURES, NONZEROS, label_noise=0.05, seed=0)
@@ -76,11 +86,7 @@ def _cases() -> tuple[SparseLinearKernel, dict[str, tuple[torch.Tensor, Access]]
 
 def _passes(kernel: SparseLinearKernel, cases: dict[str, tuple[torch.Tensor, Access]]) -> Iterator[Constant]:
     """Time the kernel in all cases in turn."""
-    seconds: dict[str, list[float]] = {case: [] for case in cases}
-    for _ in range(TRIALS):
-        for case, (order, access) in cases.items():
-            seconds[case].append(_pass_s(kernel, order, access))
-    each_s = {case: float(np.quantile(times[1:], LOW)) for case, times in seconds.items()}
+    each_s = {case: _pass_s(kernel, order, access) for case, (order, access) in cases.items()}
     nonzeros = len(kernel.rows.values)
     how = f"sparse logistic, float32, {NONZEROS:g} nonzeros a row"
     yield Constant("nonzero_s", each_s["random"] / nonzeros, f"{how}, random rows prefetched")

@@ -2,17 +2,42 @@
 
 import datetime
 import fcntl
+import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 
 from hardware.real.machine import RealMachine
 from hardware.simulated.compute import Roofline
-from harness.calibrate import bandwidth, beside, core, files, kept, memory, messages, operators, steps, twins, waking
-from harness.calibrate.constant import Constant, medians, warning
+from harness.calibrate import bandwidth, core, files, kept, memory, twins
+from harness.calibrate.constant import Constant, warning
+from harness.calibrate.rounds import Rounds
 from harness.runner.progress import Progress
 
 SEATS = ("sockets", "cores_per_socket")
-ROUNDS = 7  # of what workers do
+LEAST_ROUNDS = 3
+MEASURING_S = 115.0  # after which no further round begins
+FITTING_S = 30.0  # that the fits take, roughly
+
+
+class Calibration:
+    """A calibration in progress. It begins with the sizes and peaks of the machine, in some seconds.
+
+    Attributes:
+        rounds: measures all else, a round at a time.
+    """
+
+    def __init__(self) -> None:
+        machine = twins.real(None)
+        cpus = [each.cpus[0] for each in machine.topology.cores]
+        first = *memory.layout(machine.topology), *seats(machine), *core.peaks(cpus[0]), *bandwidth.constants(cpus)
+        self._found = {each.name: each for each in first}  # of two with the same name, the later one counts
+        self.rounds = Rounds(machine.topology)
+
+    def write(self) -> list[Constant]:
+        """Fit the constants, write them to the file that `hardware=sim_here` reads, and return them."""
+        found = self._found | {each.name: each for each in self.rounds.constants(roofline(self._found))}
+        files.write_all(kept.path(), f"{kept.processor()}, measured {datetime.date.today()}", [*found.values()])
+        return [*found.values()]
 
 
 def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda constant: None) -> list[Constant]:
@@ -20,14 +45,23 @@ def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda cons
 
     Args:
         progress: shows the progress.
-        show: called with each constant as it is measured.
+        show: called with each constant.
 
     Raises:
         UserError: if that file cannot be written, before anything is measured; or on a machine with one core.
     """
     files.check_folder(kept.path().parent, kept.VARIABLE)
-    found = _measured(progress, show)
-    files.write_all(kept.path(), f"{kept.processor()}, measured {datetime.date.today()}", found)
+    begin_s = time.monotonic()
+    with progress.phase("calibrating this machine", 100, of="%", rate="") as update:
+        update(0)
+        calibration = Calibration()
+        while len(calibration.rounds.times) < LEAST_ROUNDS or time.monotonic() < begin_s + MEASURING_S:
+            update(min(99, int(100 * (time.monotonic() - begin_s) / (MEASURING_S + FITTING_S))))
+            calibration.rounds.measure()
+        found = calibration.write()
+        update(100)
+    for constant in found:
+        show(constant)
     if notice := warning(found):
         progress.say(notice)
     return found
@@ -52,46 +86,6 @@ def _alone() -> Iterator[None]:
         yield
 
 
-def _measured(progress: Progress, show: Callable[[Constant], None]) -> list[Constant]:
-    machine, found = twins.real(None), dict[str, Constant]()
-    topology = machine.topology
-    cpus = [each.cpus[0] for each in topology.cores]
-    parts: list[Callable[[], Iterator[Constant]]] = [
-        lambda: (each for each in memory.constants(topology) if each.name not in SEATS),
-        lambda: seats(machine),
-        lambda: (each for each in core.constants(cpus[0]) if each.name != "operator_overhead_s"),  # see `steps`
-        lambda: bandwidth.constants(cpus),
-        lambda: operators.constants(cpus[0], roofline(found)),
-        lambda: workers(len(cpus), roofline(found)),
-    ]
-    with progress.phase("calibrating this machine", len(parts), of="parts", rate="") as update:
-        for number, part in enumerate(parts):
-            update(number)
-            for constant in part():
-                found[constant.name] = constant
-                show(constant)
-        update(len(parts))
-    return [*found.values()]
-
-
-def workers(num_cores: int, compute: Roofline) -> Iterator[Constant]:
-    """Measure what workers do, in rounds, so that what disturbs the machine for a while disturbs all of it alike.
-
-    Args:
-        compute: the costs of a core that are known.
-    """
-    crews = messages.crews(num_cores)
-    times, exchange_s, others = list[steps.Times](), list[dict[str, float]](), list[list[Constant]]()
-    for _ in range(ROUNDS):
-        times.append(steps.times(twins.real(1), steps.STEPS))
-        exchange_s.append(messages.exchange_s(twins.real, crews, messages.REPETITIONS))
-        pair = beside.found(twins.real(2))
-        others.append([*waking.found(twins.real(max(2, num_cores))), *pair, *beside.answers()])
-    yield from steps.fitted(times, compute)
-    yield from messages.fitted(exchange_s, crews)
-    yield from medians(others)
-
-
 def seats(machine: RealMachine) -> Iterator[Constant]:
     """Yield sockets, and cores of each, for as many workers as the machine offers: one socket if they differ."""
     workers, sockets = machine.workers_offered, machine.topology.num_sockets
@@ -101,7 +95,7 @@ def seats(machine: RealMachine) -> Iterator[Constant]:
 
 
 def roofline(found: Mapping[str, Constant]) -> Roofline:
-    """Return the model of a core with the constants measured so far, and without operator overhead."""
+    """Return the model of a core with the peak and the bandwidths that were measured, and without overheads."""
 
     def group(name: str) -> dict[str, float]:
         return {key.partition(".")[2]: each.value for key, each in found.items() if key.startswith(f"{name}.")}
@@ -113,7 +107,5 @@ def roofline(found: Mapping[str, Constant]) -> Roofline:
         memory_bytes_per_s=found["memory_bytes_per_s"].value,
         operator_overhead_s=0.0,
         nonzero_s=None,
-        operator_launch_s=group("operator_launch_s"),
-        operator_efficiency=group("operator_efficiency"),
         cached_bytes_per_s={float(size): rate for size, rate in group("cached_bytes_per_s").items()},
     )

@@ -54,10 +54,13 @@ UNITS = {  # comments on all constants that `hardware=sim_here` needs
     "batch_overhead_s": "s that a batch takes beside its operators",
     "backward_start_s": "s that a backward pass takes beside its operators",
     "warm_up_s": "s that a worker's first backward pass takes beyond later ones",
+    "view_s": "s to make a view of a tensor",
     "phase_s": "s that a phase of FSDP and the like takes beside its operators",
     "host_bytes_per_s": "bytes/s of all cores together",
     "latency_s": "s from worker to worker",
     "bandwidth_bytes_per_s": "bytes/s of a worker, in each direction",
+    "call_s": "s in which a rank's core begins a collective, a send or a receive",
+    "skew": "part of its computing for which a rank waits at the next collective, as cores differ in speed",
     "after_computing_s": "s that an exchange costs a rank which has computed since its last one",
     "slice_s": "s for which a worker that computes keeps its core from its background activity, at most",
     "core_share": "part of a collective's time for which it needs the cores of its ranks",
@@ -114,7 +117,7 @@ def write_all(path: Path, machine: str, found: Sequence[Constant]) -> None:
     """
     groups: dict[str, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
     for constant in found:
-        group, _, name = _full_name(constant.name).partition(".")
+        group, _, name = full_name(constant.name).partition(".")
         parent, _, key = name.rpartition(".")
         groups[group][parent].append(_line(constant, UNITS.get(name, ""), key))
     lines = [f"# Everything that decides how long a run takes on {machine}"]
@@ -127,10 +130,10 @@ def write_all(path: Path, machine: str, found: Sequence[Constant]) -> None:
     partial.replace(path)
 
 
-def _full_name(name: str) -> str:
+def full_name(name: str) -> str:
     """Return the name of a constant with its group.
 
-    >>> _full_name("lock_s"), _full_name("flops_per_s.float32"), _full_name("network.latency_s")
+    >>> full_name("lock_s"), full_name("flops_per_s.float32"), full_name("network.latency_s")
     ('memory.lock_s', 'compute.flops_per_s.float32', 'network.latency_s')
     """
     if name.startswith(("network.", "protocol.")):

@@ -1,28 +1,25 @@
 """Fits the constants of a model to measured times.
 
-The model is any function from constants to the seconds of some cases: a formula, or the simulated twins of runs. All
-constants are positive, and errors are relative, so that a case of microseconds counts as much as one of seconds: the
-fit minimises the sum of (log predicted - log measured)^2, over the logarithms of the constants (Levenberg, Quarterly of
-Applied Mathematics 1944; Marquardt, SIAM 1963).
+The model is any function from constants to the seconds of some cases: a formula, or the simulated twins of runs. No
+constant is negative, and errors are relative, so that a case of microseconds counts as much as one of seconds: the fit
+minimises the sum of (log predicted - log measured)^2.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 import numpy as np
+from scipy.optimize import least_squares
+from scipy.stats import trim_mean
 
-from harness.calibrate.constant import middle_half
+from harness.calibrate.constant import Constant, middle_half
 
 Seconds = Mapping[str, float]  # by case
 Model = Callable[[Mapping[str, float]], Seconds]  # from constants, by name
 
-STEPS = 20  # at most
-EXACT = 1e-3  # an error that is small enough to stop
-NUDGE = 0.02  # relative change of a constant, to measure the slopes
-FURTHEST = 2.0  # the largest change of a logarithm in a step
-ENOUGH = 1e-4  # relative gain below which the fit ends
-LEAST = 1e-12  # the smallest value of a constant
-GUESS = 1e-4  # s, a constant for a linear model
+TRIMMED = 0.2  # part of the rounds that is left out at each end of a case's times
+NUDGE = 0.1  # change of a constant that gives its slopes, relative to a usual value
+NOTHING = 1e-3  # a constant that is no different from 0, relative to a usual value
 
 
 @dataclass(frozen=True)
@@ -36,7 +33,7 @@ class Fit:
     """
 
     constants: dict[str, float]
-    spreads: dict[str, float]
+    spreads: dict[str, float | None]
     errors: dict[str, float]
 
     @property
@@ -49,73 +46,68 @@ class Fit:
         """The case with the largest error."""
         return max(self.errors, key=lambda case: abs(np.log1p(self.errors[case])))
 
+    def described(self) -> Iterator[Constant]:
+        """Yield the constants, each with the quality of the fit."""
+        cases = f"{len(self.errors)} case{'s' * (len(self.errors) > 1)}"
+        how = f"fitted to {cases}, at worst {self.errors[self.worst]:+.0%} ({self.worst})"
+        for name, value in self.constants.items():
+            yield Constant(name, value, how, self.spreads[name], self.usual_error)
 
-def fit(rounds: Sequence[Seconds], model: Model, start: Mapping[str, float]) -> Fit:
-    """Find the constants with which the model predicts the median of some rounds of measurements.
+
+def fit(
+    rounds: Sequence[Seconds], model: Model, start: Mapping[str, float], most: Mapping[str, float] | None = None
+) -> Fit:
+    """Find the constants with which the model predicts the usual times of some rounds of measurements.
 
     Args:
-        rounds: seconds > 0 of the same cases, measured several times over.
-        start: a guess of every constant, > 0.
+        rounds: seconds > 0 of the model's cases, and perhaps of others, measured several times over.
+        start: a usual value of every constant, > 0.
+        most: the upper limits of some constants.
     """
-    names, cases = [*start], [*rounds[0]]
+    names, cases, scale = [*start], [*model(start)], np.array([*start.values()])
     measured = np.log([[each[case] for case in cases] for each in rounds])  # (rounds, cases)
-    usual = np.median(measured, axis=0)
+    limits = np.array([(most or {}).get(name, np.inf) for name in names]) / scale
 
-    def errors(at: np.ndarray) -> np.ndarray:
-        predicted = model(dict(zip(names, np.exp(at).tolist(), strict=True)))
-        return np.log([predicted[case] for case in cases]) - usual
+    def constants(at: np.ndarray) -> dict[str, float]:
+        return dict(zip(names, (at * scale).tolist(), strict=True))
 
-    at = np.log([start[name] for name in names])
-    left = errors(at)
-    damping, slopes = 1e-3, _slopes(errors, at, left)
-    for _ in range(STEPS):
-        if np.abs(left).max() < EXACT:
-            break
-        nearer = np.clip(at - _solved(slopes, left, damping), np.log(LEAST), None)
-        trial = errors(nearer)
-        gain = 1 - trial @ trial / (left @ left)
-        if gain <= 0 and damping < 1e6:
-            damping *= 10
-            continue
-        if gain > 0:
-            at, left, damping = nearer, trial, damping / 10
-        if gain < ENOUGH:
-            break
-        slopes = _slopes(errors, at, left)
-    apart = np.exp([_solved(slopes, usual - each, 1e-6) for each in measured])
-    constants = dict(zip(names, np.exp(at).tolist(), strict=True))
-    spreads = dict(zip(names, map(middle_half, apart.T), strict=True))
-    return Fit(constants, spreads, dict(zip(cases, np.expm1(left).tolist(), strict=True)))
+    def errors(at: np.ndarray, wanted: np.ndarray) -> np.ndarray:
+        predicted = model(constants(at))
+        return np.log(np.maximum([predicted[case] for case in cases], np.finfo(float).tiny)) - wanted
+
+    found, *of_rounds = (
+        least_squares(errors, np.ones(len(names)), bounds=(0.0, limits), args=(wanted,))
+        for wanted in (trim_mean(measured, TRIMMED), *measured)
+    )
+    apart = map(middle_half, np.transpose([each.x for each in of_rounds]))
+    spreads = {
+        name: half / float(at) if at > NOTHING else None for name, half, at in zip(names, apart, found.x, strict=True)
+    }
+    return Fit(
+        constants(np.where(found.x > NOTHING, found.x, 0.0)),
+        spreads,
+        dict(zip(cases, np.expm1(found.fun).tolist(), strict=True)),
+    )
 
 
-def linear(model: Model, names: Sequence[str]) -> Model:
-    """Return the same model for times that are sums of constants, each taken a fixed number of times.
+def linear(model: Model, around: Mapping[str, float], usual: Mapping[str, float]) -> Model:
+    """Return a model that is linear in its constants, and equals the given one near some values of them.
 
     It asks the given model only once for each constant, which a fit would do many times over.
+
+    Args:
+        usual: a usual value of each constant, > 0. Slopes are taken towards it, so that no limit is passed.
     """
-    none = dict.fromkeys(names, 0.0)
-    fixed_s = model(none)
-    with_one = {name: model(none | {name: GUESS}) for name in names}
-    times = {
-        name: {case: (one_s[case] - fixed_s[case]) / GUESS for case in fixed_s} for name, one_s in with_one.items()
-    }
+    here_s, slopes = model(around), {}
+    for name, value in around.items():
+        change = NUDGE * usual[name] * (1 if value <= usual[name] else -1)
+        there_s = model({**around, name: value + change})
+        slopes[name] = {case: (there_s[case] - here_s[case]) / change for case in here_s}
 
     def summed(constants: Mapping[str, float]) -> Seconds:
         return {
-            case: seconds + sum(constants[name] * times[name][case] for name in names)
-            for case, seconds in fixed_s.items()
+            case: seconds + sum((constants[name] - around[name]) * slopes[name][case] for name in around)
+            for case, seconds in here_s.items()
         }
 
     return summed
-
-
-def _slopes(errors: Callable[[np.ndarray], np.ndarray], at: np.ndarray, here: np.ndarray) -> np.ndarray:
-    """Return how much each error changes with each logarithm, shape (cases, constants)."""
-    return np.stack([(errors(at + nudge) - here) / NUDGE for nudge in NUDGE * np.eye(len(at))], axis=1)
-
-
-def _solved(slopes: np.ndarray, errors: np.ndarray, damping: float) -> np.ndarray:
-    """Return the damped step that removes the errors; constants that affect nothing do not change."""
-    square = slopes.T @ slopes
-    damped = square + damping * np.diag(np.diag(square)) + 1e-12 * np.eye(len(square))
-    return np.clip(np.linalg.solve(damped, slopes.T @ errors), -FURTHEST, FURTHEST)

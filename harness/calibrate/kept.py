@@ -8,6 +8,8 @@ of another machine.
 import math
 import os
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 from importlib.metadata import version
 from pathlib import Path
@@ -21,7 +23,7 @@ from harness.limits import cpu_quota
 from harness.problems import datasets
 
 VARIABLE = "TWINCLOCK_CALIBRATION"
-FORMAT = 4  # increase it when earlier files lack a constant, or when workers have become faster
+FORMAT = 5  # increase it when earlier files lack a constant, or when workers have become faster
 REFERENCE = "${calibrated:"  # how settings refer to the constants
 
 
@@ -30,6 +32,19 @@ def path() -> Path:
     if VARIABLE in os.environ:
         return Path(os.environ[VARIABLE])
     return datasets.cache() / "calibrated" / _name(len(os.sched_getaffinity(0)))
+
+
+@contextmanager
+def at(file: Path) -> Iterator[None]:
+    """Let another file be this machine's calibration in this block."""
+    before = os.environ.get(VARIABLE)
+    os.environ[VARIABLE] = str(file)
+    try:
+        yield
+    finally:
+        del os.environ[VARIABLE]
+        if before is not None:
+            os.environ[VARIABLE] = before
 
 
 @cache  # what is read here takes longer than all else that a constant needs

@@ -29,7 +29,11 @@ from harness.kernels.access import lock_words, open_mutex
 from harness.kernels.native import SPINS
 
 TOUCHED = 64  # lines that an update reads, then writes
-HOT, MIXED, WARM = 64, 512, 16_384  # lines that two cores share, from always to hardly ever contended
+HOT, MIXED, WARM = (
+    64,
+    512,
+    4096,
+)  # lines that two cores share, from always to seldom contended; a core's cache holds them
 UPDATES = 128  # in a round
 ROUNDS = 60
 REPETITIONS = 7  # of all measurements except those of memory
@@ -37,6 +41,7 @@ MEMORY_BYTES = 1 << 30  # more than a core's own caches
 HELD_NS, TURNS = 200, 200_000  # a permanently contended mutex, held about as long as by updates
 LONG_NS, QUICK = 700, 3  # releasing it takes longer if it wakes a thread; quick: below 3 medians
 DOZE_NS, DOZE_ROUNDS = 1_000, 240  # the longest time to hold a mutex while the other core falls asleep on it
+MOST_CLAIMS = 16  # that a core is assumed to have in flight: writes that take less time claim nothing
 NUMBERS_PER_LINE = 16  # float32
 Pair = tuple[int, int]  # CPUs
 _SYSFS = Path("/sys/devices/system/cpu")
@@ -48,6 +53,13 @@ def constants(topology: Topology) -> Iterator[Constant]:
     Raises:
         UserError: on a machine with one core.
     """
+    yield from layout(topology)
+    yield from repeated(partial(between_cores, topology), REPETITIONS)
+    yield from repeated(partial(mutexes, topology), REPETITIONS)
+
+
+def layout(topology: Topology) -> Iterator[Constant]:
+    """Yield the constants that are measured only once: sockets, cores, sizes of caches, and main memory."""
     near, far = pairs(topology)
     here, there = topology.cores[0].node, topology.cores[-1].node
     cores = -(-topology.num_cores // topology.num_sockets)
@@ -58,8 +70,6 @@ def constants(topology: Topology) -> Iterator[Constant]:
     yield Constant("cache_bytes", cache_bytes, "second level, the last of a core's own, reported by the kernel")
     yield Constant("shared_cache_bytes", cache_size(near[0], 3), "third level, reported by the kernel")
     yield from _siblings(topology)
-
-    yield from repeated(lambda: _shared(near, far, cache_bytes), REPETITIONS)
     local_s, local_bytes_per_s = from_memory(near[0], here)
     yield Constant("local_memory_s", local_s, f"pointers followed through {MEMORY_BYTES >> 20} MiB")
     yield Constant("local_bytes_per_s", local_bytes_per_s, "a sum over as much memory")
@@ -78,8 +88,9 @@ def _siblings(topology: Topology) -> Iterator[Constant]:
     yield Constant("siblings_throughput", throughput, how)
 
 
-def _shared(near: Pair, far: Pair | None, cache_bytes: int) -> Iterator[Constant]:
-    """Measure once the constants that take milliseconds: caches, atomic operations and mutexes."""
+def between_cores(topology: Topology) -> Iterator[Constant]:
+    """Measure once the constants that take milliseconds: caches, atomic operations and spin locks."""
+    near, far = pairs(topology)
     transfer_s, write_s = transfer(near)
     yield Constant("same_socket_s", transfer_s, "pointers followed through lines that another core has written")
     across = "the same, across sockets" if far else "as same_socket_s, since there is one socket"
@@ -97,11 +108,10 @@ def _shared(near: Pair, far: Pair | None, cache_bytes: int) -> Iterator[Constant
         max(1.0, transfer_s / atomic_clash_s),
         f"{_ns(atomic_clash_s)} per line lost, in atomic updates of {MIXED} shared lines",
     )
-    yield Constant(
-        "migrates", bool(write_s < miss_s / 2), f"{_ns(write_s)} to write a line just read from another core's cache"
-    )
+    migrates = bool(write_s < max(miss_s / 2, transfer_s / MOST_CLAIMS))
+    yield Constant("migrates", migrates, f"{_ns(write_s)} to write a line just read from another core's cache")
 
-    beyond_s = core.forgotten_s(near[0], cache_bytes, _word(near[0], 0, "coherency_line_size"))
+    beyond_s = core.forgotten_s(near[0], _word(near[0], 2, "size"), _word(near[0], 0, "coherency_line_size"))
     how = f"{_ns(beyond_s)} per miss of the kernel, on a model twice as large as the core's own cache"
     yield Constant("shared_cache_s", max(0.0, beyond_s) * overlap, how)
 
@@ -109,7 +119,11 @@ def _shared(near: Pair, far: Pair | None, cache_bytes: int) -> Iterator[Constant
     spin_s, yield_s = spin(near[0])
     yield Constant("spin_s", spin_s, f"{SPINS} polls of a waiting worker")
     yield Constant("yield_s", yield_s, "one of the following polls, with sched_yield")
-    wake_s, sleep_s, doze_s, futex_s = mutex(near)
+
+
+def mutexes(topology: Topology) -> Iterator[Constant]:
+    """Measure the constants of mutexes once."""
+    wake_s, sleep_s, doze_s, futex_s = mutex(pairs(topology)[0])
     yield Constant("wake_s", wake_s, "to release a contended mutex on which a core sleeps")
     yield Constant("sleep_s", sleep_s, "from then until that core tries again")
     yield Constant("doze_s", doze_s, "after which a core that waits for a mutex had to be woken")

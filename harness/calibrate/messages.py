@@ -1,74 +1,103 @@
-"""Measures gloo's collectives and messages between workers of this machine, by size and number of workers.
+"""Measures gloo's messages and collectives between workers of this machine, by size and number of workers.
 
-`algorithm=primitives` times them on workers of `hardware=cpu`, as in any run. The constants are fitted so that the
-simulated twins of these runs take as long.
+They are timed as runs use them: one after the other, between steps of a small model, and beside such steps. Messages
+and all-reduces give the constants that all exchanges have in common. Each other kind of collective then gets a setup
+of its own.
 """
 
-import re
-from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
-from statistics import median
 
-from hardware.base import Hardware
-from harness.calibrate import twins
-from harness.calibrate.constant import Constant, medians
-from harness.calibrate.fit import fit
+from hardware.simulated.machine import Simulated
+from harness.calibrate import exchange_kinds, loops, step_kinds, steps, twins
+from harness.calibrate.constant import Constant
+from harness.calibrate.fit import NOTHING, Fit, Seconds
 
-SIZES_BYTES = (64, 4096, 65_536, 1_048_576)  # of less, gloo leaves out segments of a step, which the simulator does not
-REPETITIONS = 20
-MESSAGES = ("push", "pull")  # the primitives that are no collectives
+SIZES_BYTES = (8192, 131_072, 1_048_576)
+MANY_STEPS = 6  # between two collectives, which tells how far workers drift apart
 MOST_WORKERS = 8  # a fit simulates them often, so that more would take minutes
+COMMON = ("swap", "push", "ask", "ask_server", "swap_beside", "all_reduce", "all_reduce_beside")
+OTHERS = ("all_gather", "reduce_scatter", "broadcast", "reduce", "barrier")
+STEP, BYTE = "step_s", "byte_s"  # constants of the fit alone, in which times are linear
+BANDWIDTH = "network.bandwidth_bytes_per_s"
+SHARES = {"protocol.core_share": 0.5, "protocol.message_share": 0.5}
+GUESS = {STEP: 3e-4, BYTE: 3e-10, "network.latency_s": 2e-5, "protocol.call_s": 2e-5, "protocol.skew": 0.05}
+GUESS |= {"protocol.after_computing_s": 5e-5, **SHARES}
 
 
 def crews(num_cores: int) -> list[int]:
-    """Return the numbers of workers to measure: two, and as many as there are cores, up to `MOST_WORKERS`."""
-    return sorted({2, min(num_cores, MOST_WORKERS)})
+    """Return the numbers of workers to measure: two, and a pair for every two cores, up to `MOST_WORKERS`."""
+    return sorted({2, max(2, min(num_cores // 2 * 2, MOST_WORKERS))})
 
 
-def exchange_s(machine: Callable[[int], Hardware], crews: Sequence[int], repetitions: int) -> dict[str, float]:
-    """Return the seconds of each primitive, by case.
+def cases(
+    num_workers: int, kinds: Sequence[str] = COMMON + OTHERS, stepping: loops.Loop | None = None
+) -> dict[str, loops.Loop]:
+    """Return the loops of some kinds of `Exchanges`, by name.
 
     Args:
-        machine: returns a machine with this many workers.
-        crews: the numbers of workers.
+        stepping: the steps between exchanges; None for those of a small model.
     """
-    found = {}
-    for num_workers in crews:
-        algorithm = twins.option("algorithm/primitives", sizes_bytes=[*SIZES_BYTES], repetitions=repetitions)
-        measures = twins.measured(machine(num_workers), algorithm, twins.small_network(0, 1))
-        for key, seconds in measures.items():
-            if case := re.fullmatch(r"primitives/(\w+)/(\d+)_bytes/sync_s_mean", key):
-                found[f"{case[1]} of {int(case[2]):,} bytes among {num_workers}"] = seconds
+    stepping = stepping or partial(step_kinds.loop, step_kinds.whole, twins.small_network(1, steps.UNITS))
+    found = {f"steps among {num_workers}, {number}": stepping for number in range(3) if "swap" in kinds}
+    for kind in kinds:
+        for size_bytes, num_steps in _variants(kind, num_workers):
+            name = f"{kind} of {size_bytes:,} bytes among {num_workers} with {num_steps} step{'s' * (num_steps != 1)}"
+            turn = getattr(exchange_kinds.Exchanges, kind)
+            found[name] = partial(exchange_kinds.loop, turn, size_bytes, num_steps, stepping)
     return found
 
 
-def fitted(rounds: Sequence[Mapping[str, float]], crews: Sequence[int]) -> Iterator[Constant]:
-    """Find the constants with which simulated exchanges take as long as some rounds of real ones.
+def _variants(kind: str, num_workers: int) -> list[tuple[int, int]]:
+    """Return the sizes of a kind of exchange that are measured, each with the number of steps for an exchange."""
+    small, large = SIZES_BYTES[0], SIZES_BYTES[-1]
+    if kind == "barrier":
+        return [(small, 1)]
+    if num_workers > 2:
+        return [(small, 1), (large, 1)] if kind in ("swap", "all_reduce", *OTHERS) else []
+    alone = [] if kind.endswith("beside") else [(small, 0)]
+    seldom = [(small, MANY_STEPS // 2), (small, MANY_STEPS)] if kind == "all_reduce" else []
+    return [*alone, *((size, 1) for size in SIZES_BYTES), *seldom]
 
-    Latency and bandwidth are fitted to messages from worker to worker. What a collective takes beyond what these two
-    predict is its own setup.
-    """
 
-    def simulated_s(connection: Mapping[str, float]) -> dict[str, float]:
-        return exchange_s(partial(twins.simulated, compute=twins.FREE, connection=connection), crews, 1)
+def fitted(rounds: Sequence[Seconds], crews: Sequence[int]) -> Iterator[Constant]:
+    """Find the constants with which simulated exchanges take as long as some rounds of real ones."""
 
-    found = fit(
-        [_messages(each) for each in rounds], lambda connection: _messages(simulated_s(connection)), twins.LOOPBACK
+    def fit(kinds: Sequence[str], guess: Mapping[str, float], known: Mapping[str, float]) -> Fit:
+        def simulated(costs: Mapping[str, float]) -> Seconds:
+            found = (loops.seconds(_twin(crew, {**known, **costs}), cases(crew, kinds, _batches)) for crew in crews)
+            return {case: seconds for each in found for case, seconds in each.items()}
+
+        return loops.fitted(rounds, simulated, guess, most=dict.fromkeys(SHARES, 1.0))
+
+    common = fit(COMMON, GUESS | _own("all_reduce"), {})
+    for each in common.described():
+        if each.name != STEP:
+            yield replace(each, name=BANDWIDTH, value=_rate(each.value)) if each.name == BYTE else each
+    for kind in OTHERS:
+        yield from fit([kind], _own(kind), common.constants).described()
+
+
+def _own(kind: str) -> dict[str, float]:
+    """Return a guess of the constants that a kind of collective has for itself."""
+    return {f"protocol.own_setup_s.{kind}": 5e-5} | (
+        {} if kind == "barrier" else {f"protocol.own_byte_s.{kind}": 1e-10}
     )
-    how = f"fitted to {len(found.errors)} real messages; the largest error is that of {found.worst}"
-    for name, value in found.constants.items():
-        yield Constant(name, value, how, found.spreads[name], found.usual_error)
-    yield from medians(_setups(each, simulated_s(found.constants)) for each in rounds)
 
 
-def _messages(seconds: Mapping[str, float]) -> dict[str, float]:
-    return {case: value for case, value in seconds.items() if case.startswith(MESSAGES)}
+def _twin(num_workers: int, costs: Mapping[str, float]) -> Simulated:
+    """Return a machine on which a batch takes as long as a real step, so that a fit need not compute any."""
+    own = dict(costs)
+    own |= {BANDWIDTH: _rate(own.pop(BYTE)), "seconds_per_sample": own.pop(STEP) / loops.BATCH}
+    return twins.changed(twins.simulated(num_workers, twins.FREE), own)
 
 
-def _setups(measured_s: Mapping[str, float], predicted_s: Mapping[str, float]) -> list[Constant]:
-    more_s = defaultdict[str, list[float]](list)
-    for case in measured_s.keys() - _messages(measured_s).keys():
-        more_s[case.partition(" ")[0]].append(measured_s[case] - predicted_s[case])
-    how = "what it takes longer than its messages should"
-    return [Constant(f"protocol.own_setup_s.{kind}", max(0.0, median(more_s[kind])), how) for kind in sorted(more_s)]
+def _rate(byte_s: float) -> float:
+    """Return bytes per second, also if a fit to disturbed times has found that bytes take no time."""
+    return 1 / max(byte_s, NOTHING * GUESS[BYTE])
+
+
+def _batches(bench: loops.Bench) -> loops.Turn:
+    """Prepare a loop that only takes batches. Reading the clock pays for each."""
+    return partial(bench.take, lambda batch: bench.worker.clock.now())

@@ -1,10 +1,12 @@
 """Runs programs for calibration, on this machine's cores or on a simulated machine."""
 
+from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import cache
 from typing import Any
 
+import torch
 from omegaconf import DictConfig, OmegaConf
 
 from algorithms.base import Algorithm
@@ -12,14 +14,16 @@ from hardware.base import Hardware
 from hardware.real.machine import RealMachine
 from hardware.simulated.compute import Compute, Fixed
 from hardware.simulated.machine import Simulated
+from hardware.simulated.network.protocol import Protocol
 from hardware.simulated.network.topologies import Switch
+from harness.calibrate.files import full_name
 from harness.contract.program import Program
 from harness.data import Partitioned
 from harness.problems.base import Problem
 from harness.settings.build import build
 from harness.settings.folders import CONF
 
-LOOPBACK = {"network.latency_s": 1e-5, "network.bandwidth_bytes_per_s": 1e9}  # a guess
+LOOPBACK = Switch({}, {}, latency_s=1e-5, bandwidth_bytes_per_s=1e9)  # a guess
 FREE = Fixed("none", streams=False, seconds_per_sample=1e-12)  # for measurements in which computing should take no time
 
 
@@ -36,15 +40,24 @@ def real(num_workers: int | None) -> RealMachine:
     return option("hardware/cpu", num_workers=num_workers)
 
 
-def simulated(num_workers: int, compute: Compute, connection: Mapping[str, float] = LOOPBACK) -> Simulated:
-    """Return a simulated machine.
+def simulated(num_workers: int, compute: Compute) -> Simulated:
+    """Return a simulated machine, with a guess of its connections."""
+    return Simulated(num_workers, compute, LOOPBACK, _gloo(), None, {}, {}, {})
 
-    Args:
-        connection: latency and bandwidth of its workers, by the names of the constants.
-    """
-    network = Switch({}, {}, connection["network.latency_s"], connection["network.bandwidth_bytes_per_s"])
-    protocol = option("hardware/protocol/gloo_loopback")
-    return Simulated(num_workers, compute, network, protocol, None, {}, {}, {})
+
+@cache  # a fit makes hundreds of machines
+def _gloo() -> Protocol:
+    return option("hardware/protocol/gloo_loopback")
+
+
+def changed(machine: Simulated, constants: Mapping[str, float]) -> Simulated:
+    """Return a machine with other constants of its cores, network or protocol, by their `Constant.name`."""
+    parts: dict[str, dict[str, Any]] = defaultdict(dict)
+    for name, value in constants.items():
+        part, field, *key = full_name(name).split(".")
+        before = parts[part].get(field, getattr(getattr(machine, part), field))
+        parts[part][field] = {**before, key[0]: value} if key else value
+    return replace(machine, **{part: replace(getattr(machine, part), **fields) for part, fields in parts.items()})
 
 
 def measured(machine: Hardware, algorithm: Algorithm, problem: Problem, samples: int = 1) -> dict[str, Any]:
@@ -63,4 +76,6 @@ def measured(machine: Hardware, algorithm: Algorithm, problem: Problem, samples:
 @cache
 def small_network(hidden_layers: int, units: int) -> Problem:
     """Return a problem whose data are loaded once."""
-    return option("problem/digits_mlp", hidden_sizes=[units] * hidden_layers)
+    problem = option("problem/digits_mlp", hidden_sizes=[units] * hidden_layers)
+    problem.gather(torch.arange(1))  # or every worker would load them
+    return problem

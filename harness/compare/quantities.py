@@ -38,6 +38,7 @@ QUANTITIES: dict[str, Sequence[Measure]] = {  # the first measure that both twin
     "time_to_target": [partial(value, key="target/time_s")],
     "throughput_speedup": [partial(throughput, over="target"), partial(throughput, over="run")],
     "bytes": [partial(value, key="comm/bytes_total")],
+    "staleness": [partial(value, key="async/staleness_mean")],
     "memory": [*(partial(value, key=key) for key in PEAKS), held],
 }
 

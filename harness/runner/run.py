@@ -55,7 +55,7 @@ def run(config: DictConfig, screen: Console | None = None) -> Summary:
     info = run_info(setup, _plain(config), _sweep(directory))
     place = directory if setup.tracking.writes_files else None
     with setup.tracking.open(info) as tracker:
-        outcome = _recorded(setup, info, notices, directory, Progress(console, screen=screen))
+        outcome = recorded(setup, info, notices, directory, Progress(console, screen=screen))
         try:
             tracker.log(outcome.rows)
             tracker.finish(outcome.summary, exit_code=int(outcome.failure is not None), tags=outcome.tags)
@@ -106,7 +106,8 @@ def _kept(outcome: Outcome, directory: Path) -> str:
     return f"{kept} in {shown(directory)}{lacks}"
 
 
-def _recorded(setup: Setup, info: RunInfo, notices: list[str], directory: Path, progress: Progress) -> Outcome:
+def recorded(setup: Setup, info: RunInfo, notices: list[str], directory: Path, progress: Progress) -> Outcome:
+    """Execute a checked setup with its baselines, and record it in a directory. The outcome has any failure."""
     if not setup.tracking.writes_files:
         return _compared(setup, info, progress)
     record = Record(directory)

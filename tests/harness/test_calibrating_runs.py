@@ -1,20 +1,16 @@
 """Calibrations find the constants of a machine that has them: a simulated one stands in for this one."""
 
 from dataclasses import replace
-from functools import partial
 
 import pytest
 
 from hardware.simulated.compute import Roofline
-from harness.calibrate import beside, messages, operators, steps, twins, waking
+from harness.calibrate import loops, messages, operator_calls, operators, steps, twins, waking
 from harness.calibrate.fit import fit
 
-CORE = Roofline("none", False, {"float32": 1e11, "float64": 5e10}, 1e10, 7e-6, None)
-FITTED = {"backward_overhead_s": -3e-6, "backward_start_s": 6e-5, "batch_overhead_s": 4e-5, "phase_s": 9e-5}
-PHASES = dict(ddp=2e-4, optimizer_step=5e-5, pipeline_step=2.5e-4, pipeline_pass=1.5e-4, gpipe_pass=3e-5)
-CORE = replace(CORE, **FITTED, warm_up_s=2e-3, own_phase_s=PHASES, cached_bytes_per_s={1e6: 5e10})
-CONNECTION = {"network.latency_s": 2.3e-5, "network.bandwidth_bytes_per_s": 3.1e9}
-EXACTLY = 0.01  # relative: a fit ends where no case is off by a thousandth
+CORE = Roofline("none", False, {"float32": 1e11, "float64": 5e10}, 1e10, 7e-6, None, cached_bytes_per_s={1e6: 5e10})
+MACHINE = twins.simulated(2, CORE)
+EXACTLY = 0.01  # relative: a fit is linear between two points of a model that is linear in pieces
 
 
 def values(constants):
@@ -22,43 +18,57 @@ def values(constants):
 
 
 def test_dispatch_is_found_from_steps():
-    measured = steps.times(twins.simulated(1, CORE), steps.FEW_STEPS)
-    unknown = replace(CORE, operator_overhead_s=0.0, warm_up_s=0.0, **dict.fromkeys(FITTED, 0.0), own_phase_s={})
-    known = {name: getattr(CORE, name) for name in (*FITTED, "operator_overhead_s", "warm_up_s")}
-    known |= {f"own_phase_s.{label}": cost for label, cost in PHASES.items()}
-    assert values(steps.fitted([measured], unknown)) == pytest.approx(known, rel=EXACTLY)
+    known = {"operator_overhead_s": 9e-6, "backward_overhead_s": -3e-6, "view_s": 2e-6}
+    known |= {"backward_start_s": 6e-5, "batch_overhead_s": 4e-5}
+    measured = loops.seconds(twins.changed(MACHINE, known), steps.cases(steps.PLAIN))
+    assert values(steps.plain([measured], MACHINE)) == pytest.approx(known, rel=EXACTLY)
 
 
-def test_latency_and_bandwidth_are_found_from_exchanges(monkeypatch):
-    monkeypatch.setattr(messages, "SIZES_BYTES", (4, 1_048_576))
-    machine = partial(twins.simulated, compute=twins.FREE, connection=CONNECTION)
-    measured = messages.exchange_s(machine, [2, 3], 1)
-    measured |= {case: seconds + 3e-5 for case, seconds in measured.items() if case.startswith("all_gather")}
-    found = values(messages.fitted([measured], [2, 3]))
-    setups = {name: value for name, value in found.items() if name not in CONNECTION}
-    assert {name: found[name] for name in CONNECTION} == pytest.approx(CONNECTION, rel=EXACTLY)
-    assert setups.pop("protocol.own_setup_s.all_gather") == pytest.approx(3e-5, rel=EXACTLY)
-    assert list(setups.values()) == pytest.approx([0.0] * 5, abs=1e-7)
+@pytest.mark.slow
+def test_phases_are_found_from_steps_of_libraries():
+    phases = dict(ddp=2e-4, optimizer_step=5e-5, pipeline_step=2.5e-4, pipeline_pass=1.5e-4, gpipe_pass=3e-5)
+    known = {"phase_s": 9e-5} | {f"own_phase_s.{kind}": cost for kind, cost in phases.items()}
+    measured = loops.seconds(twins.changed(MACHINE, known), steps.cases(steps.LIBRARIES))
+    assert values(steps.phases([measured], MACHINE)) == pytest.approx(known, rel=EXACTLY)
 
 
-def test_launches_and_efficiencies_are_found_from_operators():
-    calls = operators.recorded()
-    own = {"operator_launch_s": {"convolution": 2e-5}, "operator_efficiency": {"gelu": 0.01, "convolution": 0.3}}
-    machine = replace(CORE, **own)
-    launch_s = {name: machine.operator_overhead_s + own["operator_launch_s"].get(name, 0.0) for name in named(calls)}
-    measured = {case: launch_s[call.name] + call.seconds(machine) for case, call in calls.items()}
-    found = values(operators.fitted([measured], calls, CORE))
-    expected = {f"{kind}.{name}": value for kind, pairs in own.items() for name, value in pairs.items()}
-    assert found == pytest.approx(expected, rel=EXACTLY)
+def test_the_costs_of_exchanges_are_found_from_loops_of_two_and_of_four_workers(monkeypatch):
+    monkeypatch.setattr(messages, "SIZES_BYTES", (1024, 262_144))
+    monkeypatch.setattr(messages, "OTHERS", ("all_gather",))
+    own = {"call_s": 3e-5, "skew": 0.08, "after_computing_s": 4e-5, "core_share": 0.9, "message_share": 0.3}
+    own |= {"own_setup_s.all_reduce": 7e-5, "own_setup_s.all_gather": 3e-5}
+    own |= {"own_byte_s.all_reduce": 2e-10, "own_byte_s.all_gather": 4e-10}
+    known = {f"protocol.{name}": value for name, value in own.items()}
+    known |= {"network.latency_s": 2.3e-5, "network.bandwidth_bytes_per_s": 3.1e9}
+    measured = {}
+    for crew in (2, 4):
+        machine = twins.changed(twins.simulated(crew, CORE), known)
+        measured |= loops.seconds(machine, messages.cases(crew, messages.COMMON + messages.OTHERS))
+    assert values(messages.fitted([measured], [2, 4])) == pytest.approx(known, rel=EXACTLY)
 
 
-def named(calls):
-    return {call.name for call in calls.values()}
+@pytest.mark.parametrize(("cores", "crews"), [(2, [2]), (3, [2]), (7, [2, 6]), (64, [2, 8])])
+def test_exchanges_are_measured_among_pairs_of_workers(cores, crews):
+    assert messages.crews(cores) == crews
+
+
+def test_what_is_special_about_an_operator_is_found():
+    passes = operator_calls.recorded()
+    known = {"operator_launch_s.convolution": 2e-5, "operator_efficiency.convolution": 0.3}
+    known |= {"operator_byte_s.gelu": 2e-10, "operator_byte_s.mm": 1e-10}
+    core = twins.changed(MACHINE, known).compute
+    measured = {
+        case: core.operator_overhead_s + core.operator_launch_s.get(call.name, 0.0) + call.seconds(core)
+        for calls in passes
+        for case, call in calls.items()
+    }
+    assert values(operators.fitted([measured], passes, CORE)) == pytest.approx(known, rel=EXACTLY)
 
 
 def test_operators_of_all_kinds_of_layers_are_timed():
     forward = {"addmm", "convolution", "embedding", "gelu", "native_group_norm", "native_layer_norm", "relu"}
-    assert forward | {"convolution_backward", "mm", "threshold_backward"} <= named(operators.recorded())
+    timed = {call.name for calls in operator_calls.recorded() for call in calls.values()}
+    assert forward | {"convolution_backward", "mm", "threshold_backward", "topk"} <= timed
 
 
 def line(constants, sizes=(1, 10, 100)):
@@ -81,13 +91,14 @@ def test_a_constant_on_which_nothing_depends_stays_as_it_was():
     assert found.constants == pytest.approx({"first": 2.0, "each": 0.5, "idle": 3.0}, rel=EXACTLY)
 
 
-def test_the_start_and_meetings_take_what_they_take():
-    machine = replace(twins.simulated(3, twins.FREE), start_s=5e-5, meeting_s=2e-4)
-    assert values(waking.found(machine)) == pytest.approx({"start_s": 5e-5, "meeting_s": 2e-4})
+def test_a_fit_keeps_to_its_limits():
+    found = fit([line({"first": -0.2, "each": 2.0})], line, {"first": 1.0, "each": 1.0})
+    assert found.constants["first"] == 0 and found.spreads["first"] is None
+    found = fit([line({"first": 2.0, "each": 2.0})], line, {"first": 1.0, "each": 1.0}, most={"each": 1.5})
+    assert found.constants["each"] == pytest.approx(1.5)
 
 
-def test_what_exchanges_and_computing_cost_each_other_is_found():
-    machine = twins.simulated(2, CORE, CONNECTION)
-    own = {"protocol.after_computing_s": 6e-6, "protocol.core_share": 0.3, "protocol.message_share": 0.2}
-    protocol = replace(machine.protocol, **{name.partition(".")[2]: value for name, value in own.items()})
-    assert values(beside.found(replace(machine, protocol=protocol))) == pytest.approx(own)
+def test_the_start_the_first_steps_and_meetings_take_what_they_take():
+    machine = replace(twins.simulated(3, replace(CORE, warm_up_s=0.1)), start_s=5e-5, meeting_s=2e-4)
+    known = {"start_s": 5e-5, "meeting_s": 2e-4, "warm_up_s": 0.1}
+    assert values(waking.found(machine)) == pytest.approx(known, rel=EXACTLY)  # making the model takes 0.1 ms more

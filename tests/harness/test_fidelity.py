@@ -1,49 +1,81 @@
-"""How far off the simulator is, in the sentences that `python -m harness.fidelity` ends with."""
+"""`python -m harness.fidelity` runs twins, and says how far off the simulator is."""
 
+import os
+import shutil
+from dataclasses import replace
+from types import SimpleNamespace
+
+import composed
 import pytest
-from run_folders import write_run
+from omegaconf import OmegaConf
 
-from harness import fidelity
-from harness.calibrate.accuracy import Case
+from harness.calibrate import accuracy, everything, kept
 from harness.compare.runs import read_runs
 from harness.errors import UserError
+from harness.fidelity import errors
+from harness.fidelity.__main__ import main
+from harness.fidelity.errors import EPOCH, Result
+from harness.fidelity.suites import SUITES, Case
 
 
-def twins(folder, algorithm, real_s, simulated_s):
-    """Two real runs around `real_s`, which differ by a tenth, and one simulated run for each."""
-    for seed, factor in enumerate((1.05, 0.95)):
-        for kind, hardware, epoch_s in (("real", "cpu", factor * real_s), ("simulated", "here", simulated_s)):
-            place = folder / f"{algorithm} {kind} {seed}"
-            write_run(place, kind, algorithm, seed=seed, hardware=hardware, perf__time_per_epoch_s=epoch_s)
+def result(algorithm, real_s, stored):
+    """Five real runs, one of them disturbed; a prediction that is off by a factor, and one that is right."""
+    real = [{EPOCH: factor * real_s} for factor in (0.9, 0.95, 1, 1.05, 9)]
+    return Result(Case(algorithm), 2, real, {"stored": {EPOCH: stored * real_s}, "meanwhile": {EPOCH: real_s}})
 
 
-def test_errors_of_calibrated_algorithms_stand_apart(tmp_path):
-    for algorithm, real_s, error in (("sgd", 1, 1.01), ("gossip", 2, 1.1), ("zero1", 3, 1.2), ("local_sgd", 10, 0.5)):
-        twins(tmp_path, algorithm, real_s, error * real_s)
-    left_out, calibrated, choice = fidelity.summary(read_runs([tmp_path])[0])
-    assert left_out.startswith(
-        "time per epoch, 3 cases left out of all calibrations: median error 20%, worst -50% (local_sgd"
-    )
-    assert left_out.endswith("real runs vary by 7.3%")
-    assert calibrated.startswith("time per epoch, 1 case calibrated: median error 1.1%")
-    assert choice.startswith("choice of an algorithm for logistic_regression: rank correlation 1, regret 0%")
+RESULTS = [result("ddp", 1, 1.01), result("gossip", 2, 0.4), result("zero1", 3, 1.2), result("local_sgd", 10, 1.1)]
 
 
-def test_each_pair_of_twins_is_a_measured_case(tmp_path):
-    for algorithm, error in (("sgd", 1.1), ("ddp", 0.8)):
-        twins(tmp_path, algorithm, 1.0, error)
-    found = {case.algorithm: case for case in fidelity.cases(read_runs([tmp_path])[0])}
-    errors = {name: case.error for name, case in found.items()}
-    assert errors == pytest.approx({"sgd": 0.1, "ddp": -0.2}, abs=0.01)  # real runs differ by a tenth
-    assert found["ddp"] == Case("ddp", "logistic_regression", 2, errors["ddp"])
+def test_errors_are_against_medians_and_those_of_calibrated_algorithms_stand_apart():
+    spread, _, whole, left_out, calibrated, choice, _, meanwhile, *_ = errors.summary(RESULTS)
+    assert "5 runs" in spread and spread.endswith("10%")
+    assert "4 cases in all: median error 15.0%, worst -60% (gossip" in whole
+    assert "3 cases left out of the calibration: median error 20.0%" in left_out
+    assert "median error 1.0%" in calibrated and "median error 0.0%" in meanwhile
+    assert "rank correlation 0.80" in choice and choice.endswith("regret 100.0%")  # 1 - 6 * 2 / (4 * 15)
 
 
-def test_without_twins_there_is_nothing_to_say(tmp_path):
-    write_run(tmp_path / "alone", hardware="cpu", perf__time_per_epoch_s=1.0)
-    with pytest.raises(UserError, match="no real run and its simulated twin"):
-        list(fidelity.summary(read_runs([tmp_path])[0]))
+def test_the_spread_of_real_runs_stands_beside_each_error():
+    row = [*errors.table(RESULTS)][3]
+    assert row.replace("|", "").split() == ["gossip", "digits_mlp", "2", "2000.0", "10%", "-60%", "+0%"]
 
 
-def test_a_setting_of_the_user_comes_last():
-    (sweep,) = fidelity.SUITES["quick"].commands(["algorithm=gossip"])
-    assert sweep[-1] == "algorithm=gossip" and "hardware=cpu,sim_here" in sweep
+def test_the_full_suite_has_every_algorithm_that_trains():
+    assert {case.algorithm for case in SUITES["full"].cases} == set(composed.options("algorithm")) - {"primitives"}
+
+
+def test_users_choose_algorithms_and_sweep_settings():
+    cases = SUITES["quick"].changed(["algorithm=gossip,svrg", "budget.epochs=1,2"]).cases
+    assert [(case.algorithm, case.problem, case.overrides()[-1]) for case in cases] == [
+        (*each, f"budget.epochs={epochs}")
+        for each in (("gossip", "digits_mlp"), ("svrg", "logistic_regression"))
+        for epochs in (1, 2)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("setting", "named"), [("hardware=gpus", "hardware"), ("algorithm=gosip", "gossip"), ("budget.epochs=-1", "epochs")]
+)
+def test_a_mistake_is_refused_before_anything_runs(setting, named, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(UserError, match=named):
+        main([setting])
+    assert not [*tmp_path.iterdir()]
+
+
+def test_each_case_runs_for_real_and_with_both_calibrations(tmp_path, monkeypatch, capsys):
+    stored = shutil.copy(kept.path(), tmp_path / "stored.yaml")
+    slower = OmegaConf.merge(OmegaConf.load(stored), {"compute": {"batch_overhead_s": 1.0}})
+    rounds = SimpleNamespace(measure=lambda: None)
+    calibration = SimpleNamespace(rounds=rounds, write=lambda: OmegaConf.save(slower, kept.path()))
+    monkeypatch.setattr(everything, "Calibration", lambda: calibration)
+    monkeypatch.setitem(SUITES, "quick", replace(SUITES["quick"], least_runs=2, limit_s=0.0))
+    monkeypatch.setenv(kept.VARIABLE, str(stored))
+    monkeypatch.chdir(tmp_path)
+    assert main(["algorithm=gossip", "budget.epochs=0.2", "hardware.num_workers=2"]) == 0
+    real, (first,), (second,) = (read_runs([f"runs/*/*/{name}"])[0] for name in ("real", "stored", "meanwhile"))
+    assert len(real) == 2 and first.summary[EPOCH] < 1 < second.summary[EPOCH]
+    assert "simulated against real" in capsys.readouterr().out
+    assert os.environ[kept.VARIABLE] == str(stored)
+    assert "this case" in accuracy.sentence("sim_here", "gossip", "digits_mlp", 2)

@@ -3,6 +3,7 @@
 import os
 import re
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from commands import command
@@ -34,12 +35,18 @@ def uncalibrated(tmp_path, monkeypatch):
     """Where the calibration will be, of a machine that is measured in no time; and how often it has been."""
     file, measured = tmp_path / "cache" / "mine.yaml", []
 
-    def measure(progress, show):
-        measured.append(1)
-        return [*constants(OmegaConf.to_container(OmegaConf.load(STORED)))]
+    class Calibration:
+        rounds = SimpleNamespace(times=range(everything.LEAST_ROUNDS))
+
+        def write(self):
+            measured.append(1)
+            found = [*constants(OmegaConf.to_container(OmegaConf.load(STORED)))]
+            files.write_all(kept.path(), "no machine", found)
+            return found
 
     monkeypatch.setenv(kept.VARIABLE, str(file))
-    monkeypatch.setattr(everything, "_measured", measure)
+    monkeypatch.setattr(everything, "Calibration", Calibration)
+    monkeypatch.setattr(everything, "MEASURING_S", 0.0)
     return file, measured
 
 
@@ -105,5 +112,5 @@ def test_everything_is_measured_and_used(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv(kept.VARIABLE, str(file))
     hardware = setup(*HERE).hardware
     assert hardware.workers_offered == setup("hardware=cpu", *HERE[1:]).hardware.workers_offered
-    assert hardware.compute.operator_overhead_s > 0 and hardware.network.latency_s > 0
+    assert hardware.compute.nonzero_s > 0 and hardware.meeting_s > 0
     assert set(files.UNITS) <= {line.split(":")[0].strip() for line in file.read_text().splitlines()}
