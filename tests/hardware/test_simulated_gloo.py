@@ -276,3 +276,13 @@ def test_what_two_all_reduces_of_16_bytes_cost_after_4_s_of_computing(settings, 
 
     plain_s, costly_s = (results(body, 2, protocol=each)[0] for each in (GLOO, replace(GLOO, **settings)))
     assert costly_s - plain_s == pytest.approx(longer_s)
+
+
+def test_a_rank_alone_pays_for_the_call_but_waits_for_nobody():
+    def body(worker):
+        compute_for(worker, 4.0)
+        dist.all_reduce(torch.ones(4))
+        return worker.clock.now()
+
+    protocol = replace(GLOO, call_s=0.25, skew=0.1, own_setup_s={"all_reduce": 1.0}, own_byte_s={"all_reduce": 1.0})
+    assert results(body, 1, protocol=protocol) == [4.25]

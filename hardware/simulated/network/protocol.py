@@ -118,7 +118,7 @@ class Gloo(Protocol):
 
     Args:
         setup_s: seconds before the first step of every collective.
-        own_setup_s: the same beyond `setup_s`, by kind of collective.
+        own_setup_s: the same beyond `setup_s`, by kind of collective, in groups of several ranks.
         own_byte_s: the same for each byte of the payload, which c10d copies in some kinds.
         overhead_s: seconds of every transfer beyond the links' latency.
         efficiency: payload over bytes on the wire.
@@ -187,7 +187,7 @@ class Gloo(Protocol):
         elif self.rendezvous and kind != "message":  # `message_begins_s` accounts for the notice of a message
             made = replace(made, trips=2)
         own_s = self.own_setup_s.get(kind, 0.0) + self.own_byte_s.get(kind, 0.0) * payload_bytes
-        return replace(made, setup_s=made.setup_s + own_s) if own_s else made
+        return replace(made, setup_s=made.setup_s + own_s) if own_s and len(hosts) > 1 else made
 
     @override
     def priced(self, plan: Plan, hosts: np.ndarray, payload_bytes: float) -> Plan:
