@@ -5,7 +5,7 @@
 Two processes train a perceptron on the digits, with the same sizes, batches and number of steps. Gradients are averaged
 by one all-reduce or by DistributedDataParallel. The script's processes are as torchrun starts them: one thread each,
 free to run on any core. Both take turns, and each pair gives a ratio of seconds per step; set-up is not timed.
-With `--busy`, two other programs compute all the while.
+With `--busy`, two other programs compute all the while, and it takes about ten minutes.
 """
 
 import argparse

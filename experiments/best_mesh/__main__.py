@@ -22,6 +22,7 @@ COMMON = (
     "hardware.protocol.algorithms={all_reduce: pipelined_ring}",  # ranks of a tree are not alike
     "hardware.network.inside_bandwidth_bytes_per_s=4.5e11",  # from the data sheet
     "hardware.protocol.inside_bytes_per_s=null",  # wire protocols are chosen by size alone
+    "hardware.protocol.device_share=0",  # communication that is hidden costs nothing
     f"hardware.num_workers={DEVICES}",
     "problem=transformer_70b",
     f"problem.samples={GLOBAL_BATCH}",
