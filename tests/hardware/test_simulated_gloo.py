@@ -105,6 +105,14 @@ def test_a_broadcast_sends_to_all_children_at_once(num_ranks):
     assert max(ends) == pytest.approx((k + 1) * ALPHA + k * (k + 1) / 2 * PAYLOAD / BANDWIDTH, rel=1e-9)
 
 
+def test_a_reduce_sends_one_segment_while_another_is_under_way():
+    """Four real hosts took 191 ms for 1 MiB at 100 Mb/s and 10 ms; whole parts in turn would take 214."""
+    network = Switch({}, {}, 0.01, 1.25e7)
+    plan = replace(GLOO, efficiency=0.941).plan("reduce", network.hosts(4), 2**20, 0, None)
+    ((ends,), _) = carried(network, 4, [(0.0, plan, range(4))], shortcuts=True)
+    assert max(ends) == pytest.approx(0.191, rel=0.03)
+
+
 WINDOW = replace(GLOO, window_bytes=3 * 2**20)
 
 

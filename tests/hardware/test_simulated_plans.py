@@ -241,7 +241,7 @@ def test_roots_give_and_get(num_ranks, root):
             plan = Gloo({kind: name}, 1e7, 2, 2, 0.0, 0.0, 1.0).plan(kind, hosts, PAYLOAD, root, None)
             begin = [{"it"} if rank == root else set() for rank in range(num_ranks)]
             assert knowledge(plan, begin) == [{"it"}] * num_ranks
-    for kind, name in product(("reduce", "gather"), ("tree", "ring", "direct", "pipelined_ring")):
+    for kind, name in product(("reduce", "gather"), ("tree", "ring", "segmented_ring", "direct", "pipelined_ring")):
         if name in ALGORITHMS[kind]:
             plan = Gloo({kind: name}, 1e7, 2, 2, 0.0, 0.0, 1.0).plan(kind, hosts, PAYLOAD, root, None)
             assert knowledge(plan, [{rank} for rank in range(num_ranks)])[root] == everyone

@@ -90,6 +90,9 @@ ALGORITHMS: dict[str, dict[str, Maker]] = {
         "ring": lambda p, n, request: plans.one_by_one(
             p, plans.ring_all_gather(p, n), plans.direct_gather(p, n, request.root)
         ),
+        "segmented_ring": lambda p, n, request: plans.then_gathered(
+            request.pipelined(plans.ring_all_gather(p, n)), n, request.root
+        ),
         "pipelined_ring": lambda p, n, request: request.along(chains.reduce),
     },
     "gather": {

@@ -177,6 +177,12 @@ def pipelined(ring: Plan, segments: int, in_flight: int) -> Plan:
     return replace(ring, rounds=rounds, depth=in_flight)
 
 
+def then_gathered(ring: Plan, payload_bytes: float, root: int) -> Plan:
+    """Return the plan of a pipelined reduce-scatter, after which all ranks send their parts to the root at once."""
+    drained = ((step(()), ring.depth - 1),) if ring.rounds and ring.depth > 1 else ()  # the last segments arrive
+    return replace(ring, rounds=(*ring.rounds, *drained, *direct_gather(ring.num_ranks, payload_bytes, root).rounds))
+
+
 def switched_all_reduce(num_ranks: int, payload_bytes: float) -> Plan:
     """Return the plan in which every rank sends its whole tensor to a switch that sums, and receives the sum.
 

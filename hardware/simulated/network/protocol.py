@@ -109,7 +109,8 @@ class Gloo(Protocol):
 
     Its default all-reduce is a ring in segments of at most 1 MiB, with at least two segments for a rank's part and two
     in flight. Its all-gather is a ring in halves, both in flight. c10d implements its reduce-scatter by an all-reduce.
-    In a broadcast every rank sends to all its children at once.
+    Its reduce is the first half of the all-reduce, then a gather (gloo/reduce.cc). In a broadcast every rank sends to
+    all its children at once.
 
     A message is a rendezvous (gloo/transport/tcp/pair.cc): the sender transmits once the receiver's notice has arrived.
     So a message takes two latencies if both sides begin together, and one if its receive was posted long before. If the
@@ -162,7 +163,7 @@ class Gloo(Protocol):
         "all_gather": "halved_ring",
         "reduce_scatter": "all_reduce",
         "broadcast": "tree_at_once",
-        "reduce": "ring",
+        "reduce": "segmented_ring",
     }
 
     @property
