@@ -1,9 +1,12 @@
 """Handles signals in the process that runs workers."""
 
+import os
 import signal
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from multiprocessing.connection import wait
+from multiprocessing.process import BaseProcess
 from types import FrameType
 from typing import Any
 
@@ -58,3 +61,32 @@ def _handled(by: Any) -> Iterator[None]:
     finally:
         for number, handler in before.items():
             signal.signal(number, handler or signal.SIG_DFL)
+
+
+@contextmanager
+def suspending(processes: Sequence[BaseProcess]) -> Iterator[None]:
+    """Let Ctrl-Z in this block stop some processes too, until this one continues; they may have left its terminal."""
+    if threading.current_thread() is not threading.main_thread() or signal.getsignal(signal.SIGTSTP) != signal.SIG_DFL:
+        yield
+        return
+
+    def tell(number: int) -> None:
+        for process in processes:
+            if process.pid and not wait([process.sentinel], 0):
+                with suppress(ProcessLookupError):
+                    os.kill(process.pid, number)
+
+    def suspend(*_: object) -> None:
+        tell(signal.SIGSTOP)
+        signal.signal(signal.SIGTSTP, signal.SIG_DFL)
+        try:
+            signal.raise_signal(signal.SIGTSTP)  # returns when this process continues
+        finally:
+            signal.signal(signal.SIGTSTP, suspend)
+            tell(signal.SIGCONT)
+
+    signal.signal(signal.SIGTSTP, suspend)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTSTP, signal.SIG_DFL)

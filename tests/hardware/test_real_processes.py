@@ -269,11 +269,14 @@ def test_a_parent_that_is_ended_leaves_nobody(tmp_path, temporary, how):
     command = [sys.executable, "-c", PARENT]
     with started(command, env=environment, stderr=subprocess.PIPE, start_new_session=True) as parent:
         wait_for(lambda: pids.exists() and len(pids.read_text().split()) == 2)
-        shared = shared_by(session(parent.pid), {f"{SHARED}{name}" for name in os.listdir(SHARED)})
+        leaders = [parent.pid, *map(int, pids.read_text().split())]  # workers on crowded cores begin sessions
+        shared = shared_by(
+            [pid for leader in leaders for pid in session(leader)], {f"{SHARED}{name}" for name in os.listdir(SHARED)}
+        )
         parent.send_signal(how)
         parent.wait(PATIENCE_S)
     assert parent.returncode == {signal.SIGKILL: -9, signal.SIGTERM: -2, signal.SIGINT: -2}[how]
-    wait_for(lambda: not session(parent.pid))
+    wait_for(lambda: not any(map(session, leaders)))
     assert shared == set()  # what has no name cannot stay
     assert list(temporary.iterdir()) == []
 

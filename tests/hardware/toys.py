@@ -19,6 +19,7 @@ from torch import nn
 from algorithms.base import Algorithm
 from algorithms.flat import flat_parameters
 from hardware.real.machine import RealMachine
+from hardware.real.workers import gloo_threads
 from harness.contract.program import Program
 from harness.data import Partitioned
 from harness.kernels.access import COORDINATES, MUTEX, SPIN, TICKET, Access, lock_words, open_mutex
@@ -234,6 +235,16 @@ class Endless(Averaging):
                 pids.write(f"{os.getpid()}\n")
         while step == 2:
             dist.barrier()
+
+
+@dataclass(frozen=True)
+class Crowded(Endless):
+    """Finds that other programs keep its core busy."""
+
+    def train(self, worker, problem):
+        os.nice = lambda increment: 0  # also if the tests run under nice
+        gloo_threads.are_others_busy = lambda *seconds: True
+        super().train(worker, problem)
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,8 @@ core but interrupt nobody. SCHED_IDLE would do as well, but such threads starve 
 interrupt nobody, the worker gives way to them where others may be waiting for their work.
 
 If other programs keep the core busy, a thread that may not interrupt them waits for milliseconds at every message. The
-threads then get the normal policy back, and both they and the worker may run on other cores, as without pinning.
+threads then get the normal policy back, with the shortest time slice, so that they run soon and spin briefly. Both they
+and the worker may run on other cores, and the worker gets as large a share of them as under torchrun.
 `experiments/benchmarks/overhead.py` measures both cases.
 """
 
@@ -16,6 +17,8 @@ import threading
 import time
 from contextlib import suppress
 from pathlib import Path
+
+from hardware.real.cores import scheduling
 
 NAMES = ("gloo_tcp_loop", "pt_gloo_runloop")  # as torch 2.13 names them
 LOOK_EVERY_S = 0.5
@@ -63,11 +66,11 @@ def arrange_new() -> None:
 
 def place(policy: int, cpus: set[int]) -> int:
     """Give gloo's threads in this process a scheduling policy and CPUs, and return how many threads there are."""
-    found = 0
+    found, slice_ns = 0, scheduling.SHORTEST_SLICE_NS if policy == os.SCHED_OTHER else 0
     for task in Path("/proc/self/task").iterdir():
         try:
             if (task / "comm").read_text().strip() in NAMES:
-                os.sched_setscheduler(int(task.name), policy, os.sched_param(0))
+                scheduling.set_policy(int(task.name), policy, slice_ns)
                 os.sched_setaffinity(int(task.name), cpus)
                 found += 1
         except OSError:  # the thread has ended, or this system does not allow it
@@ -112,6 +115,8 @@ def _adapt(cpus: set[int], everywhere: set[int], worker: threading.Thread) -> No
 
 def _suit(is_crowded: bool, cpus: set[int], everywhere: set[int]) -> None:
     """Arrange gloo's threads for a core that is crowded, or the worker's own."""
+    if is_crowded:
+        scheduling.claim_own_share()
     policy, allowed = (os.SCHED_OTHER, everywhere) if is_crowded else (os.SCHED_BATCH, cpus)
     _arrange(policy, allowed, gives_way=not is_crowded)
 

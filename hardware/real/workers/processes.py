@@ -22,7 +22,7 @@ from hardware.real.cores import simd
 from hardware.real.cores.placement import tensor_over
 from hardware.real.cores.segment import Segment
 from hardware.real.interruptible import interruptible
-from hardware.real.signals import deaf, terminable
+from hardware.real.signals import deaf, suspending, terminable
 from hardware.real.timing.breakdown import shares_of
 from hardware.real.timing.counters import SharedCounters, processed
 from hardware.real.workers import worker_process
@@ -102,12 +102,13 @@ class _Parent:
     def listen(self, progress: Callable[[int], None]) -> None:
         """Serve the workers until all have ended or one has failed."""
         due_s = time.perf_counter() + PROGRESS_S
-        while not self._failures and len(self._ended) < self._crew.num_workers:
-            self._serve(due_s - time.perf_counter())
-            if time.perf_counter() >= due_s:
-                progress(processed(self._counters))
-                self._look_for_stopped(STOPPED_LOOKS)
-                due_s = time.perf_counter() + PROGRESS_S
+        with suspending(self._processes):
+            while not self._failures and len(self._ended) < self._crew.num_workers:
+                self._serve(due_s - time.perf_counter())
+                if time.perf_counter() >= due_s:
+                    progress(processed(self._counters))
+                    self._look_for_stopped(STOPPED_LOOKS)
+                    due_s = time.perf_counter() + PROGRESS_S
         settled_s = time.perf_counter() + SETTLE_S
         while self._failures and self._open and time.perf_counter() < settled_s:
             self._serve(settled_s - time.perf_counter())

@@ -1,0 +1,51 @@
+"""Workers that find their cores crowded begin sessions of their own, and still follow their terminal."""
+
+import os
+import signal
+import sys
+from pathlib import Path
+
+from patience import started, wait_for
+
+from hardware.real.cores import scheduling
+
+PARENT = """
+import signal
+signal.signal(signal.SIGTSTP, signal.SIG_DFL)  # as in a terminal
+from tests.hardware.toys import Crowded, machine, no_progress, program
+machine(1).execute(program(Crowded), no_progress)
+"""
+
+
+def state(pid):
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+    except OSError:
+        return "Z"
+
+
+def test_a_worker_with_its_own_session_stops_continues_and_ends_with_its_parent(tmp_path):
+    pids = tmp_path / "pids"
+    with started([sys.executable, "-c", PARENT], env={**os.environ, "TOY_PIDS": str(pids)}, process_group=0) as parent:
+        wait_for(lambda: pids.exists() and pids.read_text().split())
+        worker = int(pids.read_text())
+        wait_for(lambda: os.getsid(worker) == worker)
+        os.killpg(parent.pid, signal.SIGTSTP)
+        wait_for(lambda: state(worker) == state(parent.pid) == "T")
+        os.killpg(parent.pid, signal.SIGCONT)
+        wait_for(lambda: state(worker) in "RS")
+        assert parent.poll() is None
+        os.killpg(parent.pid, signal.SIGTSTP)
+        wait_for(lambda: state(worker) == "T")
+        os.killpg(parent.pid, signal.SIGKILL)
+        wait_for(lambda: state(worker) == "Z")
+
+
+def test_a_process_that_the_user_started_and_one_under_nice_keep_their_session(monkeypatch):
+    begun = []
+    monkeypatch.setattr(os, "setsid", lambda: begun.append(1))
+    for parent, niceness, sessions in ((None, 0, 0), ("one", 10, 0), ("one", 0, 1)):
+        monkeypatch.setattr(scheduling.multiprocessing, "parent_process", lambda parent=parent: parent)
+        monkeypatch.setattr(os, "nice", lambda increment, niceness=niceness: niceness)
+        scheduling.claim_own_share()
+        assert len(begun) == sessions
