@@ -276,10 +276,10 @@ def calibrated() -> list[Hardware]:
     """Return models of this machine in its present state, with one worker and with two."""
     topology = read_topology()
     machine = "sim_cpu" if topology.num_sockets == 1 else "sim_numa2"
-    chosen = ("hardware/memory=here", "hardware/compute=here")
+    chosen = ("hardware/memory=present", "hardware/compute=present")
     with tempfile.TemporaryDirectory() as folder:
         found = [*memory.constants(topology), *core.constants(topology.cores[0].cpus[0])]
-        files.write(Path(folder), "here", "this machine", found)
+        files.write(Path(folder), "present", "this machine", found)
         return [hardware_of(machine, count, *chosen, config_dir=Path(folder)) for count in (1, 2)]
 
 
