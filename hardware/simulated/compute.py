@@ -12,11 +12,12 @@ import torch
 from typing_extensions import override
 
 from hardware.simulated import phases
+from hardware.simulated.counts import rows
+from hardware.simulated.counts.flops import LINEAR_ALGEBRA, allows_tf32, counted, product_flops
+from hardware.simulated.counts.operands import nbytes, tensors, tensors_read, tensors_written
 from hardware.simulated.gpu import Gpu
 from hardware.simulated.pace import drawn
-from hardware.simulated.torch_backend.flops import LINEAR_ALGEBRA, allows_tf32, counted, product_flops
 from hardware.simulated.torch_backend.metering import Meter, Reader
-from hardware.simulated.torch_backend.operands import nbytes, tensors, tensors_read, tensors_written
 from hardware.simulated.torch_backend.operators import ALLOCATE, MOVE, PICK
 from harness.errors import UserError, require
 from harness.kernels.base import Kernel
@@ -123,7 +124,7 @@ class Roofline(Compute):
 
     (Williams, Waterman, Patterson, CACM 2009.)
 
-    Flops come from torch's flop counter or from `torch_backend/flops.py`; other operators have one per element of the
+    Flops come from torch's flop counter or from `counts/flops.py`; other operators have one per element of the
     largest tensor. Integers, booleans and operators that only move values have none, and causal attention has half,
     since it skips what is masked.
 
@@ -164,6 +165,8 @@ class Roofline(Compute):
             others.
         operator_byte_s: by torch's name of an operator, the extra seconds for each byte that it reads or writes, as
             when a product rearranges its operands before it computes.
+        operator_row_s: the extra seconds for each row of an operator, by its name, or by "elementwise" for all
+            elementwise operators and copies; see `counts/rows.py`.
         view_s: time to make a view of a tensor.
         cached_bytes_per_s: by size in bytes, the bandwidth of operators whose tensors have at most this size together,
             since they fit into a cache; larger ones get `memory_bytes_per_s`.
@@ -194,6 +197,7 @@ class Roofline(Compute):
     warm_up_s: NonNegative = 0.0
     operator_byte_s: dict[str, NonNegative] = field(default_factory=dict)
     view_s: NonNegative = 0.0
+    operator_row_s: dict[str, NonNegative] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -258,6 +262,8 @@ class Roofline(Compute):
             moved += min(nbytes(stored), nbytes(tensors(inputs[:1])))
         move_s = moved / self._bytes_per_s(moved)
         extra_s = self.kernel_latency_s + moved * self.operator_byte_s.get(name, 0.0)
+        if self.operator_row_s and (row_s := self.operator_row_s.get(rows.kind(operator))):
+            extra_s += row_s * rows.count(operator, inputs, output)
         dtype = next((tensor.dtype for tensor in stored.values() if tensor.dtype.is_floating_point), None)
         if dtype is None or name in PICK or name in MOVE:
             return extra_s + move_s

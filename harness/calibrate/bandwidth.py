@@ -2,32 +2,30 @@
 
 import time
 from collections.abc import Iterator, Sequence
-from functools import partial
 from threading import Barrier
 
 import torch
 
 from harness.calibrate import probes
-from harness.calibrate.constant import Constant, repeated
-from harness.calibrate.core import usual_s
+from harness.calibrate.constant import Constant
+from harness.calibrate.core import warm_s
 from harness.calibrate.memory import cache_size
 
-REPETITIONS = 5
 LEVELS = {2: "second", 3: "third"}  # of caches
 AT_LEAST = 1 << 22  # numbers to move for one measured time
 LARGE, PASSES = 1 << 25, 8  # numbers of all cores together, and passes of each core over its own
 
 
 def constants(cpus: Sequence[int]) -> Iterator[Constant]:
-    """Measure `cached_bytes_per_s` and `host_bytes_per_s`.
+    """Measure `cached_bytes_per_s` and `host_bytes_per_s` once.
 
     Args:
         cpus: a hardware thread of each core.
     """
     for level, name in LEVELS.items():
         if size := cache_size(cpus[0], level):
-            yield from repeated(partial(_cached, cpus[0], size, name), REPETITIONS)
-    yield from repeated(partial(_together, cpus), REPETITIONS)
+            yield from _cached(cpus[0], size, name)
+    yield from _together(cpus)
 
 
 def _cached(cpu: int, size: int, name: str) -> Iterator[Constant]:
@@ -45,7 +43,7 @@ def _negative_s(length: int) -> float:
     torch.set_num_threads(1)
     numbers, times = torch.ones(length), min(1000, -(-AT_LEAST // length))
     result = torch.empty_like(numbers)
-    return usual_s(lambda: [torch.neg(numbers, out=result) for _ in range(times)]) / times
+    return warm_s(lambda: [torch.neg(numbers, out=result) for _ in range(times)]) / times
 
 
 def _together(cpus: Sequence[int]) -> Iterator[Constant]:

@@ -21,7 +21,7 @@ from harness.problems.synthetic import sparse_rows
 SAMPLES, FEATURES, NONZEROS = 200_000, 47_236, 75.0  # rows of 120 MB, a model of 189 KB
 FEWER = 40_000  # samples, for models that are larger than a cache
 CHUNK = 8192  # samples in a call, as in a usual run
-TRIALS, ROUNDS, REPETITIONS = 3, 7, 15
+TRIALS, REPETITIONS = 3, 15
 SIDE = 1024  # rows and columns of the matrices whose product is timed
 LITTLE, LITTLES = 8, 2000  # numbers of the smallest operator, and how many of them are timed
 LARGE = 1 << 25  # numbers of the largest
@@ -33,7 +33,7 @@ def constants(cpu: int) -> Iterator[Constant]:
     Yields:
         the constants of Roofline, then those of SharedMemory.
     """
-    yield from peaks(cpu)
+    yield from repeated(partial(peaks, cpu), TRIALS)
     yield from repeated(kernels(cpu), REPETITIONS)
 
 
@@ -61,13 +61,13 @@ def _operators() -> Iterator[Constant]:
         for dtype in (torch.float32, torch.float64):
             matrix = torch.randn(SIDE, SIDE, dtype=dtype)
             name = str(dtype).removeprefix("torch.")
-            flops = 2 * SIDE**3 / usual_s(partial(torch.mm, matrix, matrix))
+            flops = 2 * SIDE**3 / warm_s(partial(torch.mm, matrix, matrix))
             yield Constant(f"flops_per_s.{name}", flops, f"a product of matrices of {SIDE} x {SIDE}")
         large = torch.ones(LARGE)
-        moved = 2 * LARGE * 4 / usual_s(lambda: torch.neg(large, out=large))
+        moved = 2 * LARGE * 4 / warm_s(lambda: torch.neg(large, out=large))
         yield Constant("memory_bytes_per_s", moved, f"the negative of {LARGE >> 20} M numbers, in place")
         little = torch.ones(LITTLE)
-        each_s = usual_s(lambda: [torch.neg(little) for _ in range(LITTLES)]) / LITTLES
+        each_s = warm_s(lambda: [torch.neg(little) for _ in range(LITTLES)]) / LITTLES
         yield Constant("operator_overhead_s", each_s, f"the negative of {LITTLE} numbers")
     finally:
         torch.set_num_threads(threads)
@@ -147,11 +147,9 @@ def _pass_s(kernel: SparseLinearKernel, order: torch.Tensor, access: Access) -> 
     return time.perf_counter() - begin_s
 
 
-def usual_s(call: Callable[[], object]) -> float:
-    """Return the seconds of a call: a low quantile of a few."""
-    times = []
-    for _ in range(ROUNDS):
-        begin_s = time.perf_counter()
-        call()
-        times.append(time.perf_counter() - begin_s)
-    return float(np.quantile(times[1:], LOW))
+def warm_s(call: Callable[[], object]) -> float:
+    """Return the seconds of a call that has been made before."""
+    call()
+    begin_s = time.perf_counter()
+    call()
+    return time.perf_counter() - begin_s

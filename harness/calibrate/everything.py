@@ -3,12 +3,11 @@
 import datetime
 import fcntl
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from hardware.real.machine import RealMachine
-from hardware.simulated.compute import Roofline
-from harness.calibrate import bandwidth, core, files, kept, memory, twins
+from harness.calibrate import files, kept, memory, twins
 from harness.calibrate.constant import Constant, warning
 from harness.calibrate.rounds import Rounds
 from harness.runner.progress import Progress
@@ -20,7 +19,7 @@ FITTING_S = 30.0  # that the fits take, roughly
 
 
 class Calibration:
-    """A calibration in progress. It begins with the sizes and peaks of the machine, in some seconds.
+    """A calibration in progress. It begins with the sizes of the machine, in some seconds.
 
     Attributes:
         rounds: measures all else, a round at a time.
@@ -28,16 +27,14 @@ class Calibration:
 
     def __init__(self) -> None:
         machine = twins.real(None)
-        cpus = [each.cpus[0] for each in machine.topology.cores]
-        first = *memory.layout(machine.topology), *seats(machine), *core.peaks(cpus[0]), *bandwidth.constants(cpus)
-        self._found = {each.name: each for each in first}  # of two with the same name, the later one counts
+        self._sizes = [*memory.layout(machine.topology), *seats(machine)]
         self.rounds = Rounds(machine.topology)
 
     def write(self) -> list[Constant]:
         """Fit the constants, write them to the file that `hardware=sim_here` reads, and return them."""
-        found = self._found | {each.name: each for each in self.rounds.constants(roofline(self._found))}
-        files.write_all(kept.path(), f"{kept.processor()}, measured {datetime.date.today()}", [*found.values()])
-        return [*found.values()]
+        found = self.rounds.constants(self._sizes)
+        files.write_all(kept.path(), f"{kept.processor()}, measured {datetime.date.today()}", found)
+        return found
 
 
 def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda constant: None) -> list[Constant]:
@@ -92,20 +89,3 @@ def seats(machine: RealMachine) -> Iterator[Constant]:
     sockets = 1 if workers % sockets else sockets
     how = f"for the {workers} workers of hardware=cpu"
     yield from (Constant(name, count, how) for name, count in zip(SEATS, (sockets, workers // sockets), strict=True))
-
-
-def roofline(found: Mapping[str, Constant]) -> Roofline:
-    """Return the model of a core with the peak and the bandwidths that were measured, and without overheads."""
-
-    def group(name: str) -> dict[str, float]:
-        return {key.partition(".")[2]: each.value for key, each in found.items() if key.startswith(f"{name}.")}
-
-    return Roofline(
-        jitter="none",
-        streams=False,
-        flops_per_s=group("flops_per_s"),
-        memory_bytes_per_s=found["memory_bytes_per_s"].value,
-        operator_overhead_s=0.0,
-        nonzero_s=None,
-        cached_bytes_per_s={float(size): rate for size, rate in group("cached_bytes_per_s").items()},
-    )

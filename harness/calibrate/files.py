@@ -162,8 +162,8 @@ def _line(constant: Constant, unit: str, name: str = "") -> str:
 
 def _mark(constant: Constant) -> str:
     """Return the spread of a constant's repetitions, and the error of its fit, in words."""
-    spread = "" if constant.spread is None else f"; half of the repetitions within {100 * constant.spread:.2g} %"
-    return spread + ("" if constant.misfit is None else f"; usually off by {100 * constant.misfit:.2g} %")
+    spread = "" if constant.spread is None else f"; half of the repetitions within {100 * constant.spread:.0f} %"
+    return spread + ("" if constant.misfit is None else f"; usually off by {100 * constant.misfit:.0f} %")
 
 
 def _text(value: float | bool) -> str:

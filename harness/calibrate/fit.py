@@ -10,14 +10,14 @@ from dataclasses import dataclass
 
 import numpy as np
 from scipy.optimize import least_squares
-from scipy.stats import trim_mean
 
 from harness.calibrate.constant import Constant, middle_half
 
 Seconds = Mapping[str, float]  # by case
 Model = Callable[[Mapping[str, float]], Seconds]  # from constants, by name
+Usual = Callable[[np.ndarray], np.ndarray]  # from times of shape (rounds, cases) to one time for each case
 
-TRIMMED = 0.2  # part of the rounds that is left out at each end of a case's times
+STALLED = 2.0  # factor of a case's median time that a round counts with at most
 NUDGE = 0.1  # change of a constant that gives its slopes, relative to a usual value
 NOTHING = 1e-3  # a constant that is no different from 0, relative to a usual value
 
@@ -54,8 +54,17 @@ class Fit:
             yield Constant(name, value, how, self.spreads[name], self.usual_error)
 
 
+def means(measured: np.ndarray) -> np.ndarray:
+    """Return the mean time of each case: a run lasts through a machine's slow moments as well as its quick ones."""
+    return np.minimum(measured, STALLED * np.median(measured, axis=0)).mean(axis=0)
+
+
 def fit(
-    rounds: Sequence[Seconds], model: Model, start: Mapping[str, float], most: Mapping[str, float] | None = None
+    rounds: Sequence[Seconds],
+    model: Model,
+    start: Mapping[str, float],
+    most: Mapping[str, float] | None = None,
+    usual: Usual = means,
 ) -> Fit:
     """Find the constants with which the model predicts the usual times of some rounds of measurements.
 
@@ -65,7 +74,7 @@ def fit(
         most: the upper limits of some constants.
     """
     names, cases, scale = [*start], [*model(start)], np.array([*start.values()])
-    measured = np.log([[each[case] for case in cases] for each in rounds])  # (rounds, cases)
+    measured = np.array([[each[case] for case in cases] for each in rounds])  # (rounds, cases)
     limits = np.array([(most or {}).get(name, np.inf) for name in names]) / scale
 
     def constants(at: np.ndarray) -> dict[str, float]:
@@ -77,7 +86,7 @@ def fit(
 
     found, *of_rounds = (
         least_squares(errors, np.ones(len(names)), bounds=(0.0, limits), args=(wanted,))
-        for wanted in (trim_mean(measured, TRIMMED), *measured)
+        for wanted in np.log([usual(measured), *measured])
     )
     apart = map(middle_half, np.transpose([each.x for each in of_rounds]))
     spreads = {

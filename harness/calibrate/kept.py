@@ -23,7 +23,7 @@ from harness.limits import cpu_quota
 from harness.problems import datasets
 
 VARIABLE = "TWINCLOCK_CALIBRATION"
-FORMAT = 5  # increase it when earlier files lack a constant, or when workers have become faster
+FORMAT = 6  # increase it when earlier files lack a constant, or when workers have become faster
 REFERENCE = "${calibrated:"  # how settings refer to the constants
 
 

@@ -1,11 +1,12 @@
 """Times loops on workers, real or simulated, and fits constants so that both take equally long.
 
 The loops take turns in short blocks, so that what disturbs the machine for a while disturbs all of them alike. A time
-is the mean of all turns, interruptions included, as in any run.
+is the mean of all turns, interruptions included, on the worker that was the slowest in each block, as in any run.
 """
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from statistics import fmean
 from typing import ClassVar
 
 import torch
@@ -14,7 +15,7 @@ from typing_extensions import override
 from algorithms.base import Algorithm, Baseline
 from hardware.base import Hardware
 from harness.calibrate import twins
-from harness.calibrate.fit import Fit, Model, Seconds, fit, linear
+from harness.calibrate.fit import Fit, Model, Seconds, Usual, fit, linear, means
 from harness.problems.base import Problem
 from harness.samples.batch import Samples
 from harness.worker import Worker
@@ -74,7 +75,7 @@ class Loops(Algorithm):
         for turn in turns.values():
             for _ in range(length.first):
                 turn()
-        for _ in range(length.blocks):
+        for block in range(length.blocks):
             for case, turn in turns.items():
                 worker.meet()
                 for _ in range(length.untimed):
@@ -82,18 +83,23 @@ class Loops(Algorithm):
                 begin_s = worker.clock.now()
                 for _ in range(length.timed):
                     turn()
-                worker.measure(case, (worker.clock.now() - begin_s) / length.timed)
+                worker.measure(f"{case}, block {block}", (worker.clock.now() - begin_s) / length.timed)
 
 
 def seconds(machine: Hardware, loops: Mapping[str, Loop]) -> dict[str, float]:
     """Return the mean seconds of a turn of each loop on the workers of a machine."""
     algorithm = Loops(1.0, BATCH, loops, REAL if machine.kind == "real" else SIMULATED)
     found = twins.measured(machine, algorithm, twins.small_network(0, 1), ENDLESS)
-    return {case: found[f"{case}_mean"] for case in loops}
+    blocks = range(algorithm.length.blocks)
+    return {case: fmean(found[f"{case}, block {block}_max"] for block in blocks) for case in loops}
 
 
 def fitted(
-    rounds: Sequence[Seconds], simulated: Model, guess: Mapping[str, float], most: Mapping[str, float] | None = None
+    rounds: Sequence[Seconds],
+    simulated: Model,
+    guess: Mapping[str, float],
+    most: Mapping[str, float] | None = None,
+    usual: Usual = means,
 ) -> Fit:
     """Find the constants with which simulated loops take as long as some rounds of real ones.
 
@@ -104,6 +110,6 @@ def fitted(
     """
     constants = guess
     for _ in range(PASSES):
-        found = fit(rounds, linear(simulated, constants, guess), guess, most)
+        found = fit(rounds, linear(simulated, constants, guess), guess, most, usual)
         constants = found.constants
     return found

@@ -24,7 +24,9 @@ from harness.worker import Worker
 
 DENSE = ((8, 24), (24, 96), (24, 384), (384, 48), (256, 256))  # samples and features
 IMAGES = ((4, 4, 6), (24, 12, 6), (16, 12, 16), (8, 48, 16))  # samples, channels, and pixels of a side
-SEQUENCES = ((2, 8, 8), (12, 24, 12), (4, 96, 16), (2, 128, 48))  # samples, positions, and features of a head
+# samples, positions, and features of a head
+SEQUENCES = ((2, 8, 8), (12, 24, 12), (8, 48, 6), (6, 16, 64), (4, 96, 16), (2, 128, 48))
+SLICES = ((2, 6, 6), (512, 6, 3), (512, 3, 6), (64, 12, 24), (16, 6, 384))  # shapes
 VECTORS = (512, 16_384, 262_144)  # numbers
 HEADS = 4
 UNTIMED, TIMED = 2, 4  # repetitions of a pass in a round
@@ -96,13 +98,14 @@ class Repeating(Algorithm):
             with torch.no_grad():
                 timed = [[call.timed() for call in calls.values()] for _ in range(UNTIMED + TIMED)][UNTIMED:]
             for case, mean_s in zip(calls, np.mean(timed, axis=0).tolist(), strict=True):
-                worker.measure(case, mean_s)
+                worker.measure(f"{case} on {worker.rank}", mean_s)
 
 
 def seconds(passes: Sequence[Pass]) -> dict[str, float]:
-    """Return the mean seconds of each call on two workers of this machine, which compute at the same time."""
+    """Return the mean seconds of each call, on the slower of two workers that compute at the same time."""
     found = twins.measured(twins.real(2), Repeating(1.0, 1), twins.small_network(0, 1))
-    return {case: found[f"{case}_mean"] for calls in passes for case in calls}
+    workers = [{case: found[f"{case} on {rank}_mean"] for calls in passes for case in calls} for rank in range(2)]
+    return max(workers, key=lambda times: sum(times.values()))
 
 
 def _runs() -> Iterator[Callable[[], None]]:
@@ -110,6 +113,8 @@ def _runs() -> Iterator[Callable[[], None]]:
         yield partial(_pass, layer, inputs, torch.arange(len(inputs)), torch.zeros(len(inputs), dtype=torch.int64))
     for length in VECTORS:
         yield partial(_arithmetic, torch.randn(length), torch.randn(length))
+    for outer, inner, length in SLICES:
+        yield partial(_sliced, torch.randn(outer, inner, 2 * length)[..., :length], torch.randn(outer, 1, length))
 
 
 def _pass(layer: nn.Module, inputs: torch.Tensor, samples: torch.Tensor, classes: torch.Tensor) -> None:
@@ -124,6 +129,11 @@ def _arithmetic(weights: torch.Tensor, gradient: torch.Tensor) -> None:
     torch.multinomial(torch.ones(4), 1)
     torch.randn(weights.shape)
     torch.rand(weights.shape).normal_().uniform_().bernoulli_()
+
+
+def _sliced(part: torch.Tensor, broadcast: torch.Tensor) -> None:
+    """Compute with a tensor whose rows lie apart."""
+    torch.cat([part * broadcast, part + broadcast, part.contiguous()], dim=-1)
 
 
 def _layers() -> Iterator[tuple[nn.Module, torch.Tensor]]:

@@ -1,4 +1,4 @@
-"""Finds how torch's operators differ from a plain one: in their time to begin, for each flop, and for each byte."""
+"""Finds how torch's operators differ from a plain one: in their time to begin, and for each flop, byte and row."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -8,7 +8,8 @@ from functools import partial
 import numpy as np
 
 from hardware.simulated.compute import Roofline
-from hardware.simulated.torch_backend.flops import counted
+from hardware.simulated.counts import rows
+from hardware.simulated.counts.flops import counted
 from harness.calibrate.constant import Constant
 from harness.calibrate.fit import Seconds, fit
 from harness.calibrate.operator_calls import Call, Pass
@@ -18,7 +19,9 @@ MATTERS = 0.5  # part of the usual launch by which one must be longer to be wort
 NOTICED = 0.05  # part of a call's time that is worth a constant
 LARGE_BYTES = 32_768  # that some call of an operator must move, or all its time counts as launch
 FAST = 1e30  # a rate at which the time is practically zero
-PLAIN = {"efficiency": 1.0, "byte_s": 0.0}
+PLAIN = {"efficiency": 1.0, "byte_s": 0.0, "row_s": 0.0}
+ALONG_ROWS = ("attention", "softmax", "layer_norm")  # parts of the names of operators with a cost of their own for rows
+ROW_GUESS_S = 1e-8
 
 
 def fitted(rounds: Sequence[Seconds], passes: Sequence[Pass], compute: Roofline) -> Iterator[Constant]:
@@ -32,7 +35,14 @@ def fitted(rounds: Sequence[Seconds], passes: Sequence[Pass], compute: Roofline)
     for calls in passes:
         for case, call in calls.items():
             own[call.name][case] = call
-    costs = {name: _Cost(rounds, calls, compute) for name, calls in own.items()}
+    common = _Cost(rounds, own["mul"], compute, has_rows=True).found  # the elementwise operator with the most calls
+    of_row = next(each for each in common.described() if each.name == "row_s")
+    yield replace(of_row, name=f"operator_row_s.{rows.ELEMENTWISE}")
+    compute = replace(compute, operator_row_s={rows.ELEMENTWISE: of_row.value})
+    costs = {
+        name: _Cost(rounds, calls, compute, has_rows=any(part in name for part in ALONG_ROWS))
+        for name, calls in own.items()
+    }
     usual_s = float(np.quantile([cost.found.constants["launch_s"] for cost in costs.values()], USUAL))
     for name, cost in costs.items():
         constant = partial(Constant, misfit=cost.found.usual_error)
@@ -48,9 +58,16 @@ def fitted(rounds: Sequence[Seconds], passes: Sequence[Pass], compute: Roofline)
 
 
 class _Cost:
-    """The fitted time of an operator's calls. Only in products can flops and bytes be told apart."""
+    """The fitted time of an operator's calls. Only in products can flops and bytes be told apart.
 
-    def __init__(self, rounds: Sequence[Seconds], calls: Mapping[str, Call], compute: Roofline) -> None:
+    Args:
+        has_rows: whether the cost of a row is fitted too, instead of taken from `compute`.
+    """
+
+    def __init__(self, rounds: Sequence[Seconds], calls: Mapping[str, Call], compute: Roofline, has_rows: bool) -> None:
+        self._rows = {case: rows.count(call.operator, call.inputs, call.output) for case, call in calls.items()}
+        self._known_row_s = compute.operator_row_s.get(rows.kind(next(iter(calls.values())).operator), 0.0)
+        compute = replace(compute, operator_row_s={})
         moving = replace(compute, flops_per_s=dict.fromkeys(compute.flops_per_s, FAST))
         computing = replace(compute, memory_bytes_per_s=FAST, cached_bytes_per_s={})
         counting = replace(moving, memory_bytes_per_s=1.0, cached_bytes_per_s={})
@@ -60,6 +77,8 @@ class _Cost:
             guess["byte_s"] = 1e-10
         if any(counted(call.operator) for call in calls.values()):
             guess["efficiency"] = 0.5
+        if has_rows:
+            guess["row_s"] = ROW_GUESS_S
         self.found = fit(rounds, self._seconds, guess, most={"efficiency": 1.0})
 
     def is_noticed(self, field: str) -> bool:
@@ -69,7 +88,11 @@ class _Cost:
 
     def _seconds(self, costs: Mapping[str, float]) -> dict[str, float]:
         own = {**PLAIN, **costs}
+        row_s = self._known_row_s + own["row_s"]
         return {
-            case: own["launch_s"] + max(moved_s, computed_s / own["efficiency"]) + size_bytes * own["byte_s"]
+            case: own["launch_s"]
+            + max(moved_s, computed_s / own["efficiency"])
+            + size_bytes * own["byte_s"]
+            + self._rows[case] * row_s
             for case, (moved_s, computed_s, size_bytes) in self._work.items()
         }

@@ -4,12 +4,28 @@ A shared machine changes its speed from second to second. Constants that are dif
 these times were taken in the same seconds.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
+from typing import Any
 
 from hardware.real.cores.topology import Topology
 from hardware.simulated.compute import Roofline
-from harness.calibrate import core, loops, memory, messages, operator_calls, operators, steps, twins, waking
+from hardware.simulated.memory import SharedMemory
+from harness.calibrate import (
+    bandwidth,
+    core,
+    files,
+    loops,
+    memory,
+    messages,
+    operator_calls,
+    operators,
+    sharing,
+    steps,
+    twins,
+    waking,
+)
 from harness.calibrate.constant import Constant, Repetitions
 
 
@@ -25,6 +41,8 @@ class Rounds:
         cpus = [each.cpus[0] for each in topology.cores]
         self._crews, self._passes = messages.crews(len(cpus)), operator_calls.recorded()
         self._unfitted = [
+            Repetitions(partial(core.peaks, cpus[0])),
+            Repetitions(partial(bandwidth.constants, cpus)),
             Repetitions(partial(waking.found, twins.real(max(2, len(cpus))))),
             Repetitions(waking.answers),
             Repetitions(partial(memory.between_cores, topology)),
@@ -34,7 +52,7 @@ class Rounds:
 
     def measure(self) -> None:
         """Add a round, in a few seconds."""
-        times = operator_calls.seconds(self._passes)
+        times = operator_calls.seconds(self._passes) | sharing.seconds(twins.real(2))
         for crew in self._crews:
             of_steps = steps.cases({**steps.PLAIN, **steps.LIBRARIES}) if crew == 2 else {}
             times |= loops.seconds(twins.real(crew), of_steps | messages.cases(crew))
@@ -42,14 +60,15 @@ class Rounds:
         for repetitions in self._unfitted:
             repetitions.add()
 
-    def constants(self, compute: Roofline) -> Iterator[Constant]:
-        """Fit the constants in stages, each on a simulated machine that has those of the stages before.
+    def constants(self, sizes: Sequence[Constant]) -> list[Constant]:
+        """Fit the constants in stages, each on a simulated machine that has those of the stages before, and return all.
 
         Args:
-            compute: a core with its peak and its bandwidths.
+            sizes: the constants that are measured only once.
         """
-        for repetitions in self._unfitted:
-            yield from repetitions.constants()
+        unfitted = [each for repetitions in self._unfitted for each in repetitions.constants()]
+        found = {each.name: each for each in (*sizes, *unfitted)}  # of two with the same name, the later one counts
+        compute = _roofline(found)
         twin = twins.simulated(2, compute)
         stages: list[Callable[[], Iterator[Constant]]] = [
             lambda: operators.fitted(self.times, self._passes, compute),
@@ -58,6 +77,32 @@ class Rounds:
             lambda: steps.phases(self.times, twin),
         ]
         for stage in stages:
-            found = [*stage()]
-            twin = twins.changed(twin, {each.name: each.value for each in found})
-            yield from found
+            fitted = {each.name: each for each in stage()}
+            twin = twins.changed(twin, {name: each.value for name, each in fitted.items()})
+            found |= fitted
+        waits: dict[str, Any] = {name: found[name].value for name in files.MACHINE}
+        shared = sharing.fitted(self.times, replace(twin, memory=_memory(found), **waits))
+        return [*(found | {each.name: each for each in shared}).values()]
+
+
+def _roofline(found: Mapping[str, Constant]) -> Roofline:
+    """Return the model of a core with the peak and the bandwidths that were measured, and without overheads."""
+
+    def group(name: str) -> dict[str, float]:
+        return {key.partition(".")[2]: each.value for key, each in found.items() if key.startswith(f"{name}.")}
+
+    return Roofline(
+        jitter="none",
+        streams=False,
+        flops_per_s=group("flops_per_s"),
+        memory_bytes_per_s=found["memory_bytes_per_s"].value,
+        operator_overhead_s=0.0,
+        nonzero_s=found["nonzero_s"].value,
+        cached_bytes_per_s={float(size): rate for size, rate in group("cached_bytes_per_s").items()},
+    )
+
+
+def _memory(found: Mapping[str, Constant]) -> SharedMemory:
+    """Return the model of caches and locks that was measured, with room for two workers."""
+    fields: dict[str, Any] = {name: found[name].value for name in files.MEMORY} | {"cores_per_socket": 2}
+    return SharedMemory(**fields, pin_policy="spread", memory_policy="first_touch")

@@ -10,7 +10,7 @@ import torch
 from omegaconf import DictConfig, OmegaConf
 
 from algorithms.base import Algorithm
-from hardware.base import Hardware
+from hardware.base import Execution, Hardware
 from hardware.real.machine import RealMachine
 from hardware.simulated.compute import Compute, Fixed
 from hardware.simulated.machine import Simulated
@@ -29,10 +29,13 @@ FREE = Fixed("none", streams=False, seconds_per_sample=1e-12)  # for measurement
 
 def option(name: str, **changes: Any) -> Any:
     """Return the component of a YAML file of conf/, such as "problem/digits_mlp", with other values for some fields."""
-    node = OmegaConf.load(CONF / f"{name}.yaml")
+    group = name.rpartition("/")[0]
+    node = OmegaConf.merge(OmegaConf.load(CONF / f"{name}.yaml"), changes)
     assert isinstance(node, DictConfig)
-    component = build(node, name.partition("/")[0])
-    return replace(component, **changes)
+    for default in node.pop("defaults", ()):
+        for field, chosen in () if default == "_self_" else default.items():
+            node[field] = OmegaConf.load(CONF / group / field / f"{chosen}.yaml")
+    return build(node, group.partition("/")[0])
 
 
 def real(num_workers: int | None) -> RealMachine:
@@ -51,7 +54,7 @@ def _gloo() -> Protocol:
 
 
 def changed(machine: Simulated, constants: Mapping[str, float]) -> Simulated:
-    """Return a machine with other constants of its cores, network or protocol, by their `Constant.name`."""
+    """Return a machine with other constants of its cores, memory, network or protocol, by their `Constant.name`."""
     parts: dict[str, dict[str, Any]] = defaultdict(dict)
     for name, value in constants.items():
         part, field, *key = full_name(name).split(".")
@@ -61,7 +64,12 @@ def changed(machine: Simulated, constants: Mapping[str, float]) -> Simulated:
 
 
 def measured(machine: Hardware, algorithm: Algorithm, problem: Problem, samples: int = 1) -> dict[str, Any]:
-    """Run an algorithm, and return what it has measured and concluded.
+    """Run an algorithm, and return what it has measured and concluded."""
+    return executed(machine, algorithm, problem, samples).metrics
+
+
+def executed(machine: Hardware, algorithm: Algorithm, problem: Problem, samples: int) -> Execution:
+    """Run an algorithm on so many samples.
 
     Raises:
         TwinclockError: if the run failed.
@@ -70,7 +78,7 @@ def measured(machine: Hardware, algorithm: Algorithm, problem: Problem, samples:
     done = machine.execute(program, lambda samples: None)
     if done.failure is not None:
         raise done.failure
-    return done.metrics
+    return done
 
 
 @cache

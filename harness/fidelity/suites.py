@@ -30,6 +30,8 @@ class Case:
     @property
     def is_calibrated(self) -> bool:
         """Whether the calibration takes steps like these, though on models of other sizes."""
+        if self.algorithm == "hogwild":
+            return self.problem == ROWS
         return self.algorithm in CALIBRATED and self.problem in ("digits_mlp", ROWS) and WIDE not in self.settings
 
     @property

@@ -21,6 +21,7 @@ SPECIAL = {  # values that are not numbers to be doubled
     "compute.switch_efficiency": lambda before: None,  # the protocol's refers to it: test_simulated_machine
     "compute.operator_launch_s": {"mm": 1e-3},
     "compute.operator_efficiency": {"mm": 0.01},
+    "compute.operator_row_s": {"elementwise": 1e-6},
     "compute.operator_byte_s": {"mm": 1e-9},
     "compute.cached_bytes_per_s": {1e9: 1e6},
     "compute.host_bytes_per_s": 1e6,

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from hardware.simulated.compute import Roofline
-from harness.calibrate import loops, messages, operator_calls, operators, steps, twins, waking
+from harness.calibrate import loops, messages, operator_calls, operators, sharing, steps, twins, waking
 from harness.calibrate.fit import fit
 
 CORE = Roofline("none", False, {"float32": 1e11, "float64": 5e10}, 1e10, 7e-6, None, cached_bytes_per_s={1e6: 5e10})
@@ -56,6 +56,7 @@ def test_what_is_special_about_an_operator_is_found():
     passes = operator_calls.recorded()
     known = {"operator_launch_s.convolution": 2e-5, "operator_efficiency.convolution": 0.3}
     known |= {"operator_byte_s.gelu": 2e-10, "operator_byte_s.mm": 1e-10}
+    known |= {"operator_row_s.elementwise": 8e-9, "operator_row_s._log_softmax": 1e-7}
     core = twins.changed(MACHINE, known).compute
     measured = {
         case: core.operator_overhead_s + core.operator_launch_s.get(call.name, 0.0) + call.seconds(core)
@@ -63,6 +64,25 @@ def test_what_is_special_about_an_operator_is_found():
         for case, call in calls.items()
     }
     assert values(operators.fitted([measured], passes, CORE)) == pytest.approx(known, rel=EXACTLY)
+
+
+def test_the_overlap_of_lost_lines_is_found_from_kernels(monkeypatch):
+    monkeypatch.setattr(sharing, "SAMPLES", 1000)
+    machine = replace(twins.changed(MACHINE, {"nonzero_s": 2e-9}), memory=twins.option("hardware/memory/cascade_lake"))
+    known = {"outstanding_clashes": 4.0, "outstanding_atomics": 1.6}
+    measured = sharing.seconds(twins.changed(machine, known))
+    assert values(sharing.fitted([measured], machine)) == pytest.approx(known, rel=0.1)  # updates change their order
+
+
+def test_a_loop_takes_as_long_as_on_its_slowest_worker():
+    cases = steps.cases({"steps": steps.PLAIN["steps"]})
+    doubled = {case: 2 * seconds for case, seconds in loops.seconds(MACHINE, cases).items()}
+    assert loops.seconds(replace(MACHINE, stragglers={1: 2.0}), cases) == pytest.approx(doubled)
+
+
+def test_slow_rounds_count_but_a_stalled_one_only_as_twice_the_usual_time():
+    found = fit([{"step": seconds} for seconds in (1.0, 1.0, 1.0, 1.5, 100.0)], dict, {"step": 1.0})
+    assert found.constants["step"] == pytest.approx(1.3)
 
 
 def test_operators_of_all_kinds_of_layers_are_timed():

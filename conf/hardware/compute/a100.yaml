@@ -37,6 +37,7 @@ batch_overhead_s: 0.0                  # s that a batch takes beside its operato
 operator_launch_s: {}                  # s that operators take to begin beyond others, by torch's name: {convolution: 2.0e-5}
 operator_efficiency: {}                # share of flops_per_s that operators reach, by torch's name: {native_layer_norm: 0.1}
 operator_byte_s: {}                    # s that operators take longer for each byte that they read or write, by torch's name
+operator_row_s: {}                     # s that operators take longer for each row, by torch's name or "elementwise"; assumed: none
 view_s: 0.0                            # s to make a view of a tensor; contained in operator_overhead_s
 cached_bytes_per_s: {}                 # bytes/s of operators whose tensors have at most so many bytes together: {1.0e6: 1.0e11}
 host_bytes_per_s: null                 # bytes/s of all workers of a host together; null: each has its own memory

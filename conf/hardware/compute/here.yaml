@@ -23,6 +23,7 @@ batch_overhead_s: ${calibrated:compute.batch_overhead_s}        # s that a batch
 operator_launch_s: ${calibrated:compute.operator_launch_s,{}}   # s that operators take to begin beyond others, by torch's name
 operator_efficiency: ${calibrated:compute.operator_efficiency,{}}  # share of flops_per_s that operators reach, by torch's name
 operator_byte_s: ${calibrated:compute.operator_byte_s,{}}       # s that operators take longer for each byte that they read or write, by torch's name
+operator_row_s: ${calibrated:compute.operator_row_s,{}}         # s that operators take longer for each row, by torch's name or "elementwise"
 view_s: ${calibrated:compute.view_s,0.0}                        # s to make a view of a tensor
 cached_bytes_per_s: ${calibrated:compute.cached_bytes_per_s,{}}    # bytes/s of operators whose tensors have at most so many bytes together
 host_bytes_per_s: ${calibrated:compute.host_bytes_per_s}        # bytes/s of all cores together

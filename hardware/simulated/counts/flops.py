@@ -12,7 +12,7 @@ from typing import Any
 import torch
 from torch.utils.flop_counter import flop_registry
 
-from hardware.simulated.torch_backend.operands import shapes
+from hardware.simulated.counts.operands import shapes
 
 _aten = torch.ops.aten
 _COUNTED_AS = {  # operators that torch's counter only knows by another name

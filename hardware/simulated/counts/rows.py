@@ -1,0 +1,64 @@
+"""Counts the rows of an operator: how often a CPU begins its inner loop, which takes as long as dozens of numbers do.
+
+An elementwise operator joins dimensions as long as all its tensors have even strides across them (torch's
+`TensorIteratorBase::coalesce_dimensions`). Whole tensors are therefore one row, while slices and broadcast tensors may
+have many. Other operators, such as softmax and attention, go along the last dimension of their first argument.
+"""
+
+from collections.abc import Sequence
+from functools import cache, lru_cache
+from math import prod
+from typing import Any
+
+import torch
+
+ELEMENTWISE = "elementwise"
+_JOIN = ("cat", "stack")
+_COPY = ("_to_copy", "clone", "copy_", *_JOIN)
+
+Layout = tuple[Sequence[int], Sequence[int]]  # shape and strides
+
+
+@cache
+def kind(operator: Any) -> str:
+    """Return `ELEMENTWISE` for elementwise operators and copies, and torch's name for others."""
+    name = operator.overloadpacket.__name__
+    return ELEMENTWISE if torch.Tag.pointwise in operator.tags or name in _COPY else name
+
+
+def count(operator: Any, inputs: tuple, output: Any) -> int:
+    """Return the rows of a call; 0 if it has no dense tensors."""
+    dense = [each for each in inputs if _is_dense(each)]
+    if kind(operator) != ELEMENTWISE:
+        return prod(dense[0].shape[:-1]) if dense else 0
+    if not _is_dense(output):
+        return 0
+    if operator.overloadpacket.__name__ not in _JOIN:
+        return _of(*[(each.shape, each.stride()) for each in (output, *dense)])
+    parts, strides = [part for part in inputs[0] if part.numel()], [*output.stride()]
+    if operator.overloadpacket.__name__ == "stack":
+        del strides[inputs[1] if len(inputs) > 1 else 0]
+    return sum(_of((part.shape, tuple(strides)), (part.shape, part.stride())) for part in parts)
+
+
+def _is_dense(value: Any) -> bool:
+    return isinstance(value, torch.Tensor) and value.layout is torch.strided and not value.is_nested
+
+
+@lru_cache(4096)
+def _of(output: Layout, *inputs: Layout) -> int:
+    """Return the rows of an elementwise operator, which goes through its output in the order of memory."""
+    shape, strides = output
+    dimensions = sorted((each for each in range(-len(shape), 0) if shape[each] > 1), key=lambda each: strides[each])
+    length = 1
+    for dimension in dimensions:
+        if any(_stride(each, dimension) != length * _stride(each, dimensions[0]) for each in (output, *inputs)):
+            break
+        length *= shape[dimension]
+    return prod(shape) // length
+
+
+def _stride(layout: Layout, dimension: int) -> int:
+    """Return the stride of a dimension that is counted from the end; 0 if the tensor is broadcast along it."""
+    shape, strides = layout
+    return strides[dimension] if -dimension <= len(shape) and shape[dimension] > 1 else 0
