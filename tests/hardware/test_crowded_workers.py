@@ -1,10 +1,12 @@
 """Workers that find their cores crowded begin sessions of their own, and still follow their terminal."""
 
 import os
+import re
 import signal
 import sys
 from pathlib import Path
 
+import pytest
 from patience import started, wait_for
 
 from hardware.real.cores import scheduling
@@ -39,6 +41,22 @@ def test_a_worker_with_its_own_session_stops_continues_and_ends_with_its_parent(
         wait_for(lambda: state(worker) == "T")
         os.killpg(parent.pid, signal.SIGKILL)
         wait_for(lambda: state(worker) == "Z")
+
+
+def slice_ns():
+    file = Path("/proc/thread-self/sched")
+    found = re.search(r"se\.slice +: +(\d+)", file.read_text()) if file.exists() else None
+    is_settable = [*map(int, re.findall(r"\d+", os.uname().release)[:2])] >= [6, 12]
+    return int(found[1]) if found and is_settable else None
+
+
+@pytest.mark.skipif(slice_ns() is None, reason="needs a kernel that lets threads choose their slices")
+def test_an_urgent_thread_has_the_shortest_slice():
+    slices_ns = []
+    for is_urgent in (True, False):
+        scheduling.hurry(0, is_urgent)
+        slices_ns.append(slice_ns())
+    assert slices_ns[0] == scheduling.SHORTEST_SLICE_NS < slices_ns[1]
 
 
 def test_a_process_that_the_user_started_and_one_under_nice_keep_their_session(monkeypatch):

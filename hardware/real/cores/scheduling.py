@@ -13,15 +13,15 @@ _ATTRIBUTES = struct.Struct("IIQiIQQQ")  # size, policy, flags, niceness, priori
 _libc = ctypes.CDLL(None)
 
 
-def set_policy(thread: int, policy: int, slice_ns: int) -> None:
-    """Give a thread a policy and a time slice, 0 for the usual one. With a shorter one it runs sooner, but not more.
+def hurry(thread: int, is_urgent: bool) -> None:
+    """Give a thread the shortest time slice, with which it runs sooner but not more, or the usual one.
 
     Raises:
-        OSError: if the thread has ended, or the policy is not allowed.
+        OSError: if the thread has ended.
     """
-    os.sched_setscheduler(thread, policy, os.sched_param(0))
-    if number := SCHED_SETATTR.get(platform.machine()):
-        niceness = os.getpriority(os.PRIO_PROCESS, thread)
+    number, policy = SCHED_SETATTR.get(platform.machine()), os.sched_getscheduler(thread)
+    if number and policy in (os.SCHED_OTHER, os.SCHED_BATCH):
+        niceness, slice_ns = os.getpriority(os.PRIO_PROCESS, thread), SHORTEST_SLICE_NS if is_urgent else 0
         attributes = _ATTRIBUTES.pack(_ATTRIBUTES.size, policy, 0, niceness, 0, slice_ns, 0, 0)
         _libc.syscall(ctypes.c_long(number), ctypes.c_long(thread), attributes, ctypes.c_long(0))
 

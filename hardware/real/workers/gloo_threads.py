@@ -7,8 +7,8 @@ core but interrupt nobody. SCHED_IDLE would do as well, but such threads starve 
 interrupt nobody, the worker gives way to them where others may be waiting for their work.
 
 If other programs keep the core busy, a thread that may not interrupt them waits for milliseconds at every message. The
-threads then get the normal policy back, with the shortest time slice, so that they run soon and spin briefly. Both they
-and the worker may run on other cores, and the worker gets as large a share of them as under torchrun.
+threads then get the normal policy back. Both they and the worker get the shortest time slice, so that they run soon
+and spin briefly. They may run on other cores, and get as large a share of them as under torchrun.
 `experiments/benchmarks/overhead.py` measures both cases.
 """
 
@@ -66,11 +66,12 @@ def arrange_new() -> None:
 
 def place(policy: int, cpus: set[int]) -> int:
     """Give gloo's threads in this process a scheduling policy and CPUs, and return how many threads there are."""
-    found, slice_ns = 0, scheduling.SHORTEST_SLICE_NS if policy == os.SCHED_OTHER else 0
+    found = 0
     for task in Path("/proc/self/task").iterdir():
         try:
             if (task / "comm").read_text().strip() in NAMES:
-                scheduling.set_policy(int(task.name), policy, slice_ns)
+                os.sched_setscheduler(int(task.name), policy, os.sched_param(0))
+                scheduling.hurry(int(task.name), policy == os.SCHED_OTHER)
                 os.sched_setaffinity(int(task.name), cpus)
                 found += 1
         except OSError:  # the thread has ended, or this system does not allow it
@@ -110,6 +111,7 @@ def _adapt(cpus: set[int], everywhere: set[int], worker: threading.Thread) -> No
         _suit(is_crowded, cpus, everywhere)
         with suppress(OSError):  # the worker has ended
             os.sched_setaffinity(worker.native_id or 0, everywhere if is_crowded else cpus)
+            scheduling.hurry(worker.native_id or 0, is_crowded)
         before = now
 
 
