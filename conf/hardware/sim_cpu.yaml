@@ -16,6 +16,7 @@ network:
 memory:
   sockets: 1                           # sockets: nothing crosses, knobs of other sockets are without effect
   memory_policy: first_touch           # memory of tensors that name no node
+cores: null                            # on which the workers take turns; null: each has its own
 stragglers: {}                         # factor of a rank's computing time, by rank: {3: 4.0} is four times as slow
 slowdowns: {}                          # further factors from a virtual time in s on: {3: {10.0: 4.0, 18.0: 1.0}}
 deaths: {}                             # virtual time in s at which a rank dies: {3: 10.0}

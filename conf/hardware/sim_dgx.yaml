@@ -16,6 +16,7 @@ network:
   latency_s: 0.0                       # s; contained in hardware.protocol.overhead_s
   bandwidth_bytes_per_s: 5.0e10        # bytes/s of a card in each direction: 400 Gb/s (NVIDIA ConnectX-7)
 memory: null                           # workers share no memory
+cores: null                            # on which the workers take turns; null: each has its own
 stragglers: {}                         # factor of a rank's computing time, by rank: {3: 4.0} is four times as slow
 slowdowns: {}                          # further factors from a virtual time in s on: {3: {10.0: 4.0, 18.0: 1.0}}
 deaths: {}                             # virtual time in s at which a rank dies: {3: 10.0}

@@ -18,6 +18,7 @@ network:
     - [host1, right, 2.5e-5, 1.25e9]   # 10 Gb/s
     - [left, right, 1.0e-5, 1.25e8]    # 1 Gb/s
 memory: null                           # workers share no memory
+cores: null                            # on which the workers take turns; null: each has its own
 stragglers: {}                         # factor of a rank's computing time, by rank: {3: 4.0} is four times as slow
 slowdowns: {}                          # further factors from a virtual time in s on: {3: {10.0: 4.0, 18.0: 1.0}}
 deaths: {}                             # virtual time in s at which a rank dies: {3: 10.0}

@@ -13,6 +13,7 @@ network:
   latency_s: 5.0e-5                    # s; assumed: kernel TCP between two hosts on one switch
   bandwidth_bytes_per_s: 1.25e8        # bytes/s of a port in each direction: 1 Gb/s
 memory: null                           # workers share no memory
+cores: null                            # on which the workers take turns; null: each has its own
 stragglers: {}                         # factor of a rank's computing time, by rank: {3: 4.0} is four times as slow
 slowdowns: {}                          # further factors from a virtual time in s on: {3: {10.0: 4.0, 18.0: 1.0}}
 deaths: {}                             # virtual time in s at which a rank dies: {3: 10.0}

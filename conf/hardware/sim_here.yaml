@@ -23,6 +23,7 @@ protocol:
   core_share: ${calibrated:protocol.core_share}                         # of an exchange's time, for which it needs the cores of its ranks
   message_share: ${calibrated:protocol.message_share,${.core_share}}    # the same for messages from rank to rank
   slice_s: ${calibrated:protocol.slice_s,0.0}                           # s for which a worker that computes keeps its core from its background activity, at most
+cores: null                            # on which the workers take turns; null: each has its own
 stragglers: {}                         # factor of a rank's computing time, by rank: {1: 4.0} is four times as slow
 slowdowns: {}                          # further factors from a virtual time in s on: {1: {10.0: 4.0, 18.0: 1.0}}
 deaths: {}                             # virtual time in s at which a rank dies: {1: 10.0}

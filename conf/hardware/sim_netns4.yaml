@@ -1,6 +1,6 @@
-# The same hosts and links, simulated
+# The same hosts and links, simulated with the cores of this machine; calibrated at first use
 defaults:
-  - compute: cascade_lake_core
+  - compute: here
   - protocol: gloo
   - network: namespaces
   - _self_
@@ -13,8 +13,10 @@ network:
   changes: {}                          # factors of a link's bandwidth, each from a virtual time in s on: {host3.up: {5.0: 0.1, 9.0: 0.0}}
 protocol:
   first_window_bytes: 14480            # that a new connection moves in its first round trip, then twice as much in each: 10 packets (RFC 6928)
-  overhead_s: 1.4e-4                   # s of every transfer: measured, a seventh of the time in which four such hosts on two cores sum one number
+  overhead_s: 3.0e-5                   # s of every transfer: measured with collectives of 256 bytes on an AMD EPYC
+  gap_s: 7.0e-5                        # s that a transfer takes at least to leave a core of its own: measured with the same
 memory: null                           # workers share no memory
+cores: ${calibrated:machine.cores,${calibrated:memory.cores_per_socket}}  # on which the hosts take turns: those of this machine
 stragglers: {}                         # factor of a rank's computing time, by rank: {3: 4.0} is four times as slow
 slowdowns: {}                          # further factors from a virtual time in s on: {3: {10.0: 4.0, 18.0: 1.0}}
 deaths: {}                             # virtual time in s at which a rank dies: {3: 10.0}

@@ -13,6 +13,7 @@ network:
   changes: {}                          # factors of a link's bandwidth, each from a virtual time in s on: {host3.up: {5.0: 0.1, 9.0: 0.0}}
   latency_s: 1.0e-5                    # s between workers of this machine; assumed: TCP over loopback
   bandwidth_bytes_per_s: 2.5e9         # bytes/s per worker in each direction; assumed: loopback TCP of one core
+cores: null                            # on which the workers take turns; null: each has its own
 stragglers: {}                         # factor of a rank's computing time, by rank: {3: 4.0} is four times as slow
 slowdowns: {}                          # further factors from a virtual time in s on: {3: {10.0: 4.0, 18.0: 1.0}}
 deaths: {}                             # virtual time in s at which a rank dies: {3: 10.0}

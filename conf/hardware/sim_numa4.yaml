@@ -24,6 +24,7 @@ memory:
   shared_cache_bytes: 23068672         # bytes of the cache that the cores of a socket share: 1.375 MiB a core (Intel, support article 000027820)
   local_bytes_per_s: 7.07e9            # bytes/s of a core: 113.1 GB/s from the own socket's memory over 16 cores, assumed
   remote_bytes_per_s: 2.14e9           # bytes/s of a core: 34.3 GB/s from another socket's memory over 16 cores, assumed
+cores: null                            # on which the workers take turns; null: each has its own
 stragglers: {}                         # factor of a rank's computing time, by rank: {3: 4.0} is four times as slow
 slowdowns: {}                          # further factors from a virtual time in s on: {3: {10.0: 4.0, 18.0: 1.0}}
 deaths: {}                             # virtual time in s at which a rank dies: {3: 10.0}

@@ -16,6 +16,7 @@ network:
 protocol:
   overhead_s: 4.9e-5                   # s of every message; assumed: kernel TCP, as in sim_ethernet
 memory: null                           # workers share no memory
+cores: null                            # on which the workers take turns; null: each has its own
 stragglers: {}                         # factor of a rank's computing time, by rank: {3: 4.0} is four times as slow
 slowdowns: {}                          # further factors from a virtual time in s on: {3: {10.0: 4.0, 18.0: 1.0}}
 deaths: {}                             # virtual time in s at which a rank dies: {3: 10.0}

@@ -37,7 +37,7 @@ from harness.contract.place import Observation
 from harness.contract.preflight import Axis
 from harness.contract.program import Program
 from harness.errors import TwinclockError, UserError, require
-from harness.rules import NonNegative, Positive
+from harness.rules import Count, NonNegative, Positive
 from harness.worker import Worker
 
 
@@ -57,6 +57,8 @@ class Simulated(Hardware):
             simulates all.
         start_s: time until a worker begins after the clock has started.
         meeting_s: time from the arrival of the last worker at a meeting until all continue.
+        cores: the number of cores if workers take turns on them, else None. With k workers on the fullest core, all
+            compute k times as long, even while some of them wait.
     """
 
     kind: ClassVar[str] = "simulated"
@@ -72,6 +74,7 @@ class Simulated(Hardware):
     collapse: Literal["auto", "none"] = "auto"
     start_s: NonNegative = 0.0
     meeting_s: NonNegative = 0.0
+    cores: Count | None = None
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -209,7 +212,7 @@ class Simulated(Hardware):
             symmetry: if given, only the first rank of each of its classes is simulated.
         """
         engine, num_ranks = Engine(self.deaths, self.network.breaks, named), self.workers_offered
-        fabric = Fabric(engine, self.network, self.protocol, num_ranks, symmetry)
+        fabric = Fabric(engine, self.network, self.protocol.crowded(self._workers_per_core), num_ranks, symmetry)
         paces = {rank: self._pace(rank, seed) for rank in fabric.simulated(np.arange(num_ranks)).tolist()}
         models = None
         if self.memory is not None:
@@ -217,8 +220,12 @@ class Simulated(Hardware):
         compute = self.compute.beside(num_ranks)
         return Simulation(Machine(engine, fabric, compute, num_ranks, self.memory, models, self.meeting_s), paces, seed)
 
+    @property
+    def _workers_per_core(self) -> int:
+        return 1 if self.cores is None else -(-self.workers_offered // self.cores)
+
     def _pace(self, rank: int, seed: int) -> Pace:
-        factor, slowdowns = self.stragglers.get(rank, 1.0), self.slowdowns.get(rank)
+        factor, slowdowns = self._workers_per_core * self.stragglers.get(rank, 1.0), self.slowdowns.get(rank)
         if self.memory is not None:
             factor *= self.memory.crowding(rank, self.workers_offered)
         return Pace(factor, slowdowns, self.compute.jitter, (seed, rank))

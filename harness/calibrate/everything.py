@@ -12,7 +12,7 @@ from harness.calibrate.constant import Constant, warning
 from harness.calibrate.rounds import Rounds
 from harness.runner.progress import Progress
 
-SEATS = ("sockets", "cores_per_socket")
+SEATS = ("sockets", "cores_per_socket", "cores")
 LEAST_ROUNDS = 3
 MEASURING_S = 115.0  # after which no further round begins
 FITTING_S = 30.0  # that the fits take, roughly
@@ -84,8 +84,10 @@ def _alone() -> Iterator[None]:
 
 
 def seats(machine: RealMachine) -> Iterator[Constant]:
-    """Yield sockets, and cores of each, for as many workers as the machine offers: one socket if they differ."""
+    """Yield sockets, cores of each and of all, for the workers that the machine offers: one socket if they differ."""
     workers, sockets = machine.workers_offered, machine.topology.num_sockets
     sockets = 1 if workers % sockets else sockets
     how = f"for the {workers} workers of hardware=cpu"
-    yield from (Constant(name, count, how) for name, count in zip(SEATS, (sockets, workers // sockets), strict=True))
+    yield from (
+        Constant(name, count, how) for name, count in zip(SEATS, (sockets, workers // sockets, workers), strict=True)
+    )

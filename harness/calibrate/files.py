@@ -43,6 +43,7 @@ CORE = {  # fields of Roofline
     "nonzero_s": "s per nonzero of the sparse kernel",
 }
 MACHINE = {  # fields of Simulated itself
+    "cores": "",
     "start_s": "s until a worker begins once the clock has started",
     "meeting_s": "s from the arrival of the last worker at a meeting until all continue",
 }

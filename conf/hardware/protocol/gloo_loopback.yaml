@@ -8,6 +8,7 @@ setup_s: 0.0                           # s before the first step; contained in t
 own_setup_s: {}                        # the same beyond setup_s, by kind of collective: {all_reduce: 3.0e-5}
 own_byte_s: {}                         # the same for each byte of the payload: {all_gather: 2.0e-10}
 overhead_s: 0.0                        # s of every transfer; contained in the links' latency
+gap_s: 0.0                             # s that a transfer takes at least to leave, since a core handles each; assumed: none
 efficiency: 1.0                        # payload of the bytes on the wire: loopback has no frames
 rendezvous: true                       # a sender waits for its receiver's notice, a latency more; gloo/transport/tcp/pair.cc
 threads: 2                             # collectives of a group at a time, the others queue; torch's ProcessGroupGloo.cpp

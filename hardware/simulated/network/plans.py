@@ -69,6 +69,7 @@ class Plan:
             is ready.
         window_bytes: the most that a sender may have under way before it is acknowledged: of a larger payload, this
             many bytes leave in every round trip.
+        gap_s: the least seconds that a transfer takes to leave, however small it is.
     """
 
     num_ranks: int
@@ -82,6 +83,7 @@ class Plan:
     rings: int = 1
     trips: int = 1
     window_bytes: float = np.inf
+    gap_s: float = 0.0
 
     def most_bytes_per_s(self, payload_bytes: np.ndarray, routed_s: np.ndarray) -> np.ndarray:
         """Return the rate on the wire that each transfer cannot exceed, whatever the links.
@@ -91,7 +93,10 @@ class Plan:
             routed_s: the latency of each transfer's route, shape (transfers,).
         """
         waits = (payload_bytes > self.window_bytes) & (routed_s > 0)
-        return np.where(waits, self.window_bytes / self.efficiency / np.where(waits, 2 * routed_s, 1.0), np.inf)
+        most = np.where(waits, self.window_bytes / self.efficiency / np.where(waits, 2 * routed_s, 1.0), np.inf)
+        if self.gap_s:
+            return np.where(payload_bytes > 0, np.minimum(most, payload_bytes / self.efficiency / self.gap_s), most)
+        return most
 
     def latencies_s(self, step: "Step", routed_s: np.ndarray) -> np.ndarray:
         """Return the latency of each transfer of a step, including what the library adds.
@@ -104,6 +109,8 @@ class Plan:
         if self.hosts is not None:
             added_s[self.hosts[step.sources] == self.hosts[step.destinations]] = self.inside_overhead_s
         latency_s = self.trips * (routed_s + added_s)
+        if self.gap_s and self.trips > 1:  # no rate can hold up an empty transfer; with one trip it is only a notice
+            latency_s = latency_s + self.gap_s * (step.payload_bytes == 0)
         if self.rings == 1 or not len(step.sources):
             return latency_s
         weights = step.payload_bytes if step.payload_bytes.any() else None

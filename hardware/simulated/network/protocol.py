@@ -2,7 +2,7 @@
 
 from abc import ABC, abstractmethod
 from dataclasses import dataclass, field, replace
-from typing import ClassVar
+from typing import ClassVar, Self
 
 import numpy as np
 from typing_extensions import override
@@ -80,6 +80,10 @@ class Protocol(Component, ABC):
         """How many collectives of a group a rank carries out at the same time; None if its device orders them."""
         return None
 
+    def crowded(self, ranks_per_core: float) -> Self:
+        """Return the library of ranks that share cores. By default, it needs none."""
+        return self
+
     @abstractmethod
     def choice(self, kind: str, hosts: np.ndarray, payload_bytes: float) -> str:
         """Return the algorithm that the library itself chooses."""
@@ -122,6 +126,7 @@ class Gloo(Protocol):
         own_setup_s: the same beyond `setup_s`, by kind of collective, in groups of several ranks.
         own_byte_s: the same for each byte of the payload, which c10d copies in some kinds.
         overhead_s: seconds of every transfer beyond the links' latency.
+        gap_s: the least seconds that a transfer takes to leave, since a core handles each (g of the LogP model).
         efficiency: payload over bytes on the wire.
         rendezvous: whether senders wait for a notice; otherwise, messages leave at once.
         threads: how many collectives of a group a rank carries out at the same time; others queue.
@@ -155,6 +160,7 @@ class Gloo(Protocol):
     own_byte_s: dict[str, NonNegative] = field(default_factory=dict)
     call_s: NonNegative = 0.0
     skew: NonNegative = 0.0
+    gap_s: NonNegative = 0.0
 
     library: ClassVar[str] = "gloo"
     notices_deaths: ClassVar[bool] = True  # over TCP, which the kernel closes when a process ends
@@ -177,6 +183,10 @@ class Gloo(Protocol):
         return self.threads
 
     @override
+    def crowded(self, ranks_per_core: float) -> Self:
+        return replace(self, gap_s=ranks_per_core * self.gap_s) if self.gap_s else self
+
+    @override
     def choice(self, kind: str, hosts: np.ndarray, payload_bytes: float) -> str:
         return self.CHOICES[kind]
 
@@ -192,7 +202,7 @@ class Gloo(Protocol):
 
     @override
     def priced(self, plan: Plan, hosts: np.ndarray, payload_bytes: float) -> Plan:
-        costs = {name: getattr(self, name) for name in ("setup_s", "overhead_s", "efficiency", "window_bytes")}
+        costs = {name: getattr(self, name) for name in ("setup_s", "overhead_s", "gap_s", "efficiency", "window_bytes")}
         return replace(plan, **costs)
 
     @override
