@@ -41,22 +41,23 @@ class Rounds:
         cpus = [each.cpus[0] for each in topology.cores]
         self._crews, self._passes = messages.crews(len(cpus)), operator_calls.recorded()
         self._unfitted = [
+            Repetitions(partial(memory.between_cores, topology)),
             Repetitions(partial(core.peaks, cpus[0])),
             Repetitions(partial(bandwidth.constants, cpus)),
             Repetitions(partial(waking.found, twins.real(max(2, len(cpus))))),
             Repetitions(waking.answers),
-            Repetitions(partial(memory.between_cores, topology)),
             Repetitions(partial(memory.mutexes, topology)),
             Repetitions(core.kernels(cpus[0])),
         ]
 
     def measure(self) -> None:
         """Add a round, in a few seconds."""
-        times = operator_calls.seconds(self._passes) | sharing.seconds(twins.real(2))
+        times = operator_calls.seconds(self._passes)
         for crew in self._crews:
             of_steps = steps.cases({**steps.PLAIN, **steps.LIBRARIES}) if crew == 2 else {}
             times |= loops.seconds(twins.real(crew), of_steps | messages.cases(crew))
-        self.times.append(times)
+        # directly before `between_cores`, as the host of a virtual machine moves its cores apart now and then
+        self.times.append(times | sharing.seconds(twins.real(2)))
         for repetitions in self._unfitted:
             repetitions.add()
 

@@ -41,7 +41,7 @@ def fitted(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[Constant]:
     def simulated(parts: Mapping[str, float]) -> Seconds:
         return seconds(twins.changed(twin, {name: _at_once(part) for name, part in parts.items()}))
 
-    medians = partial(np.median, axis=0)  # as the latencies are by which these constants count
+    medians = partial(np.median, axis=0)  # like those of the latencies, which these constants divide
     for each in loops.fitted(rounds, simulated, GUESS, dict.fromkeys(GUESS, 1.0), medians).described():
         yield replace(each, value=_at_once(each.value))
 

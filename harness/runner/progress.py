@@ -126,7 +126,8 @@ class _Phase:
 
     def text(self) -> str:
         """Return the progress in words, such as `1,200 of 6,000 samples, 4,000 samples/s, 2 s left`."""
-        parts, rate = [f"{self.done:,} of {self.total:,} {self._of}"], self._rate()
+        done = f"{self.done} %" if self._of == "%" else f"{self.done:,} of {self.total:,} {self._of}"
+        parts, rate = [done], self._rate()
         stalled_s = self.elapsed_s() - self._news_s
         if rate > 0 and self._rate_unit:
             parts.append(f"{f'{rate:,.0f}' if rate >= 10 else f'{rate:.2g}'} {self._rate_unit}")
