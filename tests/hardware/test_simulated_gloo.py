@@ -113,6 +113,22 @@ def test_a_reduce_sends_one_segment_while_another_is_under_way():
     assert max(ends) == pytest.approx(0.191, rel=0.03)
 
 
+@pytest.mark.parametrize(("cores", "turns"), [(None, 1), (8, 1), (3, 2), (1, 4)])
+def test_cores_handle_small_transfers_one_by_one_and_workers_take_turns_on_them(cores, turns):
+    """An all-reduce of four ranks has twelve segments, and a barrier two steps."""
+
+    def body(worker):
+        times_s = []
+        for call in (lambda: dist.all_reduce(torch.ones(64)), dist.barrier, lambda: compute_for(worker, 1.0)):
+            begin_s = worker.clock.now()
+            call()
+            times_s.append(worker.clock.now() - begin_s)
+        return times_s
+
+    found = results(body, 4, network=Switch({}, {}, 0.0, 1e9), protocol=replace(GLOO, gap_s=1.0), cores=cores)
+    assert found[0] == pytest.approx([12 * turns, 2 * turns, turns])
+
+
 WINDOW = replace(GLOO, window_bytes=3 * 2**20)
 
 

@@ -44,6 +44,7 @@ SPECIAL = {  # values that are not numbers to be doubled
     "protocol.ll_below_bytes": 0.0,
     "protocol.ll128_below_bytes": 0.0,
     "network.shape": lambda before: [2, 8] if len(before) == 2 else None,
+    "cores": 1,
     "stragglers": {1: 2.0},
     "slowdowns": {1: {1e-5: 2.0}},
     "deaths": {1: 1e-4},
@@ -153,6 +154,8 @@ def test_every_knob_moves_the_answer(preset):
     def fresh():
         node = composed.node(f"hardware/{preset}")
         OmegaConf.update(node, "num_workers", node.num_workers or 4)
+        if preset == "sim_netns4":  # its own core is a calibration's, as that of sim_here
+            node.compute = composed.node("hardware/sim_cpu").compute
         return node
 
     usual, still = [*times(fresh())], []
