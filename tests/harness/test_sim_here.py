@@ -90,7 +90,7 @@ def test_there_are_as_many_workers_as_hardware_cpu_starts(cores, found):
     topology = Topology(tuple(Core((cpu,), node, node) for cpu, node in enumerate(nodes)))
     machine = twins.real(None)
     machine.__dict__.update(topology=topology, _quota=64.0)
-    assert tuple(constant.value for constant in everything.seats(machine)) == found
+    assert tuple(constant.value for constant in everything.seats(machine)) == (*found, found[0] * found[1])
 
 
 def test_it_is_the_twin_of_this_machine(tmp_path):
