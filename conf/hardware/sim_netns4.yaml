@@ -13,8 +13,8 @@ network:
   changes: {}                          # factors of a link's bandwidth, each from a virtual time in s on: {host3.up: {5.0: 0.1, 9.0: 0.0}}
 protocol:
   first_window_bytes: 14480            # that a new connection moves in its first round trip, then twice as much in each: 10 packets (RFC 6928)
-  overhead_s: 3.0e-5                   # s of every transfer: measured with collectives of 256 bytes on an AMD EPYC
-  gap_s: 7.0e-5                        # s that a transfer takes at least to leave a core of its own: measured with the same
+  overhead_s: 3.0e-5                   # s of every transfer: estimated from collectives of 64 KiB measured at 1 Gb/s on an AMD EPYC, checked with 256 bytes
+  gap_s: 7.0e-5                        # s that a transfer takes at least to leave a core of its own: estimated from the same measured collectives
 memory: null                           # workers share no memory
 cores: ${calibrated:machine.cores,${calibrated:memory.cores_per_socket}}  # on which the hosts take turns: those of this machine
 stragglers: {}                         # factor of a rank's computing time, by rank: {3: 4.0} is four times as slow

@@ -81,7 +81,7 @@ class Protocol(Component, ABC):
         return None
 
     def crowded(self, ranks_per_core: float) -> Self:
-        """Return the library of ranks that share cores. By default, it needs none."""
+        """Return the protocol with its costs for ranks that share a core. By default, these do not change."""
         return self
 
     @abstractmethod
