@@ -3,14 +3,14 @@
 import hydra
 from omegaconf import DictConfig
 
-from harness.command_line.hydra_main import beginning, command_line
+from harness.commands.run.hydra_main import beginning, command_line
 
 
 @hydra.main(version_base="1.3", config_path="conf", config_name="config")
 def main(config: DictConfig) -> float:
     """Do one run. Hydra calls this once per job of a multirun, and its sweeper may minimise the returned number."""
     with beginning():
-        from harness.sweeps.job import start  # noqa: PLC0415 - imports torch, which --help must not wait for
+        from harness.commands.run.start import start  # noqa: PLC0415 - imports torch, which --help must not wait for
 
         return start(config)
 

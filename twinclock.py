@@ -13,25 +13,27 @@ import random
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from twinclock_imports.shared_names import claim
+
 if TYPE_CHECKING:  # for editors and type checkers
     from algorithms.base import Algorithm, Axis, Preflight
-    from algorithms.common.flat_model import FlatModel
-    from algorithms.common.gradient import GradientAlgorithm
     from algorithms.flat import flatten_
+    from algorithms.parts.step.flat_model import FlatModel
+    from algorithms.parts.step.gradient import GradientAlgorithm
     from harness.api.comparison import Comparison, compare
     from harness.api.result import Result, load
     from harness.api.running import run
+    from harness.core.worker import Worker
     from harness.errors import Diverged, TwinclockError, Unfit, UserError, WorkerFailed, require
     from harness.problems.base import Problem
+    from harness.problems.batch import Samples
     from harness.problems.layered import Layered
     from harness.rules import Count, Natural, Positive
-    from harness.samples.batch import Samples
-    from harness.worker import Worker
 
 _NAMES = {
     "algorithms.base": ("Algorithm", "Axis", "Preflight"),
-    "algorithms.common.flat_model": ("FlatModel",),
-    "algorithms.common.gradient": ("GradientAlgorithm",),
+    "algorithms.parts.step.flat_model": ("FlatModel",),
+    "algorithms.parts.step.gradient": ("GradientAlgorithm",),
     "algorithms.flat": ("flatten_",),
     "harness.api.comparison": ("Comparison", "compare"),
     "harness.api.result": ("Result", "load"),
@@ -40,8 +42,8 @@ _NAMES = {
     "harness.problems.base": ("Problem",),
     "harness.problems.layered": ("Layered",),
     "harness.rules": ("Count", "Natural", "Positive"),
-    "harness.samples.batch": ("Samples",),
-    "harness.worker": ("Worker",),
+    "harness.problems.batch": ("Samples",),
+    "harness.core.worker": ("Worker",),
 }
 _MODULES = {name: module for module, names in _NAMES.items() for name in names}
 __all__ = sorted(_MODULES)
@@ -52,6 +54,7 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module 'twinclock' has no attribute {name!r}")
     state = random.getstate()  # importing rich draws a number
     try:
+        claim(_MODULES[name].partition(".")[0])
         return getattr(import_module(_MODULES[name]), name)
     finally:
         random.setstate(state)

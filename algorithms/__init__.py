@@ -1,5 +1,5 @@
-"""Algorithms: what every worker does, on any hardware. Each family has one file; the folders hold shared code."""
+"""Algorithms: what every worker does, on any hardware. Each family has one file; `parts/` holds what they share."""
 
-from harness.deprecated import imports as _old_names
+from twinclock_imports.shared_names import share as _share
 
-_old_names.install()
+_share(__name__)  # a user's package may have this name too, and then replaces this module: define nothing here

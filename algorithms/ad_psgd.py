@@ -21,12 +21,12 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.base import Preflight
-from algorithms.common.flat_model import FlatModel
-from algorithms.common.gradient import GradientAlgorithm
-from algorithms.common.optimizers import FlatOptimizer, Optimizer
-from algorithms.mixing.matrices import Mixing, require_symmetric, spectral_gap
+from algorithms.parts.mixing.matrices import Mixing, require_symmetric, spectral_gap
+from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.worker import Worker
 from harness.problems.base import Problem
-from harness.worker import Worker
 
 REQUEST, ANSWER = 1, 2  # tags
 

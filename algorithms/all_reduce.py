@@ -16,12 +16,12 @@ import torch
 from torch import nn
 from typing_extensions import override
 
-from algorithms.common.data_parallel import Average, DataParallel
-from algorithms.common.gradient import Block, backward
-from algorithms.common.unused import UnusedParameters
+from algorithms.parts.step.data_parallel import Average, DataParallel
+from algorithms.parts.step.gradient import Block, backward
+from algorithms.parts.step.unused import UnusedParameters
+from harness.core.worker import Worker
 from harness.problems.base import Problem
-from harness.samples.batch import Samples
-from harness.worker import Worker
+from harness.problems.batch import Samples
 
 
 @dataclass(frozen=True)

@@ -25,12 +25,12 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, ClassVar, Literal
 
 from algorithms.earlier import EarlierHooks
-from harness.contract.preflight import Axis, Preflight
+from harness.core.contract.preflight import Axis, Preflight
 from harness.rules import Count, Positive
 
 if TYPE_CHECKING:
+    from harness.core.worker import Worker
     from harness.problems.base import Problem
-    from harness.worker import Worker
 
 __all__ = ["Algorithm", "Axis", "Baseline", "Preflight", "Takes"]
 

@@ -23,13 +23,13 @@ from typing_extensions import override
 
 from algorithms.base import Preflight
 from algorithms.flat import flat_parameters
+from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
 from algorithms.sgd import run_kernel
-from algorithms.shared_memory.shared_model import SharedModelAlgorithm
+from harness.core.worker import Worker
 from harness.errors import UserError, require
 from harness.kernels.coordinate_descent import CURVATURE, DualKernel, PrimalKernel
 from harness.kernels.sparse_linear import SparseLinearKernel
 from harness.problems.base import Problem
-from harness.worker import Worker
 
 
 @dataclass(frozen=True)

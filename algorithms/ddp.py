@@ -22,18 +22,18 @@ from torch.nn.parallel import DistributedDataParallel
 from typing_extensions import override
 
 from algorithms.base import Preflight
-from algorithms.common.data_parallel import Average, DataParallel
-from algorithms.common.gradient import Block, Loss, backward
-from algorithms.common.unused import UnusedParameters
-from algorithms.compression.compressor import Uncompressed
-from algorithms.compression.power_sgd import PowerSGD
-from algorithms.compression.quantization import Half
+from algorithms.parts.compression.compressor import Uncompressed
+from algorithms.parts.compression.power_sgd import PowerSGD
+from algorithms.parts.compression.quantization import Half
+from algorithms.parts.step.data_parallel import Average, DataParallel
+from algorithms.parts.step.gradient import Block, Loss, backward
+from algorithms.parts.step.unused import UnusedParameters
+from harness.core.worker import Worker
 from harness.errors import require
-from harness.models.parameters import trainable
 from harness.problems.base import Problem
+from harness.problems.batch import Samples
 from harness.rules import Count
-from harness.samples.batch import Samples
-from harness.worker import Worker
+from harness.state.parameters import trainable
 
 WHOLE_STEPS = 2  # uncompressed steps before PowerSGD begins; torch rebuilds its buckets after the first step
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from harness.contract.preflight import Axis, Preflight
+from harness.core.contract.preflight import Axis, Preflight
 from harness.rules import Component, Natural
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ _ASKED = ("check", "check_workers", "constants", "computes_in", "alike", "notice
 class EarlierHooks(Component):
     """Lets subclasses override the hooks of earlier versions, and call them by `super()`.
 
-    `harness.moved` adds `steadies` and `frees_memory`, which are functions of `algorithms.advice` now.
+    `harness.moved` adds `steadies` and `frees_memory`, which are functions of `algorithms.parts.advice` now.
     """
 
     def __init_subclass__(cls, **options: Any) -> None:

@@ -24,19 +24,19 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.base import Preflight
-from algorithms.common.bits import joined
-from algorithms.common.flat_model import FlatModel
-from algorithms.common.gradient import GradientAlgorithm
-from algorithms.common.optimizers import FlatOptimizer, Optimizer
-from algorithms.common.schedules import Schedule
-from algorithms.compression.compressor import Compression
-from algorithms.compression.differences import known, of_differences
 from algorithms.flat import flat_parameters
-from algorithms.serving.buffers import SentBuffers
-from algorithms.serving.correspondence import Correspondence
+from algorithms.parts.compression.bits import joined
+from algorithms.parts.compression.compressor import Compression
+from algorithms.parts.compression.differences import known, of_differences
+from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.servers.buffers import SentBuffers
+from algorithms.parts.servers.correspondence import Correspondence
+from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.rules import Count, Fraction
-from harness.worker import Worker
 
 
 @dataclass(frozen=True)

@@ -18,17 +18,17 @@ import torch
 from typing_extensions import override
 
 from algorithms.base import Baseline, Preflight, Takes
-from algorithms.common.flat_model import FlatModel
-from algorithms.common.gradient import GradientAlgorithm
-from algorithms.common.optimizers import FlatOptimizer, Optimizer
-from algorithms.common.schedules import Schedule
 from algorithms.flat import flat_parameters
-from harness.checkpoints.stateful import Stateful
+from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.worker import Worker
 from harness.errors import Unfit
-from harness.models.random_streams import RandomStream
 from harness.problems.base import Problem
 from harness.rules import Count
-from harness.worker import Worker
+from harness.state.random_streams import RandomStream
+from harness.state.stateful import Stateful
 
 _ORDER = 5_915_587  # a salt that separates this random stream from others with the same seed
 _SEEDS = 1_000_000_007  # the distance between the seeds of two members, more than any seed of a run

@@ -20,19 +20,19 @@ from torch import nn
 from typing_extensions import override
 
 from algorithms.base import Preflight
-from algorithms.common.optimizers import FlatOptimizer
-from algorithms.federation.availability import contained
-from algorithms.federation.clients import Clients, ClientTrainer, WithClients
-from algorithms.federation.tasks import GOODBYE, Task, message
 from algorithms.flat import flat_parameters
-from algorithms.serving.buffers import SentBuffers
-from algorithms.serving.correspondence import Correspondence
-from harness.checkpoints.stateful import Stateful
+from algorithms.parts.federation.availability import contained
+from algorithms.parts.federation.clients import Clients, ClientTrainer, WithClients
+from algorithms.parts.federation.tasks import GOODBYE, Task, message
+from algorithms.parts.optimizers.built_in import FlatOptimizer
+from algorithms.parts.servers.buffers import SentBuffers
+from algorithms.parts.servers.correspondence import Correspondence
+from harness.core.worker import Worker
 from harness.errors import require
-from harness.models.parameters import layout_of
 from harness.problems.base import Problem
 from harness.rules import Count, NonNegative
-from harness.worker import Worker
+from harness.state.parameters import layout_of
+from harness.state.stateful import Stateful
 
 _SAMPLING = 3_628_273  # a salt that separates this random stream from others with the same seed
 

@@ -27,18 +27,18 @@ import torch
 from typing_extensions import override
 
 from algorithms.base import Preflight
-from algorithms.common.bits import joined, split
-from algorithms.common.optimizers import FlatOptimizer
-from algorithms.federation.clients import Clients, ClientTrainer, WithClients
-from algorithms.federation.tasks import Task, answers, dismiss
 from algorithms.flat import flat_parameters
-from algorithms.serving.buffers import SentBuffers
-from harness.checkpoints.stateful import Stateful
+from algorithms.parts.compression.bits import joined, split
+from algorithms.parts.federation.clients import Clients, ClientTrainer, WithClients
+from algorithms.parts.federation.tasks import Task, answers, dismiss
+from algorithms.parts.optimizers.built_in import FlatOptimizer
+from algorithms.parts.servers.buffers import SentBuffers
+from harness.core.worker import Worker
 from harness.errors import require
-from harness.models.parameters import layout_of
 from harness.problems.base import Problem
 from harness.rules import BelowOne, Fraction
-from harness.worker import Worker
+from harness.state.parameters import layout_of
+from harness.state.stateful import Stateful
 
 _SAMPLING = 4_230_119  # a salt that separates this random stream from others with the same seed
 

@@ -9,7 +9,7 @@ import torch
 from torch import nn
 from torch.utils.weak import WeakTensorKeyDictionary
 
-from harness.models.parameters import Slot, flat_parameters, layout_of, trainable
+from harness.state.parameters import Slot, flat_parameters, layout_of, trainable
 
 __all__ = ["flat_parameters", "flatten_", "layout_behind"]
 

@@ -30,31 +30,31 @@ from torch.distributed.fsdp import MixedPrecisionPolicy
 from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
-from algorithms.common.gradient import GradientAlgorithm, backward
-from algorithms.common.optimizers import Optimizer
-from algorithms.common.schedules import Schedule
-from algorithms.pipelining.stages import units
-from algorithms.sharding.blocks import in_blocks, notes_of_blocks
-from algorithms.sharding.checkpointing import check_checkpointing, checkpoint_
-from algorithms.sharding.checks import (
+from algorithms.parts.fsdp.blocks import in_blocks, notes_of_blocks
+from algorithms.parts.fsdp.checkpointing import check_checkpointing, checkpoint_
+from algorithms.parts.fsdp.sharded_parameters import ShardedParameters
+from algorithms.parts.fsdp.wrapping import LossRoot, Sharding, cast_around_
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.pipeline.stages import units
+from algorithms.parts.split_models.checks import (
     check_no_hooks,
     check_param_dtype,
     check_splittable,
     notes_of_gathering,
     paths_differ,
 )
-from algorithms.sharding.footprint import Footprint
-from algorithms.sharding.local_parameters import local_parameters, observed_part
-from algorithms.sharding.sharded_parameters import ShardedParameters
-from algorithms.sharding.split_optimizer import Groups
-from algorithms.sharding.trace import Trace, trace_of
-from algorithms.sharding.wrapping import LossRoot, Sharding, cast_around_
+from algorithms.parts.split_models.local_parameters import local_parameters, observed_part
+from algorithms.parts.split_models.split_optimizer import Groups
+from algorithms.parts.split_models.trace import Trace, trace_of
+from algorithms.parts.step.footprint import Footprint
+from algorithms.parts.step.gradient import GradientAlgorithm, backward
+from harness.core.worker import Worker
 from harness.environment import torch_private
 from harness.environment.torch_private import unset_fake_temporarily
 from harness.errors import require
 from harness.problems.base import Problem
 from harness.rules import Natural, optional
-from harness.worker import Worker
 
 Dtype = Literal["float32", "float64", "bfloat16", "float16"]
 

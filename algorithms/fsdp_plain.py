@@ -21,23 +21,23 @@ from torch import nn
 from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
-from algorithms.common.gradient import GradientAlgorithm
-from algorithms.common.optimizers import Optimizer
-from algorithms.common.schedules import Schedule
 from algorithms.flat import flat_parameters
-from algorithms.pipelining.chain_checks import why_no_chain
-from algorithms.pipelining.stages import inputs_like, overwrite_inputs, units
-from algorithms.sharding.checks import check_splittable, notes_of_gathering
-from algorithms.sharding.local_parameters import flat_indices, local_parameters
-from algorithms.sharding.plain_layers import Layer, owned_parameters, shard_layout_
-from algorithms.sharding.shards import JoinedShards
-from algorithms.sharding.split_optimizer import Groups, SplitOptimizer, world_group
-from harness.models.parameters import trainable
+from algorithms.parts.fsdp.plain_layers import Layer, owned_parameters, shard_layout_
+from algorithms.parts.fsdp.shards import JoinedShards
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.pipeline.chain_checks import why_no_chain
+from algorithms.parts.pipeline.stages import inputs_like, overwrite_inputs, units
+from algorithms.parts.split_models.checks import check_splittable, notes_of_gathering
+from algorithms.parts.split_models.local_parameters import flat_indices, local_parameters
+from algorithms.parts.split_models.split_optimizer import Groups, SplitOptimizer, world_group
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.worker import Worker
 from harness.problems.base import Problem
+from harness.problems.batch import Samples
 from harness.problems.chain import chain_of
 from harness.problems.outline import META
-from harness.samples.batch import Samples
-from harness.worker import Worker
+from harness.state.parameters import trainable
 
 
 @dataclass(frozen=True)

@@ -29,19 +29,19 @@ import torch
 from typing_extensions import override
 
 from algorithms.base import Preflight
-from algorithms.common.flat_model import FlatModel
-from algorithms.common.gradient import GradientAlgorithm
-from algorithms.common.optimizers import FlatOptimizer, Optimizer
-from algorithms.common.schedules import Schedule
-from algorithms.compression.compressor import Compression
-from algorithms.compression.differences import of_differences
-from algorithms.compression.gossip import CompressedAveraging
-from algorithms.mixing.matrices import Exchange, Mixing, Row, preflight_of, require_doubly_stochastic
-from harness.checkpoints.stateful import Stateful
+from algorithms.parts.compression.compressor import Compression
+from algorithms.parts.compression.differences import of_differences
+from algorithms.parts.compression.gossip import CompressedAveraging
+from algorithms.parts.mixing.matrices import Exchange, Mixing, Row, preflight_of, require_doubly_stochastic
+from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
 from harness.rules import Fraction
-from harness.worker import Worker
+from harness.state.stateful import Stateful
 
 
 @dataclass(frozen=True)

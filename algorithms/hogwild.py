@@ -18,12 +18,12 @@ from typing import ClassVar
 from typing_extensions import override
 
 from algorithms.base import Takes
-from algorithms.common.gradient import GradientAlgorithm
 from algorithms.flat import flat_parameters
+from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
+from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.sgd import descend, run_kernel
-from algorithms.shared_memory.shared_model import SharedModelAlgorithm
+from harness.core.worker import Worker
 from harness.problems.base import Problem
-from harness.worker import Worker
 
 
 @dataclass(frozen=True)

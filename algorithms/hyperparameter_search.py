@@ -26,18 +26,18 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.base import Baseline, Preflight, Takes
-from algorithms.common.gradient import GradientAlgorithm
-from algorithms.common.optimizers import Optimizer
 from algorithms.flat import flat_parameters
-from algorithms.search.server import WEIGHTS, SearchServer
-from algorithms.search.space import Range
-from algorithms.search.strategies import ROUNDING, Asha, Jobs, Rungs
-from algorithms.search.trainer import Trainer
-from algorithms.serving.buffers import SentBuffers
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.search.server import WEIGHTS, SearchServer
+from algorithms.parts.search.space import Range
+from algorithms.parts.search.strategies import ROUNDING, Asha, Jobs, Rungs
+from algorithms.parts.search.trainer import Trainer
+from algorithms.parts.servers.buffers import SentBuffers
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.worker import Worker
 from harness.errors import UserError, require
 from harness.problems.base import Problem
 from harness.rules import Count, Positive, ProperFraction, Several
-from harness.worker import Worker
 
 Strategy = Literal["grid", "random", "successive_halving", "asha"]
 OWN = ("learning_rate", "batch_size")  # settings of a trial that are not part of its optimizer

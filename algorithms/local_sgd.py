@@ -30,15 +30,15 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.base import Preflight
-from algorithms.common.flat_model import FlatModel
-from algorithms.common.gradient import GradientAlgorithm
-from algorithms.common.optimizers import FlatOptimizer, Optimizer
-from algorithms.common.schedules import Schedule
-from algorithms.compression.averaging import WholeMean
-from algorithms.compression.compressor import Compression
+from algorithms.parts.compression.averaging import WholeMean
+from algorithms.parts.compression.compressor import Compression
+from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.rules import Count, Natural, NonNegative, Positive
-from harness.worker import Worker
 
 
 @dataclass(frozen=True)

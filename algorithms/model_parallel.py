@@ -10,14 +10,14 @@ from typing import ClassVar
 from typing_extensions import override
 
 from algorithms.base import Preflight
-from algorithms.common.gradient import GradientAlgorithm
-from algorithms.common.optimizers import Optimizer
-from algorithms.common.schedules import Schedule
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.pipeline.balance import Balance
+from algorithms.parts.pipeline.schedules import GPipe
+from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.pipeline import Pipeline
-from algorithms.pipelining.balance import Balance
-from algorithms.pipelining.schedules import GPipe
+from harness.core.worker import Worker
 from harness.problems.base import Problem
-from harness.worker import Worker
 
 
 @dataclass(frozen=True)

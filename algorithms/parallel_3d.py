@@ -20,41 +20,41 @@ from torch.distributed.fsdp import MixedPrecisionPolicy
 from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
-from algorithms.common.gradient import GradientAlgorithm
-from algorithms.common.optimizers import Optimizer
-from algorithms.common.schedules import Schedule
-from algorithms.pipelining.balance import Balance
-from algorithms.pipelining.chain_checks import check_chain, check_cuts
-from algorithms.pipelining.held_stages import hold_stages
-from algorithms.pipelining.micro_batch_counts import check_batch_norm, check_micro_batches
-from algorithms.pipelining.micro_batches import Passes, cut_batch
-from algorithms.pipelining.schedules import OneFOneB, PipelineSchedule
-from algorithms.pipelining.stages import check_costs, check_layered, check_stages, units
-from algorithms.sharding.blocks import in_blocks, notes_of_blocks
-from algorithms.sharding.checkpointing import check_checkpointing, checkpoint_
-from algorithms.sharding.checks import check_no_hooks, check_splittable, notes_of_gathering, paths_differ
-from algorithms.sharding.flat_parameters import FlatParameters
-from algorithms.sharding.local_parameters import LocalParameter, local_parameters, observed_part
-from algorithms.sharding.master_parameters import MasterParameters, Precision
-from algorithms.sharding.sharded_parameters import ShardedParameters
-from algorithms.sharding.shared_batches import stream_of_tensor_group
-from algorithms.sharding.split_optimizer import Groups
-from algorithms.sharding.trace import trace_of
-from algorithms.sharding.wrapping import LossRoot, Sharding
-from algorithms.splitting.layers import LayerSplit
-from algorithms.splitting.mesh import Mesh, Shape, mesh_of
-from algorithms.splitting.overlap import PIECES
-from algorithms.splitting.plan import allows_sequence_parallel
-from algorithms.splitting.plan_checks import check_tensor_parallel
-from harness.contract.preflight import ring_pairs
+from algorithms.parts.fsdp.blocks import in_blocks, notes_of_blocks
+from algorithms.parts.fsdp.checkpointing import check_checkpointing, checkpoint_
+from algorithms.parts.fsdp.sharded_parameters import ShardedParameters
+from algorithms.parts.fsdp.wrapping import LossRoot, Sharding
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.pipeline.balance import Balance
+from algorithms.parts.pipeline.chain_checks import check_chain, check_cuts
+from algorithms.parts.pipeline.held_stages import hold_stages
+from algorithms.parts.pipeline.micro_batch_counts import check_batch_norm, check_micro_batches
+from algorithms.parts.pipeline.micro_batches import Passes, cut_batch
+from algorithms.parts.pipeline.schedules import OneFOneB, PipelineSchedule
+from algorithms.parts.pipeline.stages import check_costs, check_layered, check_stages, units
+from algorithms.parts.split_models.checks import check_no_hooks, check_splittable, notes_of_gathering, paths_differ
+from algorithms.parts.split_models.flat_parameters import FlatParameters
+from algorithms.parts.split_models.local_parameters import LocalParameter, local_parameters, observed_part
+from algorithms.parts.split_models.master_parameters import MasterParameters, Precision
+from algorithms.parts.split_models.mesh import Mesh, Shape, mesh_of
+from algorithms.parts.split_models.shared_batches import stream_of_tensor_group
+from algorithms.parts.split_models.split_optimizer import Groups
+from algorithms.parts.split_models.trace import trace_of
+from algorithms.parts.step.gradient import GradientAlgorithm
+from algorithms.parts.tensor_parallel.layers import LayerSplit
+from algorithms.parts.tensor_parallel.overlap import PIECES
+from algorithms.parts.tensor_parallel.plan import allows_sequence_parallel
+from algorithms.parts.tensor_parallel.plan_checks import check_tensor_parallel
+from harness.core.contract.preflight import ring_pairs
+from harness.core.contract.repeats import equal_passes
+from harness.core.worker import Worker
 from harness.errors import require
-from harness.models.repeats import equal_passes
 from harness.problems.base import Problem
+from harness.problems.batch import Samples
 from harness.problems.layered import Layered
 from harness.problems.outline import shapes_of
 from harness.rules import Count, optional
-from harness.samples.batch import Samples
-from harness.worker import Worker
 
 _Held = tuple[nn.Module, Sequence[LocalParameter], Callable[[Samples], None]]  # modules, parameters, a batch's passes
 _SHARDED_TWICE = (

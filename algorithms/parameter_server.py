@@ -28,18 +28,18 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.base import Preflight
-from algorithms.common.bits import joined
-from algorithms.common.flat_model import FlatModel
-from algorithms.common.gradient import GradientAlgorithm
-from algorithms.common.optimizers import Optimizer
-from algorithms.compression.compressor import Compression, Compressor, messages
 from algorithms.flat import flat_parameters
-from algorithms.serving.server import GOES_ON, LEAVES, LISTS_UNUSED, UNUSED_TAG, Server
+from algorithms.parts.compression.bits import joined
+from algorithms.parts.compression.compressor import Compression, Compressor, messages
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.servers.server import GOES_ON, LEAVES, LISTS_UNUSED, UNUSED_TAG, Server
+from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.worker import Worker
 from harness.errors import require
-from harness.models.parameters import Slot, layout_of, layout_of_shard, whole_parameter_shards
 from harness.problems.base import Problem
 from harness.rules import Count, Natural
-from harness.worker import Worker
+from harness.state.parameters import Slot, layout_of, layout_of_shard, whole_parameter_shards
 
 Consistency = Literal["synchronous", "backup_workers", "asynchronous", "bounded_staleness"]
 

@@ -23,22 +23,22 @@ from typing import ClassVar, TypeVar
 from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
-from algorithms.common.gradient import GradientAlgorithm
-from algorithms.common.optimizers import Optimizer
-from algorithms.common.schedules import Schedule
-from algorithms.pipelining.balance import Balance
-from algorithms.pipelining.chain_checks import check_chain, check_cuts
-from algorithms.pipelining.held_stages import hold_stages
-from algorithms.pipelining.stages import check_layered, check_stages
-from algorithms.pipelining.stashing import InFlight, StashingStage
-from algorithms.sharding.checks import check_no_hooks
-from algorithms.sharding.flat_parameters import FlatParameters
-from algorithms.sharding.split_optimizer import Groups
-from harness.contract.preflight import ring_pairs
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.pipeline.balance import Balance
+from algorithms.parts.pipeline.chain_checks import check_chain, check_cuts
+from algorithms.parts.pipeline.held_stages import hold_stages
+from algorithms.parts.pipeline.stages import check_layered, check_stages
+from algorithms.parts.pipeline.stashing import InFlight, StashingStage
+from algorithms.parts.split_models.checks import check_no_hooks
+from algorithms.parts.split_models.flat_parameters import FlatParameters
+from algorithms.parts.split_models.split_optimizer import Groups
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.contract.preflight import ring_pairs
+from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
 from harness.problems.layered import Layered
-from harness.worker import Worker
 
 Batch = TypeVar("Batch")
 

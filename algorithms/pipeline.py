@@ -13,22 +13,22 @@ from typing import ClassVar
 from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
-from algorithms.common.gradient import GradientAlgorithm
-from algorithms.common.optimizers import Optimizer
-from algorithms.common.schedules import Schedule
-from algorithms.pipelining.balance import Balance
-from algorithms.pipelining.chain_checks import check_chain, check_cuts
-from algorithms.pipelining.held_stages import hold_stages
-from algorithms.pipelining.micro_batch_counts import check_batch_norm, check_micro_batches
-from algorithms.pipelining.micro_batches import Passes
-from algorithms.pipelining.schedules import PipelineSchedule
-from algorithms.pipelining.stages import check_costs, check_layered, check_stages
-from algorithms.sharding.flat_parameters import FlatParameters
-from algorithms.sharding.split_optimizer import Groups, world_group
-from harness.contract.preflight import ring_pairs
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.pipeline.balance import Balance
+from algorithms.parts.pipeline.chain_checks import check_chain, check_cuts
+from algorithms.parts.pipeline.held_stages import hold_stages
+from algorithms.parts.pipeline.micro_batch_counts import check_batch_norm, check_micro_batches
+from algorithms.parts.pipeline.micro_batches import Passes
+from algorithms.parts.pipeline.schedules import PipelineSchedule
+from algorithms.parts.pipeline.stages import check_costs, check_layered, check_stages
+from algorithms.parts.split_models.flat_parameters import FlatParameters
+from algorithms.parts.split_models.split_optimizer import Groups, world_group
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.contract.preflight import ring_pairs
+from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.rules import Count
-from harness.worker import Worker
 
 
 @dataclass(frozen=True)

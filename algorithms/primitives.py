@@ -25,10 +25,10 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.base import Algorithm, Baseline, Preflight
+from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
 from harness.rules import Count
-from harness.worker import Worker
 
 UNTIMED = 2  # warm-up repetitions, because the first ones open connections
 

@@ -1,6 +1,6 @@
 """Sequential stochastic gradient descent (Robbins and Monro, Ann. Math. Statist. 1951), the usual baseline.
 
-    w <- w - eta * gradient of the mean loss over the batch, or another step along it (algorithms/common/optimizers.py)
+    w <- w - eta * gradient of the mean loss over the batch, or another step along it (parts/optimizers/built_in.py)
 
 With one sample per update, a problem that has a native kernel runs it: the best sequential code there is. With all
 samples in every update it is gradient descent (Cauchy 1847).
@@ -15,16 +15,16 @@ from torch import nn
 from typing_extensions import override
 
 from algorithms.base import Takes
-from algorithms.common.flat_model import FlatModel
-from algorithms.common.gradient import GradientAlgorithm
-from algorithms.common.optimizers import FlatOptimizer, Optimizer, PlainSGD
-from algorithms.common.schedules import Constant, Schedule
 from algorithms.flat import flat_parameters
-from algorithms.shared_memory.replicas import Alone, Replica
+from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer, PlainSGD
+from algorithms.parts.optimizers.schedules import Constant, Schedule
+from algorithms.parts.shared_memory.replicas import Alone, Replica
+from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.worker import Worker
 from harness.kernels.base import Kernel
 from harness.problems.base import Problem
 from harness.rules import Count, Natural
-from harness.worker import Worker
 
 
 @dataclass(frozen=True)

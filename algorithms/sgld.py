@@ -21,18 +21,18 @@ import torch
 from typing_extensions import override
 
 from algorithms.base import Takes
-from algorithms.common.flat_model import FlatModel
-from algorithms.common.gradient import GradientAlgorithm
 from algorithms.flat import flat_parameters
+from algorithms.parts.shared_memory.replicas import Replica
+from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
+from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.sgd import run_kernel
-from algorithms.shared_memory.replicas import Replica
-from algorithms.shared_memory.shared_model import SharedModelAlgorithm
+from harness.core.worker import Worker
 from harness.kernels.base import Kernel
 from harness.kernels.langevin import LangevinKernel
 from harness.kernels.sparse_linear import SparseLinearKernel
 from harness.problems.base import Problem
 from harness.rules import Positive
-from harness.worker import Worker
 
 
 @dataclass(frozen=True)

@@ -22,22 +22,22 @@ import torch
 from typing_extensions import override
 
 from algorithms.base import Preflight
-from algorithms.common.flat_model import FlatModel
-from algorithms.common.gradient import GradientAlgorithm
 from algorithms.flat import flat_parameters
+from algorithms.parts.shared_memory.replicas import Replica
+from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
+from algorithms.parts.shared_memory.vector import SharedVector
+from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.sgd import chunk_of
-from algorithms.shared_memory.replicas import Replica
-from algorithms.shared_memory.shared_model import SharedModelAlgorithm
-from algorithms.shared_memory.vector import SharedVector
-from harness.checkpoints.stateful import Stateful
+from harness.core.worker import Worker
 from harness.errors import UserError
 from harness.kernels.access import Access
 from harness.kernels.sparse_linear import HINGE, SparseLinearKernel
 from harness.kernels.variance_reduced import FullGradientKernel, VarianceReducedKernel
-from harness.models.random_streams import forked_generators
 from harness.problems.base import Problem
 from harness.rules import Count
-from harness.worker import Worker
+from harness.state.random_streams import forked_generators
+from harness.state.stateful import Stateful
 
 
 @dataclass(frozen=True)

@@ -12,19 +12,19 @@ from typing import ClassVar
 from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
-from algorithms.common.gradient import GradientAlgorithm, backward
-from algorithms.common.optimizers import Optimizer
-from algorithms.common.schedules import Schedule
-from algorithms.sharding.checks import check_no_hooks, check_splittable, notes_of_gathering
-from algorithms.sharding.flat_parameters import FlatParameters
-from algorithms.sharding.local_parameters import local_parameters, observed_part
-from algorithms.sharding.shared_batches import stream_of_tensor_group
-from algorithms.sharding.split_optimizer import Groups, world_group
-from algorithms.splitting.layers import LayerSplit
-from algorithms.splitting.plan_checks import check_tensor_parallel
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.split_models.checks import check_no_hooks, check_splittable, notes_of_gathering
+from algorithms.parts.split_models.flat_parameters import FlatParameters
+from algorithms.parts.split_models.local_parameters import local_parameters, observed_part
+from algorithms.parts.split_models.shared_batches import stream_of_tensor_group
+from algorithms.parts.split_models.split_optimizer import Groups, world_group
+from algorithms.parts.step.gradient import GradientAlgorithm, backward
+from algorithms.parts.tensor_parallel.layers import LayerSplit
+from algorithms.parts.tensor_parallel.plan_checks import check_tensor_parallel
+from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.layered import Layered
-from harness.worker import Worker
 
 
 @dataclass(frozen=True)

@@ -20,13 +20,13 @@ from torch.distributed.optim import ZeroRedundancyOptimizer
 from typing_extensions import override
 
 from algorithms.base import Preflight
-from algorithms.common.data_parallel import ShardedOptimizerState
-from algorithms.common.flat_model import FlatModel
-from algorithms.common.unused import still_marked
-from algorithms.sharding.footprint import Footprint
-from harness.models.parameters import trainable
+from algorithms.parts.step.data_parallel import ShardedOptimizerState
+from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.step.footprint import Footprint
+from algorithms.parts.step.unused import still_marked
+from harness.core.worker import Worker
 from harness.problems.base import Problem
-from harness.worker import Worker
+from harness.state.parameters import trainable
 
 
 @dataclass(frozen=True)

@@ -16,17 +16,17 @@ from torch.nn.functional import pad
 from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
-from algorithms.common.data_parallel import ShardedOptimizerState
-from algorithms.common.flat_model import FlatModel
-from algorithms.common.gradient import clip_, squared_norm
-from algorithms.common.optimizers import FlatOptimizer
-from algorithms.common.unused import still_marked
 from algorithms.flat import flat_parameters
-from algorithms.sharding.footprint import Footprint
-from algorithms.sharding.shards import shard_of
-from harness.models.parameters import Slot, layout_of, layout_of_shard, whole_parameter_shards
+from algorithms.parts.fsdp.shards import shard_of
+from algorithms.parts.optimizers.built_in import FlatOptimizer
+from algorithms.parts.step.data_parallel import ShardedOptimizerState
+from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.step.footprint import Footprint
+from algorithms.parts.step.gradient import clip_, squared_norm
+from algorithms.parts.step.unused import still_marked
+from harness.core.worker import Worker
 from harness.problems.base import Problem
-from harness.worker import Worker
+from harness.state.parameters import Slot, layout_of, layout_of_shard, whole_parameter_shards
 
 
 @dataclass(frozen=True)

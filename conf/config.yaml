@@ -47,7 +47,7 @@ hydra:
     subdir: ${job_folder:}
   callbacks:
     report:
-      _target_: harness.command_line.callbacks.Report
+      _target_: harness.commands.run.callbacks.Report
       directory: null  # folder of the sweep; a sweep sets this and the following values for its jobs
       varies: []  # settings that have several values
       width: 0  # width of those settings in a line of output, in characters

@@ -1,5 +1,5 @@
 """Reproduced results and benchmarks. These modules may import any other, and no other imports them."""
 
-from harness.deprecated import imports as _old_names
+from twinclock_imports.shared_names import share as _share
 
-_old_names.install()
+_share(__name__)  # a user's package may have this name too, and then replaces this module: define nothing here

@@ -23,13 +23,14 @@ import torch
 from rich.console import Console
 
 from experiments.pictures import save
-from harness.command_line.hydra_main import MISTAKES, composed, sentence
+from harness.commands.run.hydra_main import MISTAKES, sentence
+from harness.commands.sweeps.pool import in_parallel
 from harness.errors import Diverged, UserError
 from harness.runner.check import check
-from harness.runner.progress import Progress
 from harness.runner.setup import compose, run_info
 from harness.runner.trial import execute
-from harness.sweeps.pool import in_parallel
+from harness.settings.composing import composed
+from harness.terminal.progress import Progress
 
 Row = dict[str, Any]
 Figures = dict[str, Any]

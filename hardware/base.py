@@ -7,11 +7,11 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, ClassVar, Literal
 
-from harness.contract.interleaving import Interleaving
-from harness.contract.measures import Measures, distributions
-from harness.contract.place import Observation
-from harness.contract.preflight import Axis
-from harness.contract.program import Program
+from harness.core.contract.interleaving import Interleaving
+from harness.core.contract.measures import Measures, distributions
+from harness.core.contract.place import Observation
+from harness.core.contract.preflight import Axis
+from harness.core.worker.program import Program
 from harness.errors import UserError, require
 from harness.rules import Component, Count
 

@@ -1,5 +1,5 @@
 """The harness: composes an Algorithm, a Problem and a Hardware; measures, records and compares."""
 
-from harness.deprecated import imports as _old_names
+from twinclock_imports.shared_names import share as _share
 
-_old_names.install()
+_share(__name__)  # a user's package may have this name too, and then replaces this module: define nothing here

@@ -7,11 +7,13 @@ from itertools import dropwhile
 from pathlib import Path
 from typing import NamedTuple
 
+from twinclock_imports import PACKAGES
+
 LIBRARIES = (sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"), "<")  # how their files begin
 _ROOT = Path(__file__).parents[1]
-_PROJECT = tuple(f"{_ROOT / name}{os.sep}" for name in ("algorithms", "experiments", "hardware", "harness"))
+_PROJECT = tuple(f"{_ROOT / name}{os.sep}" for name in (*PACKAGES, "twinclock_imports"))
 _NOT_THE_USERS = (*_PROJECT, str(_ROOT / "run.py"), *LIBRARIES)
-_PASSING_ON = ("nn/modules/module.py", "torch/_ops.py", "torch_backend/metering.py")  # calls of modules and operators
+_PASSING_ON = ("nn/modules/module.py", "torch/_ops.py", "costs/metering.py")  # calls of modules and operators
 
 
 class CodePlace(NamedTuple):

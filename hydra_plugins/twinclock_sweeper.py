@@ -34,8 +34,10 @@ class TwinclockSweeper(Sweeper):
 
     def sweep(self, arguments: list[str]) -> Any:
         """Run all jobs of the sweep."""
-        from harness.sweeps.sweep import sweep  # noqa: PLC0415 - imports torch, which no other command must wait for
+        from harness.commands.run.callbacks import Report  # noqa: PLC0415 - other Hydra applications import this file
+        from harness.commands.sweeps.sweep import sweep  # noqa: PLC0415
 
         assert self.launcher is not None and self.config is not None and self.hydra_context is not None
         overrides = [*(f"{key}={value}" for key, value in self._params.items()), *arguments]
-        return sweep(self.config, self.hydra_context.config_loader, self.launcher, overrides, self._max_batch_size)
+        loader = self.hydra_context.config_loader
+        return sweep(self.config, loader, self.launcher, overrides, self._max_batch_size, Report.arguments)

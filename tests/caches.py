@@ -40,15 +40,15 @@ def _copy_metadata(metadata, memo):
 
 
 def cache_compositions():
-    """Compose once for equal overrides in `hydra_main.composed`, unless they name a folder of the test's own."""
-    from harness.command_line import hydra_main
+    """Compose once for equal overrides in `composing.composed`, unless they name a folder of the test's own."""
+    from harness.settings import composing
 
     def compose(name, overrides, **options):
         if any("searchpath" in each for each in overrides):
             return uncached(name, overrides, **options)
         return copy.deepcopy(cached(name, tuple(overrides), **options))
 
-    uncached, hydra_main.compose = hydra_main.compose, compose
+    uncached, composing.compose = composing.compose, compose
     cached = functools.cache(lambda name, overrides, **options: uncached(name, list(overrides), **options))
 
 

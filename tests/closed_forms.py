@@ -5,13 +5,9 @@ from functools import singledispatch
 import torch
 
 from algorithms.choco import ChocoSGD
-from algorithms.common.data_parallel import DataParallel
-from algorithms.compression.compressor import messages
-from algorithms.compression.differences import of_differences
 from algorithms.elastic_averaging import ElasticAveraging
 from algorithms.fedbuff import FedBuff
 from algorithms.federated import Federated
-from algorithms.federation.tasks import GOODBYE, message
 from algorithms.fsdp import FSDP
 from algorithms.fsdp_plain import PlainFSDP
 from algorithms.gossip import Gossip, StochasticGradientPush
@@ -19,6 +15,10 @@ from algorithms.local_sgd import LocalSGD
 from algorithms.model_parallel import ModelParallel
 from algorithms.parallel_3d import Parallel3D
 from algorithms.parameter_server import ParameterServer
+from algorithms.parts.compression.compressor import messages
+from algorithms.parts.compression.differences import of_differences
+from algorithms.parts.federation.tasks import GOODBYE, message
+from algorithms.parts.step.data_parallel import DataParallel
 from algorithms.pipedream import PipeDream
 from algorithms.pipeline import Pipeline
 from algorithms.tensor_parallel import TensorParallel
@@ -33,7 +33,7 @@ from harness.deprecated.traffic import (
     messages_per_step,
 )
 from harness.problems.outline import shapes_of
-from harness.samples.splits import IID
+from harness.sampling.splits import IID
 
 
 def staleness_bound(algorithm, workers):

@@ -24,7 +24,12 @@ from caches import cache_yaml, compose_once
 from omegaconf import OmegaConf
 
 ROOT = Path(__file__).parents[1]
-IMPORTED = ("warm_imports", "harness.records.wandb_runs", "hardware.simulated.machine", "harness.scripts.launch")
+IMPORTED = (
+    "warm_imports",
+    "harness.records.wandb_runs",
+    "hardware.simulated.machine",
+    "harness.commands.launch.launch",
+)
 
 
 def warm_up():
@@ -37,9 +42,7 @@ def warm_up():
     for path in (ROOT / "conf").rglob("*.yaml"):
         OmegaConf.load(path)
         sys.modules["harness.settings.options"].plain(path)
-    importlib.import_module("harness.command_line.hydra_main").composed(
-        ["algorithm=ddp", "budget.epochs=0.5", "+a=[1,b]"]
-    )
+    importlib.import_module("harness.settings.composing").composed(["algorithm=ddp", "budget.epochs=0.5", "+a=[1,b]"])
     sys.modules["harness.problems.image_files"]._load_digits()
     sys.modules["harness.runner.baseline"]._own_code()
     compose_once()

@@ -11,9 +11,9 @@ from hydra.core.hydra_config import HydraConfig
 from hydra.core.override_parser.overrides_parser import OverridesParser
 from omegaconf import DictConfig, OmegaConf, open_dict, read_write
 
-from harness.command_line import hydra_main
 from harness.runner import check as harness_check
 from harness.runner import setup as harness_setup
+from harness.settings import composing
 
 CONF = Path(__file__).parents[1] / "conf"
 cache_default_data()
@@ -35,8 +35,8 @@ def unchecked(*overrides):
 
 
 def config(*overrides):
-    """The configuration, as `harness.command_line.hydra_main.composed` has it, where Hydra's own is set too."""
-    given = [hydra_main.quoted(each) for each in overrides]
+    """The configuration, as `harness.settings.composing.composed` has it, where Hydra's own is set too."""
+    given = [composing.quoted(each) for each in overrides]
     whole = _with_choices([each for each in given if _chooses(each)])
     # as Hydra does it, once the options are chosen: to choose them takes a tenth of a second, of which there are many
     ConfigLoaderImpl._apply_overrides_to_config([_parsed(each) for each in given if not _chooses(each)], whole)

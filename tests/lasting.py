@@ -8,9 +8,9 @@ from rich.console import Console
 
 from harness.records.record import Record
 from harness.runner.curves import Curves
-from harness.runner.progress import Progress
 from harness.runner.setup import run_info
 from harness.runner.trial import execute
+from harness.terminal.progress import Progress
 
 RANDOM = Architecture(depth=3, norm="BatchNorm1d", dropout=0.2, augmented=True, frozen=1)
 

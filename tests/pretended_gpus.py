@@ -21,12 +21,12 @@ from types import SimpleNamespace
 import pretended_nccl
 import torch
 
+from hardware.launcher.simulated.cuda import functions, patches
+from hardware.launcher.simulated.cuda.driver import VISIBLE, Driver
 from hardware.real import gpus
 from hardware.real.cores import cuda
 from hardware.real.workers.crew import Crew
-from hardware.simulated.cuda import functions, patches
-from hardware.simulated.cuda.driver import VISIBLE, Driver
-from hardware.simulated.running import real_values
+from hardware.simulated.execution import real_values
 
 COUNT, MEMORY_BYTES = 4, 2**36
 

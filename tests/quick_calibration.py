@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from harness.calibrate import bandwidth, core, everything, loops, memory, messages, sharing
+from harness.calibration import bandwidth, core, everything, loops, memory, messages, sharing
 
 needs_two_cores = pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs 2 cores")
 QUICK = {

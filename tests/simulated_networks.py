@@ -2,9 +2,9 @@
 
 import numpy as np
 
+from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.links import Links
 from hardware.simulated.network.topologies import Switch
-from hardware.simulated.scheduler.engine import Engine
 
 QUIET = {"background": {}, "changes": {}}
 ALPHA, BANDWIDTH, PAYLOAD = 50e-6, 1.25e9, 1e8

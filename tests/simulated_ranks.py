@@ -8,14 +8,14 @@ from typing import ClassVar
 import torch
 
 from algorithms.base import Algorithm
-from hardware.simulated.compute import Fixed, Roofline
+from hardware.simulated.costs.compute import Fixed, Roofline
 from hardware.simulated.machine import Simulated
-from hardware.simulated.memory import SharedMemory
 from hardware.simulated.network.protocol import Gloo, Nccl
 from hardware.simulated.network.topologies import Switch
-from harness.contract.program import Program
-from harness.models.traits import Traits
-from harness.samples.policies import Partitioned
+from hardware.simulated.shared_memory.memory import SharedMemory
+from harness.core.worker.program import Program
+from harness.inspection.traits import Traits
+from harness.sampling.policies import Partitioned
 
 SECOND = Fixed("none", streams=False, seconds_per_sample=1.0)
 SWITCH = Switch({}, {}, latency_s=0.5, bandwidth_bytes_per_s=8.0)  # one float64 a second

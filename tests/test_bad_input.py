@@ -96,7 +96,7 @@ MISTAKES = {  # what is typed, and the field, the value and the fix that the sen
         ["algorithm._target_=algorithms.sgd.Magic"],
         ["algorithm._target_=algorithms.sgd.Magic"],
     ),
-    "class of another kind": (["algorithm._target_=harness.samples.policies.Partitioned"], ["algorithm"]),
+    "class of another kind": (["algorithm._target_=harness.sampling.policies.Partitioned"], ["algorithm"]),
     "unwritable folder": (["runs_dir=/proc/nowhere"], ["/proc/nowhere", "runs_dir"]),
     "folder of one's own that is not there": (["--config-dir", "/nowhere"], ["--config-dir /nowhere"]),
     "divergence": (

@@ -9,10 +9,11 @@ import pytest
 from commands import command
 from omegaconf import DictConfig, OmegaConf
 
-from harness.command_line import hydra_main
+from harness.commands.run import hydra_main
+from harness.commands.run.help_page import help_page
 from harness.errors import UserError, require
+from harness.settings import composing
 from harness.settings.build import build, group_with, instantiate, setting_names, target_class, unknown_key
-from harness.settings.help_page import help_page
 from harness.settings.options import PROBLEM_HINTS, with_parts
 
 CONF = Path(__file__).parents[1] / "conf"
@@ -200,12 +201,12 @@ def test_an_integer_is_accepted_as_a_time_and_a_wrong_value_is_named():
 )
 def test_errors_show_how_to_set_keys_of_other_options_and_mappings(override, said):
     with pytest.raises(hydra_main.MISTAKES) as mistake:
-        hydra_main.composed(["algorithm=hyperparameter_search", override])
+        composing.composed(["algorithm=hyperparameter_search", override])
     assert re.search(said, hydra_main.sentence(mistake.value))
 
 
 def test_errors_show_lists_and_null_in_yaml_syntax():
     with pytest.raises(UserError, match=r"^algorithm\.sizes_bytes.*1024$"):
-        build(hydra_main.composed(["algorithm=primitives", "algorithm.sizes_bytes=1024"]).algorithm, "algorithm")
+        build(composing.composed(["algorithm=primitives", "algorithm.sizes_bytes=1024"]).algorithm, "algorithm")
     with pytest.raises(UserError, match=r"^a must be set, got null$"):
         require(False, "a", "must be set", None)

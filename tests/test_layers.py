@@ -1,4 +1,4 @@
-"""Dependencies point one way, and folders show it: commands, runner, hardware and algorithms, contract, vocabulary."""
+"""Dependencies point one way, and folders show it: the commands are the roof, and `harness/core` is the floor."""
 
 import ast
 import functools
@@ -8,33 +8,24 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[1]
-ABOVE = (  # what no algorithm, hardware, problem or kernel may know of
-    *("harness.runner", "harness.settings", "harness.records", "harness.sweeps", "harness.compare"),
-    *(
-        "harness.calibrate",
-        "harness.command_line",
-        "harness.tracking",
-        "harness.api",
-        "harness.scripts",
-        "experiments",
-        "tests",
-    ),
-)
+FLOOR = ("environment", "state", "inspection", "kernels", "data_files", "problems", "sampling", "core")
+BETWEEN = ("terminal", "records", "settings", "calibration", "runner", "compare")
+ROOF = ("commands", "api", "deprecated")
+HARNESS = (*FLOOR, *BETWEEN, *ROOF)  # each folder imports only from those before it
+ABOVE_FLOOR = (*(f"harness.{folder}" for folder in (*BETWEEN, *ROOF)), "experiments", "tests")
 FORBIDDEN = {  # package -> what of this project it may not import
-    "algorithms": (*ABOVE, "hardware"),
-    "hardware": (*ABOVE, "algorithms"),
-    "harness/contract": (*ABOVE, "hardware"),
-    "harness/worker": (*ABOVE, "hardware", "algorithms"),
-    "harness/samples": (*ABOVE, "hardware", "algorithms"),
-    "harness/problems": (*ABOVE, "hardware", "algorithms"),
-    "harness/files": (*ABOVE, "hardware", "algorithms"),
-    "harness/kernels": (*ABOVE, "hardware", "algorithms", "harness.problems"),
+    "algorithms": (*ABOVE_FLOOR, "hardware"),
+    "hardware": (*ABOVE_FLOOR, "algorithms"),
+    "hardware/real": ("hardware.simulated", "hardware.launcher"),
+    "hardware/simulated": ("hardware.launcher",),
+    **{f"harness/{folder}": ("hardware", "algorithms") for folder in FLOOR},
     "harness": ("experiments", "tests"),
+    "twinclock_imports": ("algorithms", "hardware", "harness", "experiments"),
 }
-COMMANDS = ("hardware/simulated/launch/__main__.py",)  # what a user starts may know of everything
+FOR_TYPES = {"harness/core/worker/program.py": ["algorithms.base.Algorithm"]}  # what only type checkers import upwards
 ONLY_IN = {
     "wandb": "harness/records/wandb_runs.py",
-    "wandb_workspaces": "harness/command_line/dashboard.py",
+    "wandb_workspaces": "harness/commands/dashboard.py",
     "simpy": "hardware/simulated/",
     "hydra": ("harness/", "run.py"),
 }
@@ -69,8 +60,33 @@ def within(module, names):
 @pytest.mark.parametrize("package", FORBIDDEN)
 def test_layer_imports_nothing_above_it(package):
     for path in sources(package):
-        if path.relative_to(ROOT).as_posix() not in COMMANDS:
-            assert not [module for module in imports(path) if within(module, FORBIDDEN[package])], path
+        allowed = FOR_TYPES.get(path.relative_to(ROOT).as_posix(), [])
+        assert [module for module in imports(path) if within(module, FORBIDDEN[package])] in ([], allowed), path
+
+
+def test_folders_of_the_harness_import_only_from_those_below_them():
+    assert {path.parent.name for path in ROOT.glob("harness/*/__init__.py")} == set(HARNESS)
+    for index, folder in enumerate(HARNESS, 1):
+        above = [f"harness.{each}" for each in HARNESS[index:]]
+        for path in sources(f"harness/{folder}"):
+            assert not [module for module in imports(path) if within(module, above)], path
+
+
+def test_no_two_folders_of_the_harness_import_each_other():
+    """Also folders inside folders, and also for types."""
+    folders = {".".join(path.parent.relative_to(ROOT).parts) for path in sources("harness")}
+    graph = {folder: set() for folder in folders}
+    for path in sources("harness"):
+        own = ".".join(path.parent.relative_to(ROOT).parts)
+        for module in imports(path):
+            around = [folder for folder in folders if within(module, [folder])]
+            graph[own] |= {max(around, key=len, default=own)} - {own}
+    TopologicalSorter(graph).prepare()  # its CycleError lists the folders
+
+
+def test_one_module_reads_the_global_configuration_of_hydra():
+    readers = [path for path in sources("harness") if "hydra.core.hydra_config.HydraConfig" in imports(path)]
+    assert readers == [ROOT / "harness/settings/invocation.py"]
 
 
 @pytest.mark.parametrize("module", ONLY_IN)

@@ -18,12 +18,12 @@ from pathlib import Path
 import composed
 import pytest
 import torch
-from commands import ROOT, command
+from commands import ROOT, command, python
 from hydra import compose, initialize_config_dir
 
-from harness.deprecated.imports import OldNameFinder
 from harness.errors import UserError
 from harness.moved import MOVED
+from harness.old_names import OldNameFinder, Table
 from harness.settings.build import build
 
 OLD = Path(__file__).with_name("old_versions")
@@ -37,11 +37,13 @@ def look_up(path):
 
 def test_every_public_name_of_earlier_versions_imports():
     missing = []
+    table = Table(MOVED)
     for module, *names in map(str.split, (OLD / "names.txt").read_text().splitlines()):
         if not find_spec(module):
             missing.append(module)
             continue
-        kept = [name for name in names if " " not in MOVED.get(f"{module}:{name}", "")]
+        rows = table.names.get(table.current(module), {})
+        kept = [name for name in names if name not in rows or " " not in rows[name][1]]
         missing += [f"{module}:{name}" for name in kept if not hasattr(import_module(module), name)]
     assert not missing
 
@@ -50,7 +52,10 @@ def test_every_row_leads_somewhere():
     for old, new in MOVED.items():
         if ":" not in old:
             assert find_spec(old).origin == find_spec(new).origin
-            assert not list(ROOT.glob(old.replace(".", "/") + ".py")), f"the row of {old} hides a file"
+            path = ROOT / old.replace(".", "/")
+            assert not (path.with_suffix(".py").exists() or (path / "__init__.py").exists()), f"{old} hides a file"
+        elif old.endswith(":*"):
+            assert find_spec(new)
         elif " " in new:
             with pytest.raises(ImportError, match="was removed: "):
                 look_up(old)
@@ -66,7 +71,7 @@ def toy(tmp_path, monkeypatch):
     table = {"toy.old": "toy.later", "toy.later": "toy.new"}
     table |= {"toy.old:Dealer": "toy.new:Sampler", "toy.new:Sampler.deal": "draw"}
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(sys, "meta_path", [OldNameFinder(table), *sys.meta_path])
+    monkeypatch.setattr(sys, "meta_path", [OldNameFinder(table, str(tmp_path), {"toy"}), *sys.meta_path])
     yield
     for name in ("toy", "toy.old", "toy.new"):
         sys.modules.pop(name, None)
@@ -92,11 +97,40 @@ def test_old_module_runs_as_a_script_and_old_pickles_load(toy):
     assert pickle.loads(b"ctoy.old\nDealer\n(tR.").draw() == 7
 
 
+def test_modules_of_a_package_that_was_split_are_found_by_its_old_name():
+    from hardware.simulated.pricing import gpu_meter, kernels, known_error
+    from harness.models import traits, weights
+    from harness.worker import Worker
+
+    from hardware.simulated import compute, prediction
+    from harness.commands import main
+
+    found = (compute, gpu_meter, kernels, known_error, traits, weights)
+    assert [module.__name__.split(".", 1)[1] for module in found] == [
+        *("simulated.costs.compute", "simulated.costs.gpu.meter", "simulated.costs.gpu.kernels"),
+        *("simulated.prediction.known_error", "inspection.traits", "state.weights"),
+    ]
+    assert Worker is look_up("harness.core.worker:Worker") and main is look_up("harness.commands.dispatch:main")
+    assert prediction.Steps is look_up("hardware.simulated.prediction.steps:Steps")
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        *(f"harness.{word}" for word in ("calibrate", "compare", "fidelity", "plan", "scripts")),
+        "hardware.simulated.launch",
+    ],
+)
+def test_commands_keep_their_short_names_without_a_warning(name):
+    done = python("-m", name, "--help")
+    assert (done.returncode, done.stderr) == (0, "") and "usage" in done.stdout
+
+
 def test_a_new_process_knows_old_names_and_imports_nothing_for_them():
     code = "import sys, harness.folders; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     assert "harness.folders is deprecated, use harness.settings.folders" in done.stderr
-    assert not {"torch", "algorithms", "harness.command_line.hydra_main"} & set(done.stdout.split())
+    assert not {"torch", "algorithms", "harness.commands.run.hydra_main"} & set(done.stdout.split())
 
 
 def test_functions_without_a_successor_do_what_they_did(tmp_path):
@@ -124,21 +158,21 @@ def test_copy_of_the_first_conf_folder_runs_a_sweep(tmp_path):
     chosen = ["algorithm=all_reduce", "hardware=sim_cpu", "problem=digits_mlp", "budget.epochs=0.1", "baseline=none"]
     done = command("-m", f"--config-path={tmp_path}/conf", *chosen, "seed=0,1", "tracking=none", runs_dir=tmp_path)
     assert done.returncode == 0, done.stderr
-    assert "harness.cli.ReportFailures is deprecated, use harness.command_line.callbacks.Report" in done.stderr
+    assert "harness.cli.ReportFailures is deprecated, use harness.commands.run.callbacks.Report" in done.stderr
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.parametrize("version", [1, 2, 3])
 def test_copied_yaml_files_build(version, tmp_path):
     composed.config()  # error messages read Hydra's configuration
     failures = {}
-    names = [name for name in write_conf(tmp_path, version) if name.startswith(GROUPS)]
+    names = [name for name in write_conf(tmp_path, version) if name.startswith(GROUPS) and "/shared/" not in name]
     with initialize_config_dir(str(tmp_path), version_base="1.3"):
         for name in names:
             group, _, option = name.rpartition("/")
             top = group.partition("/")[0]
             try:
-                config = compose("config", [*USED_BY.get(group, []), f"{group}={option}"])
+                config = compose("config", [*USED_BY.get(group, []), f"{group}={option}", *NEEDS.get(name, [])])
                 build(config[top], top)
             except Exception as error:
                 failures[name] = str(error)
@@ -146,6 +180,15 @@ def test_copied_yaml_files_build(version, tmp_path):
 
 
 GROUPS = ("algorithm/", "hardware/", "problem/", "data/", "tracking/")
+NEEDS = {  # settings without a default
+    "problem/custom": [
+        "problem.model=torch.nn.Identity",
+        "problem.dataset=builtins.list",
+        "problem.loss=torch.nn.MSELoss",
+    ],
+    "problem/huggingface": ["problem.path=README.md"],
+    "problem/table": ["problem.path=table.csv", "problem.label=label"],
+}
 USED_BY = {
     "algorithm/optimizer": ["algorithm=all_reduce"],
     "algorithm/schedule": ["algorithm=all_reduce"],

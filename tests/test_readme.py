@@ -8,7 +8,7 @@ from commands import command
 from composed import options
 from pages import ROOT, page, shown
 
-from harness.settings.help_page import GROUPS, description
+from harness.commands.run.help_page import GROUPS, description
 
 README, OPTIONS = page("README.md"), page("docs/options.md")
 SELDOM = "budget.observations=4"  # to evaluate a model takes longer than to train it

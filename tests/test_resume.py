@@ -10,8 +10,8 @@ from own_models import ADAMW, EVERYTHING, checked, problem_of
 from small_runs import COMMON, NATIVE, UNTRAINED, settings
 from split_models import PLAN, made, with_dropout
 
-from harness.checkpoints.attempt import Attempt, Checkpointing
-from harness.checkpoints.folder import CheckpointFolder
+from harness.core.checkpoints.attempt import Attempt, Checkpointing
+from harness.core.checkpoints.folder import CheckpointFolder
 from harness.runner.evaluation import averaged
 
 RANDOM_CHAIN = replace(RANDOM, norm="LayerNorm")

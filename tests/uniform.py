@@ -6,14 +6,14 @@ import torch
 from simulated_ranks import machine
 from torch import nn
 
-from algorithms.common.optimizers import PlainSGD
-from algorithms.common.schedules import Constant
+from algorithms.parts.optimizers.built_in import PlainSGD
+from algorithms.parts.optimizers.schedules import Constant
 from algorithms.pipeline import Pipeline
-from hardware.simulated.compute import Roofline
+from hardware.simulated.costs.compute import Roofline
 from hardware.simulated.network.topologies import Switch
-from harness.contract.program import Program
+from harness.core.worker.program import Program
 from harness.problems.layered import Layered
-from harness.samples.policies import Partitioned
+from harness.sampling.policies import Partitioned
 
 WIDTH = 3
 NOWHERE = Switch({}, {}, latency_s=0.0, bandwidth_bytes_per_s=1e30)

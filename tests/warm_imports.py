@@ -11,7 +11,7 @@ from caches import compile_once
 
 gc.disable()
 compile_once()
-for name in ("harness.sweeps.job", "hardware.real.machine", "sklearn.datasets", "torch._dynamo"):
+for name in ("harness.commands.run.start", "hardware.real.machine", "sklearn.datasets", "torch._dynamo"):
     import_module(name)
 for package in ("algorithms", "harness/problems"):
     for path in sorted((Path(__file__).parents[1] / package).glob("[a-z]*.py")):

@@ -9,7 +9,7 @@ _target_: algorithms.parallel_3d.Parallel3D
 learning_rate: ${problem.minibatch_learning_rate}  # learning rate
 batch_size: ${problem.minibatch_size}  # samples of a step for each data parallel replica
 mesh:  # size of each mesh axis; one may be null, and is then inferred from the number of workers
-  _target_: algorithms.splitting.mesh.Mesh
+  _target_: algorithms.parts.split_models.mesh.Mesh
   data: null  # data parallel size: workers that train on different batches
   tensor: 1  # tensor parallel size: workers that split each layer; they have neighbouring ranks
   pipeline: 1  # pipeline parallel size: workers that hold successive stages; their ranks are far apart

@@ -1,4 +1,4 @@
 # Every worker has a fraction of each label's samples, drawn from Dirichlet(alpha), and trains only on those (Hsu et al., 2019).
-_target_: harness.samples.local_policies.Dirichlet
+_target_: harness.sampling.local_policies.Dirichlet
 order: index  # sampling order. index: each worker reshuffles its shard for every pass; storage: no shuffling
 alpha: 0.5  # concentration: if small, a worker sees few labels; if large, all workers have the same mix

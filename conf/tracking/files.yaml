@@ -1,2 +1,2 @@
 # The run's own files only: manifest.json, history.jsonl, summary.json
-_target_: harness.tracking.Files
+_target_: harness.records.tracking.Files

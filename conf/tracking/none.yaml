@@ -1,2 +1,2 @@
 # No files at all: only what is printed
-_target_: harness.tracking.Nothing
+_target_: harness.records.tracking.Nothing

@@ -1,5 +1,5 @@
 # Weights & Biases in addition to the run's own files; offline unless WANDB_MODE=online
-_target_: harness.tracking.WandB
+_target_: harness.records.tracking.WandB
 project: ${oc.env:WANDB_PROJECT,twinclock}  # W&B project
 entity: ${oc.env:WANDB_ENTITY,null}  # W&B user or team; null for your default one
 mode: ${oc.env:WANDB_MODE,offline}  # offline, online or disabled

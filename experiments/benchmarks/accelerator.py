@@ -25,10 +25,11 @@ import torch
 from torch._subclasses.fake_tensor import FakeTensor, FakeTensorMode
 
 from experiments.benchmarks.accelerator_cases import Call, Case, cases
-from hardware.simulated.compute import Roofline
+from hardware.simulated.costs.compute import Roofline
 from hardware.simulated.torch_backend import optimizers
-from harness.command_line.hydra_main import CONF, composed
 from harness.settings.build import build
+from harness.settings.composing import composed
+from harness.settings.folders import CONF
 
 SERIES, SERIES_S, MAX_CALLS = 7, 0.02, 200
 MIN_ISSUED = 10  # calls that a host issues in a row, since the first ones find its caches cold

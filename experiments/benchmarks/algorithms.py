@@ -26,9 +26,10 @@ import torch
 from omegaconf import DictConfig, OmegaConf
 
 from experiments.benchmarks import references
-from harness.command_line.hydra_main import CONF, composed
 from harness.runner.check import check
 from harness.runner.setup import compose
+from harness.settings.composing import composed
+from harness.settings.folders import CONF
 
 Figures = dict[str, Any]
 ROOT = Path(__file__).parents[2]

@@ -15,11 +15,11 @@ import torch
 from torch.nn.parallel import DistributedDataParallel
 
 from experiments.benchmarks.engine import COMPUTE, NETWORK, PROTOCOL
-from hardware.simulated.compute import Compute, Roofline
+from hardware.simulated.costs.compute import Compute, Roofline
 from hardware.simulated.machine import Simulated
 from hardware.simulated.place import SimulatedPlace
-from harness.command_line.hydra_main import composed
 from harness.settings.build import build
+from harness.settings.composing import composed
 
 RANKS, STEPS, BATCH, REPEATS = 256, 20, 32, 3
 DIGITS = build(composed(["problem=digits_mlp"]).problem, "problem")

@@ -21,7 +21,7 @@ from pathlib import Path
 import torch
 import torch.distributed as dist
 
-from hardware.simulated.compute import Fixed
+from hardware.simulated.costs.compute import Fixed
 from hardware.simulated.machine import Simulated
 from hardware.simulated.network.protocol import Gloo
 from hardware.simulated.network.topologies import Switch

@@ -17,13 +17,13 @@ from pathlib import Path
 from rich.console import Console
 
 from experiments.lectures.goodput import exact_goodput
-from harness.command_line.hydra_main import composed
 from harness.records.record import Record
 from harness.runner.check import check
 from harness.runner.curves import Curves
-from harness.runner.progress import Progress
 from harness.runner.setup import Setup, compose, run_info
 from harness.runner.trial import execute
+from harness.settings.composing import composed
+from harness.terminal.progress import Progress
 
 STEPS, HOSTS = 10, 2
 CASES = [(1156, 60, 300, 11_135), (1973, 300, 300, 6490), (127, 10, 300, 811)]  # T, C, R and M, in seconds

@@ -22,10 +22,10 @@ import torch
 import torch.distributed as dist
 
 from experiments.benchmarks.tables import Row, errors_of, read_table
-from hardware.simulated.counts.products import Attention
-from harness.command_line.hydra_main import composed
+from hardware.simulated.costs.counts.matmuls import Attention
 from harness.environment.torch_private import FakeTensorMode
 from harness.settings.build import build
+from harness.settings.composing import composed
 
 
 @cache

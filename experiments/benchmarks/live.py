@@ -14,13 +14,13 @@ from collections.abc import Sequence
 
 from rich.console import Console
 
-from harness.command_line.hydra_main import composed
 from harness.records.metrics import Row
 from harness.runner.check import check
 from harness.runner.curves import Curves
-from harness.runner.progress import Progress
 from harness.runner.setup import compose, run_info
 from harness.runner.trial import execute
+from harness.settings.composing import composed
+from harness.terminal.progress import Progress
 
 COMMON = ["hardware=cpu", "hardware.num_workers=2", "tracking=none"]
 LAYERS = ["problem=digits_mlp", "problem.hidden_sizes=[512,512]", "algorithm.batch_size=64"]

@@ -43,14 +43,14 @@ def load(loader: str, path: Path) -> dict[str, float]:
 
         read = load_svmlight_file
     elif loader == "text":
-        from harness.files import characters  # noqa: PLC0415 - the other loaders do not need it
+        from harness.data_files import characters  # noqa: PLC0415 - the other loaders do not need it
 
         def read(name: str) -> object:
             return characters.read(Path(name))
     else:
         import torch  # noqa: PLC0415 - the other loaders do not need it
 
-        from harness.files import libsvm  # noqa: PLC0415
+        from harness.data_files import libsvm  # noqa: PLC0415
 
         def read(name: str) -> object:
             return libsvm.read([Path(name)], torch.float32, normalize=True)

@@ -21,10 +21,10 @@ from pathlib import Path
 import torch
 from typing_extensions import override
 
-from hardware.real.scripts.files import Job, RankFiles
-from hardware.real.scripts.rank import Recorder
-from hardware.scripts.options import Options
-from hardware.scripts.script import Script
+from hardware.launcher.common.options import Options
+from hardware.launcher.common.script import Script
+from hardware.launcher.real.files import Job, RankFiles
+from hardware.launcher.real.rank import Recorder
 
 BLOCK = 6  # steps between two switches
 DEFAULT = str(Path(__file__).parent / "scripts" / "trainer.py")

@@ -11,12 +11,12 @@ import time
 
 import numpy as np
 
+from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network import plans
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.links import Links
 from hardware.simulated.network.plans import Plan
 from hardware.simulated.network.topologies import FatTree, Switch
-from hardware.simulated.scheduler.engine import Engine
 
 PAYLOAD_BYTES = 1e8
 REPEATS = 3

@@ -23,10 +23,10 @@ from sklearn.datasets import load_digits
 
 from experiments.benchmarks import overhead_script
 from experiments.benchmarks.overhead_script import BATCH, CASES, PARTS, SIZES, WORKERS
-from harness.command_line.hydra_main import composed
-from harness.contract.program import Program
+from harness.core.worker.program import Program
 from harness.runner.check import check
 from harness.runner.setup import Setup, compose
+from harness.settings.composing import composed
 
 PAIRS = 7
 STEPS = dict(zip(SIZES, (800, 500, 80), strict=True))

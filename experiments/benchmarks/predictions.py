@@ -13,9 +13,9 @@ import sys
 import time
 from importlib import import_module
 
-from harness.command_line.hydra_main import composed
 from harness.runner.check import check
 from harness.runner.setup import Setup, compose
+from harness.settings.composing import composed
 
 SHARDED = ("algorithm=fsdp", "algorithm.checkpointing=true", "algorithm/optimizer=adamw", "problem=transformer_8b")
 MESH = ("algorithm=parallel_3d", "algorithm.sequence_parallel=true", "algorithm/optimizer=adamw")

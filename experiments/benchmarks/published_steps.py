@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from experiments.benchmarks.predictions import setup_of
 from experiments.benchmarks.published_runs import Unsupported, global_batch, settings_of
 from experiments.benchmarks.tables import Row, errors_of, read_table
-from harness.contract.memory_use import GIB
+from harness.core.contract.memory_use import GIB
 from harness.errors import UserError
 
 

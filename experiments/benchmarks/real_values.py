@@ -16,9 +16,9 @@ from dataclasses import replace
 import torch
 
 from hardware.base import Hardware
-from harness.command_line.hydra_main import composed
-from harness.contract.program import Program
+from harness.core.worker.program import Program
 from harness.settings.build import build
+from harness.settings.composing import composed
 
 WORKERS = 8
 MODEL = "problem=transformer problem.layers=6 problem.width=384 problem.hidden=960 problem.context=128"

@@ -16,13 +16,13 @@ import time
 import numpy as np
 import torch
 
-from harness.calibrate import probes
-from harness.calibrate.memory import cache_size
-from harness.command_line.hydra_main import composed
+from harness.calibration import probes
+from harness.calibration.memory import cache_size
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.problems.synthetic import sparse_rows
 from harness.runner.check import check
 from harness.runner.setup import compose
+from harness.settings.composing import composed
 
 FEATURES, NONZEROS, ROW_BYTES = 47_236, 75.0, 612  # ROW_BYTES: 75 nonzeros of 8 bytes, and the row's beginning
 SIZES = [2**exponent << 10 for exponent in range(7, 18)]  # bytes of data: 128 KiB to 128 MiB

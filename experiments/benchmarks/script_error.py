@@ -16,12 +16,12 @@ from contextlib import redirect_stdout
 from pathlib import Path
 
 from experiments.benchmarks.metering import DEFAULT
-from harness.command_line.exit_status import Terminal
+from harness.commands.launch.arguments import launches
+from harness.commands.launch.launch import launch
+from harness.commands.launch.metrics import STEP
+from harness.commands.launch.setup import set_up
 from harness.records.metrics import Summary
-from harness.scripts.arguments import launches
-from harness.scripts.launch import launch
-from harness.scripts.metrics import STEP
-from harness.scripts.setup import set_up
+from harness.terminal.console import Terminal
 
 REAL = {"torchrun": "hardware.pinning=false", "pinned": "hardware.pinning=true"}
 

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import torch
 
-from algorithms.shared_memory.layout import laid_out
+from algorithms.parts.shared_memory.layout import laid_out
 from experiments.benchmarks.kernels import FEATURES, LEARNING_RATE, NONZEROS, SAMPLES, in_c
 from harness.kernels.base import Kernel, Model, SplitModel
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel

@@ -29,15 +29,15 @@ from torch.nn.utils import parameters_to_vector
 
 from hardware.base import Execution, Hardware
 from hardware.real.cores.topology import read_topology
-from harness.calibrate import core, files, memory
-from harness.command_line.hydra_main import composed
-from harness.contract.place import Observation
-from harness.contract.program import Program
+from harness.calibration import core, files, memory
+from harness.core.contract.place import Observation
+from harness.core.worker import Worker
+from harness.core.worker.program import Program
 from harness.problems.base import Problem
 from harness.records.metrics import history, to_target
 from harness.runner.trial import evaluate
 from harness.settings.build import build
-from harness.worker import Worker
+from harness.settings.composing import composed
 
 Figures = dict[str, Any]
 TRIALS = 7  # of each case, after one to warm up

@@ -22,13 +22,13 @@ import torch
 from rich.console import Console
 from torch import nn
 
-from harness.command_line.hydra_main import composed
-from harness.contract.program import Program
+from harness.core.worker.program import Program
 from harness.problems.layered import Layered
 from harness.runner.check import check
-from harness.runner.progress import Progress
 from harness.runner.setup import compose, run_info
 from harness.runner.trial import execute
+from harness.settings.composing import composed
+from harness.terminal.progress import Progress
 
 LAYERS, STEPS, WORKERS = 10, 12, 2
 POINTS = (2, STEPS)

@@ -23,7 +23,7 @@ from hardware.real.timing.meter import Meter
 from hardware.real.workers.crew import Crew
 from hardware.real.workers.processes import run_in_processes
 from hardware.real.workers.rank_place import RankPlace
-from harness.contract.program import Program
+from harness.core.worker.program import Program
 
 WORKERS, STEPS, PAIRS = 2, 2000, 9
 CALLS, REPEATS = 1000, 300

@@ -5,9 +5,9 @@ import sys
 from importlib import import_module
 from pathlib import Path
 
-from harness.command_line.commands import typed
-from harness.command_line.exit_status import status_of
 from harness.errors import UserError
+from harness.terminal.commands import typed
+from harness.terminal.console import status_of
 
 NAMES = sorted(
     path.stem for path in Path(__file__).parent.glob("*.py") if path.stem not in ("lecture", "__init__", "__main__")

@@ -6,7 +6,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from harness.command_line.hydra_main import MISTAKES, composed, leave, sentence
+from harness.commands.run.hydra_main import MISTAKES, leave, sentence
+from harness.settings.composing import composed
 
 DESCRIPTION = """\
 Count the additions that a run without locks loses, real or simulated, with the settings of run.py:

@@ -7,13 +7,13 @@ import torch
 from torch import nn
 from typing_extensions import override
 
-from algorithms.shared_memory.shared_model import SharedModelAlgorithm
+from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
 from harness.errors import UserError, require
 from harness.kernels.counting import CountingKernel
 from harness.problems.base import Problem
+from harness.problems.batch import Samples
 from harness.runner.baseline import CONSTANT
 from harness.runner.setup import Setup
-from harness.samples.batch import Samples
 
 EXACT = {"float32": 2**24, "float64": 2**53}  # the largest number up to which floats count exactly
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from hardware.real.timing.host_clock import HostClock
-from harness.checkpoints.attempt import Attempt
+from harness.core.checkpoints.attempt import Attempt
 
 PAUSED_S = 0.005  # between two looks at a clock that is paused
 

@@ -12,7 +12,7 @@ import torch
 from hardware.base import Execution, Hardware, crowd
 from hardware.real.cores import cuda
 from hardware.real.workers.crew import Crew
-from harness.contract.program import Program
+from harness.core.worker.program import Program
 from harness.errors import UserError, require
 from harness.rules import Count, Positive
 

@@ -13,7 +13,7 @@ from hardware.real.cores.simd import LevelName, check_level
 from hardware.real.cores.topology import Seat, Topology, read_topology
 from hardware.real.stragglers import check_stragglers
 from hardware.real.workers.crew import Crew
-from harness.contract.program import Program
+from harness.core.worker.program import Program
 from harness.environment.limits import cpu_quota
 from harness.environment.system import UNPINNED, may_pin, require_linux
 from harness.errors import UserError

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from hardware.real.cores.segment import Segment
 from hardware.real.timing.counters import Counters
-from harness.contract.monitor import Monitor
+from harness.core.contract.monitor import Monitor
 
 LOOK_S = 0.25  # between two calls of the monitor
 WAIT_S = 0.005  # between two checks whether the workers have stopped

@@ -21,11 +21,11 @@ from hardware.real.timing.waits import Waits
 from hardware.real.workers.crew import Background
 from hardware.real.workers.messages import Arrived
 from hardware.timeline import IDLE, MEETING
-from harness.contract.place import Observation, Place
-from harness.contract.spool import spooled
+from harness.core.contract.place import Observation, Place
+from harness.core.contract.rows import Rows
+from harness.core.contract.spool import spooled
 from harness.kernels.access import Access
 from harness.kernels.base import Kernel, Model
-from harness.samples.rows import Rows
 
 if TYPE_CHECKING:
     from hardware.real.threads import _Run

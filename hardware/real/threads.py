@@ -27,15 +27,15 @@ from hardware.real.timing.disturbance import CoreWatch, disturbance
 from hardware.real.timing.host_clock import HostClock
 from hardware.real.workers.crew import Crew, as_failure
 from hardware.real.workers.messages import Arrived, disagreement, waited_in_vain
-from harness.checkpoints.attempt import Killed
-from harness.contract.measures import Measures, copied, so_far
-from harness.contract.monitor import Monitor
-from harness.contract.place import Observation
-from harness.contract.program import Program
+from harness.core.checkpoints.attempt import Killed
+from harness.core.contract.measures import Measures, copied, so_far
+from harness.core.contract.monitor import Monitor
+from harness.core.contract.place import Observation
+from harness.core.worker import Worker
+from harness.core.worker.program import Program
 from harness.environment.system import pin
 from harness.errors import WorkerFailed
 from harness.kernels.base import Kernel, Model, SplitModel
-from harness.worker import Worker
 
 PROGRESS_S = LOOK_S  # between two calls of `progress`
 GRACE_S = 4.0  # for all threads to end once they should; a native call has at most MAX_CHUNK updates

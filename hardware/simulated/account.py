@@ -6,8 +6,8 @@ from dataclasses import dataclass, fields
 
 import numpy as np
 
-from hardware.simulated.exchange import Part
-from hardware.simulated.scheduler.activity import Signal
+from hardware.simulated.communication.exchange import Part
+from hardware.simulated.engine.activity import Signal
 from hardware.timeline import Exchanged, Waited
 
 ROUNDING = 1e-12  # rounding error of sums of intervals, relative to a run's time

@@ -13,35 +13,35 @@ from typing_extensions import override
 
 from hardware.base import Execution, Hardware, crowd
 from hardware.simulated import timeline
-from hardware.simulated.compute import Compute, Roofline
+from hardware.simulated.communication.fabric import Fabric
+from hardware.simulated.costs.compute import Compute, Roofline
 from hardware.simulated.devices.mixed import check_kinds, device_of, keeps_kinds
+from hardware.simulated.devices.pace import Pace
 from hardware.simulated.devices.streams import StreamDevice
-from hardware.simulated.fabric import Fabric
-from hardware.simulated.memory import SharedMemory
+from hardware.simulated.engine.engine import Engine
+from hardware.simulated.execution.real_values import RealValues, release_threads
+from hardware.simulated.execution.restarts import kill_at, since
+from hardware.simulated.execution.run_state import Machine
+from hardware.simulated.execution.simulation import Simulation
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.protocol import Nccl, Protocol
-from hardware.simulated.pace import Pace
 from hardware.simulated.place import SimulatedPlace
-from hardware.simulated.prediction import Predicted
-from hardware.simulated.replay.device import TapedDevice
-from hardware.simulated.replay.run import Replay, can_replay
-from hardware.simulated.running.real_values import RealValues, release_threads
-from hardware.simulated.running.restarts import kill_at, since
-from hardware.simulated.running.run_state import Machine
-from hardware.simulated.running.simulation import Simulation
-from hardware.simulated.scheduler.engine import Engine
+from hardware.simulated.prediction.replay.device import TapedDevice
+from hardware.simulated.prediction.replay.run import Replay, can_replay
+from hardware.simulated.prediction.steps import Predicted
+from hardware.simulated.prediction.symmetry import Symmetry
+from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.shared_models import SharedModels
-from hardware.simulated.symmetry import Symmetry
 from hardware.simulated.torch_backend.fake_tensors import FakeTensors
-from harness.contract.measures import so_far
-from harness.contract.monitor import Monitor
-from harness.contract.place import Observation
-from harness.contract.preflight import Axis
-from harness.contract.program import Program
+from harness.core.contract.measures import so_far
+from harness.core.contract.monitor import Monitor
+from harness.core.contract.place import Observation
+from harness.core.contract.preflight import Axis
+from harness.core.worker import Worker
+from harness.core.worker.program import Program
 from harness.errors import UserError, require
-from harness.models.eager import eager
+from harness.inspection.eager import eager
 from harness.rules import Count, NonNegative, Positive
-from harness.worker import Worker
 
 
 @dataclass(frozen=True)

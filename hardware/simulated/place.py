@@ -13,24 +13,24 @@ from typing_extensions import override
 from hardware.simulated.devices.device import Device
 from hardware.simulated.devices.host_memory import SimulatedHostMemory
 from hardware.simulated.devices.streams import StreamDevice
-from hardware.simulated.prediction import Steps
-from hardware.simulated.running.run_state import Machine, SharedTensor
-from hardware.simulated.scheduler.activity import Signal
-from hardware.simulated.scheduler.clock import VirtualClock
+from hardware.simulated.engine.activity import Signal
+from hardware.simulated.engine.clock import VirtualClock
+from hardware.simulated.execution.run_state import Machine, SharedTensor
+from hardware.simulated.prediction.steps import Steps
 from hardware.simulated.shared_memory.landing import Landing
 from hardware.simulated.torch_backend import torch_world
 from hardware.simulated.torch_backend.process_group import BACKEND, SimulatedGroup
 from hardware.simulated.torch_backend.values import described
 from hardware.timeline import IDLE, LOCK, MEETING
-from harness.contract.place import Observation, Place
-from harness.contract.spool import spooled
+from harness.core.contract.place import Observation, Place
+from harness.core.contract.rows import Rows
+from harness.core.contract.spool import spooled
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError
 from harness.kernels.access import Access
 from harness.kernels.base import Kernel, Model, SplitModel
 from harness.kernels.merge import RELATIVE_COST
-from harness.samples.policies import Share
-from harness.samples.rows import Rows
+from harness.sampling.policies import Share
 
 
 class SimulatedPlace(Place):

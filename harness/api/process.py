@@ -9,13 +9,12 @@ from pathlib import Path
 from typing import Any
 
 import hydra
-from hydra.core.hydra_config import HydraConfig
-from hydra.types import RunMode
 from omegaconf import DictConfig
 
-from harness.command_line.hydra_main import beginning, for_hydra, leave
+from harness.commands.run.hydra_main import beginning, for_hydra, leave
 from harness.errors import REMEDIES, TwinclockError, Unexpected, UserError, unwritable
 from harness.settings.folders import CONF
+from harness.settings.invocation import Invocation
 from harness.settings.mistakes import MISTAKES, sentence
 
 
@@ -42,14 +41,14 @@ def main() -> None:
 
 def _run(config: DictConfig, answer: dict[str, Any]) -> None:
     """Put the folder or the error into `answer`. An error that reached Hydra would be printed as well."""
-    if HydraConfig.get().mode != RunMode.RUN:
+    if Invocation.current().is_job:
         raise UserError("twinclock.run does one run: call it in a loop, and give the results to twinclock.compare")
     with beginning():
-        from harness.sweeps.job import start  # noqa: PLC0415 - imports torch, which a typing mistake must not wait for
+        from harness.commands.run.start import start  # noqa: PLC0415 - imports torch, which a typing mistake must not wait for
 
         try:
             start(config)
-            answer["folder"] = HydraConfig.get().runtime.output_dir
+            answer["folder"] = str(Invocation.current().directory)
         except Exception as error:
             answer |= _described(error)
 

@@ -13,7 +13,7 @@ from rich.console import Console
 from harness.api.comparison import Comparison, compare
 from harness.errors import UserError
 from harness.records.record import Record
-from harness.runner.summary import show
+from harness.terminal.summary import show
 
 if TYPE_CHECKING:
     import pandas as pd

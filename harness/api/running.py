@@ -16,8 +16,8 @@ from typing import Any
 from harness import errors
 from harness.api.result import Result
 from harness.errors import UserError, WorkerFailed, require
+from twinclock_imports.shared_names import BEGIN
 
-ROOT = Path(__file__).parents[2]
 STOP_S = 60.0  # the time in which an interrupted run writes its files
 
 
@@ -85,7 +85,7 @@ def _in_own_process(arguments: Sequence[str], quiet: bool) -> Path:
     with TemporaryDirectory(prefix="twinclock-") as folder:
         file = Path(folder, "answer.json")
         request = {"arguments": arguments, "path": [os.path.abspath(each) for each in sys.path], "answer": str(file)}
-        code = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from harness.api.process import main; main()"
+        code = f"{BEGIN}; from harness.api.process import main; main()"
         status, output = _waited_for([sys.executable, "-u", "-c", code, json.dumps(request)], quiet)
         if not file.exists():
             raise WorkerFailed(f"the run's process ended with status {status}: {output.strip()[-2000:]}")

@@ -9,9 +9,9 @@ from omegaconf import OmegaConf
 from torch import nn
 
 from harness.errors import UserError
-from harness.models.random_streams import forked_generators
-from harness.models.weights import FILE, load_weights_
 from harness.settings.build import build
+from harness.state.random_streams import forked_generators
+from harness.state.weights import FILE, load_weights_
 
 
 def trained_model(folder: Path, config: Mapping[str, Any]) -> nn.Module:

@@ -8,8 +8,9 @@ from harness.compare.decisions import choices, winner
 from harness.compare.errors import TOLERANCE
 from harness.compare.partners import described
 from harness.compare.ranking import RANKED_BY, SCRIPT_STEP, Line, Table
-from harness.compare.sentences import counted, factor, lead_phrase, signed
-from harness.runner.summary import seconds
+from harness.compare.sentences import counted, factor, lead_phrase
+from harness.records.accuracy import signed
+from harness.terminal.summary import seconds
 
 
 def answer(table: Table) -> Iterator[tuple[str, str]]:

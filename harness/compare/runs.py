@@ -13,11 +13,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from harness.command_line.commands import typed
 from harness.compare.labels import COLUMNS, differing, in_brackets, labelled, settings
 from harness.errors import UserError
 from harness.records.record import Record
-from harness.runner.summary import is_disturbed
+from harness.terminal.commands import typed
+from harness.terminal.summary import is_disturbed
 
 SEARCHED_IF_NAMED = ("baselines", "wandb")
 COMPARED = ("finished", "diverged")  # statuses of complete runs

@@ -5,18 +5,8 @@ from collections.abc import Iterator, Sequence
 from harness.compare.decisions import Choice, Winner
 from harness.compare.partners import described, workers
 from harness.compare.ranking import Row
-from harness.runner.summary import written
-
-
-def signed(error: float) -> str:
-    """Return a signed error in percent.
-
-    >>> signed(0.0612), signed(-0.5), signed(2.34), signed(0.0)
-    ('+6.1%', '-50%', '+234%', '0%')
-    """
-    if abs(error) < 5e-4:
-        return "0%"
-    return f"{100 * error:+.{1 if abs(error) < 0.1 else 0}f}%"
+from harness.records.accuracy import signed
+from harness.terminal.summary import written
 
 
 def factor(value: float) -> str:

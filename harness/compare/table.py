@@ -7,7 +7,6 @@ from rich.console import Console
 from rich.table import Table as Grid
 from rich.text import Text
 
-from harness.command_line.commands import typed
 from harness.compare.answer import answer
 from harness.compare.decisions import choices
 from harness.compare.errors import Error
@@ -15,9 +14,11 @@ from harness.compare.partners import alone, versions
 from harness.compare.quantities import QUANTITIES, period
 from harness.compare.ranking import RANKED_BY, SCRIPT_STEP, SPEEDUPS, TARGET, Line, Row, Table, tables
 from harness.compare.runs import Run, Skipped
-from harness.compare.sentences import choice_sentence, coverage_sentence, signed
+from harness.compare.sentences import choice_sentence, coverage_sentence
 from harness.compare.statistics import Interval
-from harness.runner.summary import written
+from harness.records.accuracy import signed
+from harness.terminal.commands import typed
+from harness.terminal.summary import written
 
 WIDTH = 130  # columns, if the output is no terminal
 UNITS = {"s": 1.0, "ms": 1e-3, "µs": 1e-6, "ns": 1e-9}

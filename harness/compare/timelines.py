@@ -17,7 +17,7 @@ from harness.compare.runs import Run
 from harness.compare.steps import WHOLE, Difference, Kind, Steps, differences, first_steady
 from harness.compare.table import BYTES, UNITS
 from harness.errors import UserError
-from harness.runner.summary import written
+from harness.terminal.summary import written
 
 TOP = 10  # differences to show
 

@@ -8,8 +8,8 @@ from harness.compare.plots.catalogue import drawn
 from harness.compare.ranking import tables
 from harness.compare.records import Record, records
 from harness.compare.runs import Run
+from harness.records.tracking import WandB
 from harness.records.wandb_runs import upload_comparison
-from harness.tracking import WandB
 
 COLUMNS = re.compile(r"\w*(_time_s|_speedup|statistical_efficiency|_error|_spread|_verdict)(_low|_high)?")
 

@@ -1,4 +1,1 @@
-"""Keeps programs working that were written for earlier versions.
-
-`imports.py` serves the table of old names in `harness/moved.py`. The other modules hold what has no successor.
-"""
+"""Code without a successor, which keeps programs for earlier versions working. `harness/moved.py` leads to it."""

@@ -4,8 +4,8 @@ from collections.abc import Collection
 from dataclasses import fields
 from typing import Any
 
-from algorithms.shared_memory.layout import LAYOUTS
-from algorithms.shared_memory.precision import PRECISIONS
+from algorithms.parts.shared_memory.layout import LAYOUTS
+from algorithms.parts.shared_memory.precision import PRECISIONS
 from harness.errors import require
 from harness.kernels.access import LOCKING
 from harness.rules import check, hints_of

@@ -1,10 +1,10 @@
-"""Functions for data files, with the signatures that they had before `harness.files`."""
+"""Functions for data files, with the signatures that they had before `harness.data_files`."""
 
 from pathlib import Path
 
 import torch
 
-from harness.files import libsvm, text
+from harness.data_files import libsvm, text
 
 
 def read_text(path: Path) -> str:

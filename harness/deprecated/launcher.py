@@ -6,10 +6,10 @@ from pathlib import Path
 from rich.console import Console
 
 from hardware.base import Hardware
-from hardware.scripts.options import Options
+from hardware.launcher.common.options import Options
+from hardware.launcher.simulated.restarts import execute
+from hardware.launcher.simulated.run import check
 from hardware.simulated import timeline
-from hardware.simulated.launch.restarts import execute
-from hardware.simulated.launch.run import check
 from hardware.simulated.machine import Simulated, Simulation
 from harness.errors import UserError
 

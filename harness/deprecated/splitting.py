@@ -10,14 +10,14 @@ from torch.distributed.device_mesh import DeviceMesh
 from torch.distributed.fsdp import fully_shard
 from torch.distributed.tensor import DTensor
 
-from algorithms.common.optimizers import FlatOptimizer, Optimizer
 from algorithms.flat import flatten_
-from algorithms.pipelining.micro_batches import sizes
-from algorithms.pipelining.schedules import Loss
-from algorithms.pipelining.stages import units
+from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.pipeline.micro_batches import sizes
+from algorithms.parts.pipeline.schedules import Loss
+from algorithms.parts.pipeline.stages import units
+from harness.problems.batch import Samples
 from harness.problems.layered import Layered
 from harness.problems.tensor_styles import COLUMN, SEQUENCE
-from harness.samples.batch import Samples
 
 
 class Copies:

@@ -20,11 +20,11 @@ import torch
 from torch import nn
 from torch.distributed.tensor import Replicate
 
-from algorithms.compression.power_sgd import PowerSGD
-from algorithms.pipelining.stage_shapes import StageShapes
-from algorithms.pipelining.stages import counted, split, units
-from algorithms.splitting.mesh import Shape
-from algorithms.splitting.plan import COLUMN, ROW, partial_parameters, placement, sequence_parallel_layers
+from algorithms.parts.compression.power_sgd import PowerSGD
+from algorithms.parts.pipeline.stage_shapes import StageShapes
+from algorithms.parts.pipeline.stages import counted, split, units
+from algorithms.parts.split_models.mesh import Shape
+from algorithms.parts.tensor_parallel.plan import COLUMN, ROW, partial_parameters, placement, sequence_parallel_layers
 from harness.deprecated.splitting import ends_open
 from harness.problems.base import Problem
 from harness.problems.layered import Layered

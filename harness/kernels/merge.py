@@ -2,8 +2,8 @@
 
     common_j <- common_j + share * (model_j - known_j);  model_j <- common_j;  known_j <- common_j
 
-So replicas exchange deltas (`algorithms/shared_memory/replicas.py`). No other worker may merge into `common` at the
-same time. Workers that share the replica may continue to update it: an update of coordinate j is lost if it falls
+So replicas exchange deltas (`algorithms/parts/shared_memory/replicas.py`). No other worker may merge into `common` at
+the same time. Workers that share the replica may continue to update it: an update of coordinate j is lost if it falls
 between the read and the write of model_j, which are some nanoseconds apart.
 """
 

@@ -36,12 +36,13 @@ import torch
 from torch import nn
 
 from harness.errors import require
+from harness.inspection.traits import TRIAL_SAMPLES, Traits, trial_pass
 from harness.kernels.base import Kernel
-from harness.models.building import building_unwatched, seeded_and_watched, unwatched
-from harness.models.random_streams import forked_generators
-from harness.models.traits import TRIAL_SAMPLES, Traits, trial_pass
+from harness.problems.batch import Batch, Layout, Samples
 from harness.rules import Component, Count, Positive
-from harness.samples.batch import Batch, Layout, Samples
+from harness.state.building import building_unwatched, seeded_and_watched, unwatched
+from harness.state.random_streams import forked_generators
+from twinclock_imports.users_modules import is_ours
 
 
 @dataclass(frozen=True)
@@ -74,7 +75,7 @@ class Problem(Component, ABC):
         owner = next(each for each in cls.__mro__ if "build_model" in vars(each))
         if owner is cls or not issubclass(owner, Problem):  # a method inherited from a problem is wrapped already
             cls.build_model = seeded_and_watched(cls.build_model)  # type: ignore[method-assign]
-        if inspect.isfunction(vars(cls).get("loss")) and not cls.__module__.startswith("harness."):
+        if inspect.isfunction(vars(cls).get("loss")) and not is_ours(cls.__module__):
             cls.loss = building_unwatched(cls.loss)  # type: ignore[method-assign]
 
     def __post_init__(self) -> None:
@@ -147,13 +148,13 @@ class Problem(Component, ABC):
     def build_model(self, device: torch.device, seed: int) -> nn.Module:
         """Return the initial model, in the mode in which it trains. It is equal for equal seeds, on every worker.
 
-        The global generators are seeded with `seed` for this call (harness/models/building.py).
+        The global generators are seeded with `seed` for this call (harness/state/building.py).
         """
 
     @property
     def runs_user_code(self) -> bool:
         """Whether the loss runs code from outside this project, which may be random only for some samples."""
-        return not type(self).__module__.startswith("harness.")
+        return not is_ours(type(self).__module__)
 
     @cached_property
     def traits(self) -> Traits:

@@ -15,8 +15,8 @@ from typing import Any, cast
 import numpy as np
 import torch
 
+from harness.data_files.unpacking import DAMAGE, SUFFIXES, unpacked
 from harness.errors import UserError
-from harness.files.unpacking import DAMAGE, SUFFIXES, unpacked
 
 _IDX = ("train-images-idx3-ubyte", "train-labels-idx1-ubyte", "t10k-images-idx3-ubyte", "t10k-labels-idx1-ubyte")
 _CIFAR = (*(f"data_batch_{part}.bin" for part in range(1, 6)), "test_batch.bin")

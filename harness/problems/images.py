@@ -12,7 +12,8 @@ from torch import nn
 from torch.nn.functional import cross_entropy
 from typing_extensions import override
 
-from harness.problems import datasets, image_files
+from harness.data_files import datasets
+from harness.problems import image_files
 from harness.problems.classes import AT_ONCE, MeanProbability, evenly, measure
 from harness.problems.image_files import Images
 from harness.problems.layered import Layered

@@ -11,9 +11,9 @@ from torch import nn
 from typing_extensions import override
 
 from harness.problems.base import Problem
+from harness.problems.batch import Samples
 from harness.problems.outline import Outline, shapes_of
 from harness.problems.tensor_styles import transformers_heads, transformers_plan
-from harness.samples.batch import Samples
 
 
 class FeatureSplit(Protocol):

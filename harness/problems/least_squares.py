@@ -18,8 +18,8 @@ from harness.errors import require
 from harness.kernels.sparse_linear import SQUARES, SparseLinearKernel
 from harness.kernels.sparse_rows import SparseRows
 from harness.problems.base import Problem
+from harness.problems.batch import Samples
 from harness.rules import Natural, NonNegative, Several, Within
-from harness.samples.batch import Samples
 
 
 class DenseLinear(nn.Module):

@@ -21,15 +21,14 @@ from torch import nn
 from torch.nn.functional import embedding
 from typing_extensions import override
 
+from harness.data_files import datasets, ratings
+from harness.data_files.known_ratings import Ratings, numbered
 from harness.errors import UserError, require
-from harness.files import ratings
 from harness.kernels.factorization import FactorizationKernel, predictions
-from harness.problems import datasets
 from harness.problems.base import Problem
-from harness.problems.ratings import Ratings, numbered
+from harness.problems.batch import Samples
 from harness.problems.synthetic import low_rank_ratings
 from harness.rules import BelowOne, Count, Natural, NonNegative, Several
-from harness.samples.batch import Samples
 
 _START = 0.1  # standard deviation of the initial L_u . R_v: small, but not so small that learning takes long to begin
 
@@ -60,7 +59,7 @@ class MatrixCompletion(Problem):
     there is nothing to predict them from.
 
     Args:
-        path: ratings (see `harness.files.ratings`); None for synthetic ones.
+        path: ratings (see `harness.data_files.ratings`); None for synthetic ones.
         download: download files that are not on this computer.
         center: subtract the mean of the training ratings from all ratings of a file (synthetic ones have mean 0).
         test_fraction: the fraction of ratings held out.

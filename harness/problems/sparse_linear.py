@@ -14,15 +14,14 @@ from torch import nn
 from torch.nn.functional import embedding_bag
 from typing_extensions import override
 
+from harness.data_files import datasets, libsvm
 from harness.errors import UserError, require
-from harness.files import libsvm
 from harness.kernels.sparse_linear import SparseLinearKernel
 from harness.kernels.sparse_rows import SparseRows
-from harness.problems import datasets
 from harness.problems.base import Problem
+from harness.problems.batch import Layout, Samples
 from harness.problems.synthetic import Popularity, sparse_rows
 from harness.rules import BelowOne, Natural, NonNegative, Several, Within
-from harness.samples.batch import Layout, Samples
 
 _SORTED = 4  # a file counts as sorted if the held-out rows' class balance is off by this many standard errors
 
@@ -44,7 +43,7 @@ class SparseLinear(Problem):
     """A linear model on sparse rows: f(w) = 1/n sum_i l(x_i . w, y_i) + l2/2 |w|^2, y_i = -1 or +1.
 
     Args:
-        path: training set, LIBSVM text (see `harness.files.libsvm`); None for synthetic rows.
+        path: training set, LIBSVM text (see `harness.data_files.libsvm`); None for synthetic rows.
         test_path: test set; None to hold out the last rows of the training set.
         test_fraction: the fraction of rows held out if there is no `test_path`.
         download: download files that are not on this computer.

@@ -21,8 +21,8 @@ from typing import Literal
 import numpy as np
 import torch
 
+from harness.data_files.known_ratings import Ratings
 from harness.kernels.sparse_rows import SparseRows
-from harness.problems.ratings import Ratings
 
 Popularity = Literal["zipf", "uniform"]
 _PLANTED = 0.1  # fraction of features with a nonzero weight

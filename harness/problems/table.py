@@ -11,10 +11,10 @@ from torch import nn
 from torch.nn.functional import cross_entropy, mse_loss
 from typing_extensions import override
 
+from harness.data_files.datasets import find
+from harness.data_files.stamps import joined, stamp
 from harness.errors import require
-from harness.files.stamps import joined, stamp
 from harness.problems.classes import AT_ONCE, MeanOutput, MeanProbability, subset
-from harness.problems.datasets import find
 from harness.problems.mlp import MLP
 from harness.problems.table_features import Encoded, encode
 from harness.rules import BelowOne, Count, Natural

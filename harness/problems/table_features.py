@@ -12,10 +12,10 @@ from unicodedata import normalize
 import numpy as np
 import torch
 
+from harness.data_files.cells import MISSING, numbered_texts, numeric_columns
+from harness.data_files.columns import folded, read_columns
 from harness.environment.limits import free_bytes
 from harness.errors import UserError
-from harness.files.cells import MISSING, numbered_texts, numeric_columns
-from harness.files.columns import folded, read_columns
 
 if TYPE_CHECKING:
     from harness.problems.table import Table

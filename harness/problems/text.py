@@ -13,9 +13,8 @@ import torch
 from torch import nn
 from typing_extensions import override
 
+from harness.data_files import characters, datasets
 from harness.errors import UserError, require
-from harness.files import characters
-from harness.problems import datasets
 from harness.problems.classes import AT_ONCE, MeanProbability, evenly, measure
 from harness.problems.language import LanguageModel
 from harness.problems.synthetic import markov_text

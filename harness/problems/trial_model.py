@@ -13,10 +13,10 @@ import torch
 from torch import nn
 
 from harness.environment.torch_private import FakeTensorMode, _disable_current_modes, preload
-from harness.models.building import unwatched
-from harness.models.eager import eager
-from harness.models.random_streams import forked_generators
+from harness.inspection.eager import eager
 from harness.problems.base import Problem
+from harness.state.building import unwatched
+from harness.state.random_streams import forked_generators
 
 preload("torch._subclasses.schema_check_mode")  # _disable_current_modes would import it on the clock
 

@@ -12,10 +12,10 @@ from torch.utils.flop_counter import FlopCounterMode
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError
 from harness.problems.base import Problem
+from harness.problems.batch import Layout
 from harness.problems.fake_models import give_memory_
 from harness.problems.outline import shapes_of
 from harness.problems.trial_model import cached_on_problem, first_samples, trial_model
-from harness.samples.batch import Layout
 
 
 def without_values(problem: Problem) -> Problem:

@@ -1,1 +1,1 @@
-"""The files of a run, the index of all runs, and runs on Weights & Biases."""
+"""What is stored: the files of a run, the index of all runs, runs on W&B, and this machine's calibration."""

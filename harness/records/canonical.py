@@ -7,6 +7,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from harness.old_names import current_name
+
 
 def plain(value: Any) -> Any:
     """Return the same value in JSON's own types.
@@ -52,13 +54,13 @@ def first_difference(then: Mapping[str, Any], now: Mapping[str, Any]) -> str:
 def differences(then: Mapping[str, Any], now: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, Any, Any]]:
     """Yield each setting in which two plain configurations differ, with its two values; None if it is missing.
 
-    Classes of components are compared only if both configurations name them.
+    Classes of components are compared only if both configurations name them, and by the names that they have today.
     """
     for key in {**now, **then}:
         old, new = then.get(key), now.get(key)
         if isinstance(old, Mapping) and isinstance(new, Mapping):
             yield from differences(old, new, f"{path}{key}.")
-        elif old != new and (key != "_target_" or (old and new)):
+        elif old != new and (key != "_target_" or (old and new and current_name(old) != current_name(new))):
             yield f"{path}{key}", old, new
 
 

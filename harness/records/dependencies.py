@@ -24,13 +24,13 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from harness.files import reads
-from harness.files.stamps import UNKNOWN, file_stamp, joined, listing_stamp, tree_stamp
+from harness.data_files import reads
+from harness.data_files.stamps import UNKNOWN, file_stamp, joined, listing_stamp, tree_stamp
 from harness.records.mentions import existing, texts_in, texts_in_source
 from harness.records.record import Record
 
 FILE = "dependencies.json.gz"
-_PROJECT = tuple(f"{Path(__file__).parents[2] / name}/" for name in (*reads.OWN, "hydra_plugins"))
+_PROJECT = tuple(f"{Path(__file__).parents[2] / name}/" for name in (*reads.OWN, "hydra_plugins", "twinclock_imports"))
 _loaded_stamp = cache(file_stamp)  # a process keeps the code that it has loaded
 
 

@@ -19,7 +19,7 @@ from harness.errors import require
 
 if TYPE_CHECKING:
     from hardware.base import Execution, WorkerReport
-    from harness.contract.place import Observation
+    from harness.core.contract.place import Observation
 
 Row = dict[str, Any]
 Summary = dict[str, Any]

@@ -1,4 +1,4 @@
-"""The interface of trackers, which report one run to a service. `harness.tracking` has the services."""
+"""The interface of trackers, which report one run to a service. `harness.records.tracking` has the services."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence

@@ -21,7 +21,7 @@ from harness.records.metrics import Row
 if TYPE_CHECKING:
     from plotly.graph_objects import Figure
 
-    from harness.tracking import WandB
+    from harness.records.tracking import WandB
 
 MAX_ROWS = 2000  # W&B draws no more points, and each costs it 0.1 ms; the limit of one call of `log`
 INIT_TIMEOUT_S = 10.0

@@ -25,7 +25,7 @@ from harness.records.tracker import Tracker
 from harness.records.wandb_runs import BY_TIME, CURVES, OVER_EPOCHS, contained, reason
 
 if TYPE_CHECKING:
-    from harness.tracking import WandB
+    from harness.records.tracking import WandB
 
 logger = logging.getLogger(__name__)
 

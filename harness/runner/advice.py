@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from decimal import ROUND_CEILING, Context
 from statistics import correlation, linear_regression
 
-from algorithms.advice.loss import smallest_batch, steadier
 from algorithms.base import Algorithm
+from algorithms.parts.advice.loss import smallest_batch, steadier
 from harness.records.metrics import Row, Summary
 
 FEWEST = 4  # rows that a law is fitted to

@@ -8,10 +8,10 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from hardware.base import Execution
-from harness.checkpoints.attempt import LOAD_S, SAVE_S, Attempt, Killed, Stopped
-from harness.checkpoints.folder import CheckpointFolder
-from harness.checkpoints.spent import PARTS, Spent
-from harness.contract.program import Program
+from harness.core.checkpoints.attempt import LOAD_S, SAVE_S, Attempt, Killed, Stopped
+from harness.core.checkpoints.folder import CheckpointFolder
+from harness.core.checkpoints.spent import PARTS, Spent
+from harness.core.worker.program import Program
 from harness.errors import UserError, WorkerFailed, unwritable
 from harness.records.metrics import Summary
 from harness.runner.live import Live

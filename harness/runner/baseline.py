@@ -12,11 +12,11 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from algorithms.common.gradient import GradientAlgorithm
-from algorithms.common.optimizers import PlainSGD
-from algorithms.common.schedules import Constant
+from algorithms.parts.optimizers.built_in import PlainSGD
+from algorithms.parts.optimizers.schedules import Constant
+from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.sgd import SGD
-from harness.checkpoints.attempt import Checkpointing
+from harness.core.checkpoints.attempt import Checkpointing
 from harness.errors import TwinclockError, UserError, WorkerFailed, require
 from harness.records.dependencies import Dependencies, installed_packages
 from harness.records.index import RunIndex, code_digest, key
@@ -25,11 +25,11 @@ from harness.records.metrics import Row, Summary, compare, retarget, time_to_bes
 from harness.records.record import Record
 from harness.runner.advice import baseline_advice
 from harness.runner.faults import Faults
-from harness.runner.progress import Progress
 from harness.runner.setup import Setup, run_info
-from harness.runner.summary import is_disturbed
 from harness.runner.trial import Outcome, execute
 from harness.settings.build import class_path, setting_names
+from harness.terminal.progress import Progress
+from harness.terminal.summary import is_disturbed
 
 PACKAGES = ("algorithms", "harness", "hardware")
 ROUNDING = 1e-6  # relative difference of a float32 loss that another number of threads may cause

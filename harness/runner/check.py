@@ -7,11 +7,10 @@ from typing import Any
 
 import torch
 
-from algorithms.common.optimizers import Adam
 from algorithms.earlier import ask
+from algorithms.parts.optimizers.built_in import Adam
 from hardware.real.world.world import TORCHRUN, find_world
-from harness.command_line.commands import typed
-from harness.contract.interleaving import FILE, read
+from harness.core.contract.interleaving import FILE, read
 from harness.environment import torch_private, torch_versions
 from harness.environment.limits import free_bytes
 from harness.errors import Unfit, UserError, require
@@ -21,9 +20,10 @@ from harness.records.record import Record
 from harness.runner.model_check import check_model, with_embeddings_named
 from harness.runner.resuming import check_lasting
 from harness.runner.setup import Setup, changed, run_info
-from harness.samples.local_policies import LocalData
+from harness.sampling.local_policies import LocalData
 from harness.settings.build import class_path
 from harness.settings.options import names_of
+from harness.terminal.commands import typed
 
 KERNELS = ("rows", "samples")  # how algorithms with native kernels take samples
 _MODELS = 2  # a worker has the model and its gradient

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from harness.records.metrics import Row
 from harness.records.record import Record
-from harness.tracking import Tracker
+from harness.records.tracking import Tracker
 
 
 class Curves:

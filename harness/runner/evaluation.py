@@ -9,13 +9,13 @@ from statistics import fmean
 import torch
 from torch import nn
 
-from harness.contract.place import Observation
-from harness.contract.spool import release_pages
-from harness.models.buffers import Buffers, load_buffers_, mean_buffers
-from harness.models.eager import eager
-from harness.models.parameters import load_parameters_, trainable
-from harness.models.random_streams import forked_generators
+from harness.core.contract.place import Observation
+from harness.core.contract.spool import release_pages
+from harness.inspection.eager import eager
 from harness.problems.base import Problem
+from harness.state.buffers import Buffers, load_buffers_, mean_buffers
+from harness.state.parameters import load_parameters_, trainable
+from harness.state.random_streams import forked_generators
 
 CPU = torch.device("cpu")
 CHUNK = 2**17  # elements of workers' snapshots that are in memory at a time while they are joined

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from harness.checkpoints.attempt import Fault
+from harness.core.checkpoints.attempt import Fault
 from harness.rules import Component, Natural, NonNegative, Positive
 
 _FAULTS = 7_368_787  # separates these random numbers from others of the same seed

@@ -11,15 +11,15 @@ import torch
 from typing_extensions import override
 
 from hardware.real.signals import deferred
-from harness.checkpoints.attempt import Attempt
-from harness.contract.monitor import Monitor
-from harness.contract.place import Observation
+from harness.core.checkpoints.attempt import Attempt
+from harness.core.contract.monitor import Monitor
+from harness.core.contract.place import Observation
 from harness.errors import TwinclockError, Unexpected
 from harness.records.metrics import Row, first_divergence, next_row
 from harness.runner.curves import Curves
 from harness.runner.evaluation import Evaluator, Point, joined, points, stamp_of
-from harness.runner.progress import Progress
 from harness.runner.setup import Setup
+from harness.terminal.progress import Progress
 
 EVERY_S = 2.0  # host seconds of training between two pauses for evaluation, at least; a shorter run has none
 

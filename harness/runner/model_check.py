@@ -9,17 +9,18 @@ import torch
 from torch import nn
 
 from algorithms.base import Algorithm
-from algorithms.common.gradient import GradientAlgorithm, notes_of_passes
-from algorithms.common.optimizers import Optimizer
-from algorithms.common.parameter_groups import OWN_KEYS, selects
-from algorithms.common.torch_optimizers import Muon
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.optimizers.parameter_groups import OWN_KEYS, selects
+from algorithms.parts.optimizers.torch_optimizers import Muon
+from algorithms.parts.step.gradient import GradientAlgorithm, notes_of_passes
 from harness.errors import UserError, require
-from harness.models.own_generators import generators_in_use
-from harness.models.traits import Traits, embeddings_of
+from harness.inspection.own_generators import generators_in_use
+from harness.inspection.traits import Traits, embeddings_of
 from harness.problems.base import Problem
 from harness.problems.outline import shapes_of
 from harness.problems.trial_model import first_samples, trial_model
 from harness.runner.setup import Setup
+from twinclock_imports.users_modules import is_ours
 
 
 def with_embeddings_named(algorithm: Algorithm, problem: Problem) -> Algorithm:
@@ -77,7 +78,7 @@ def _notes_of_generators(problem: Problem) -> list[str]:
         with trial_model(problem) as model:
             problem.loss(model, first_samples(problem))
 
-    if type(problem).__module__.startswith("harness.") or not generators_in_use((problem,), forward):
+    if is_ours(type(problem).__module__) or not generators_in_use((problem,), forward):
         return []
     effect = "so real workers all draw the same numbers, and simulated ones others"
     return [f"{type(problem).__name__} draws from a generator of its own, {effect}: use torch's or numpy's global one"]

@@ -12,17 +12,15 @@ from dataclasses import fields, is_dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
 
-from hydra.core.hydra_config import HydraConfig
-
 from algorithms.hogwild import Hogwild
-from harness.command_line.commands import typed
 from harness.errors import UserError
 from harness.runner.baseline import FOUND, sequential
 from harness.runner.setup import Setup, changed
+from harness.settings.arguments import of_hydra
 from harness.settings.build import class_path
 from harness.settings.folders import shown
 from harness.settings.options import option_files, with_parts
-from harness.sweeps.arguments import of_hydra
+from harness.terminal.commands import typed
 
 Kind = Literal["contention", "communication", "waiting", "epochs", "overhead", "disturbance", "oversubscription"]
 
@@ -57,9 +55,8 @@ def overrides(before: Sequence[str], settings: Sequence[str]) -> list[str]:
 
 def command(setup: Setup, settings: Sequence[str]) -> str:
     """Return the command line of this run with new settings, quoted for a shell."""
-    hydra = HydraConfig.get()
-    folders = [shown(Path(each.path)) for each in hydra.runtime.config_sources if each.provider == "command-line"]
-    arguments = [*(f"--config-dir={each}" for each in folders), *overrides(hydra.overrides.task, settings)]
+    folders = [shown(Path(each)) for each in setup.invocation.config_dirs]
+    arguments = [*(f"--config-dir={each}" for each in folders), *overrides(setup.invocation.overrides, settings)]
     program = "the same launcher with" if setup.choices["hardware"] == "torchrun" else typed("run")
     return f"{program} {shlex.join(arguments)}"
 
@@ -130,10 +127,9 @@ def _with(setup: Setup, **settings: Any) -> list[str]:
 
 def _switched(setup: Setup, option: str) -> list[str]:
     """Return the overrides for another algorithm with the same learning rate, optimizer and so on."""
-    runtime = HydraConfig.get().runtime
-    if runtime.choices.get("experiment"):  # it may set fields that the other algorithm lacks
+    if setup.invocation.choices.get("experiment"):  # it may set fields that the other algorithm lacks
         return []
-    (file,) = (each for each in option_files(runtime.config_sources, "algorithm") if each.stem == option)
+    (file,) = (each for each in option_files(setup.invocation.sources, "algorithm") if each.stem == option)
     known, found = with_parts(file, "algorithm").keys(), [f"algorithm={option}"]
     for key, value in changed(replace(setup, choices=setup.choices | {"algorithm": option})).items():
         if key.partition(".")[0] in known:

@@ -8,14 +8,14 @@ from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from harness.checkpoints.folder import CheckpointFolder
-from harness.command_line.commands import typed
+from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError, require
 from harness.records.canonical import differences, first_difference, plain
 from harness.records.manifest import RunInfo
 from harness.records.record import Record
 from harness.runner.setup import Setup
 from harness.settings.folders import shown
+from harness.terminal.commands import typed
 
 FIXED = ("algorithm", "problem", "data", "seed", "budget")  # the settings that a resumed run cannot change
 

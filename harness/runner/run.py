@@ -4,17 +4,13 @@ from contextlib import ExitStack, nullcontext, suppress
 from pathlib import Path
 from typing import Any, cast
 
-from hydra.core.hydra_config import HydraConfig
-from hydra.types import RunMode
 from omegaconf import DictConfig, OmegaConf
 from rich.console import Console
 
 from hardware.real.signals import deferred
-from harness.calibrate import accuracy
-from harness.checkpoints.folder import CheckpointFolder
-from harness.command_line.exit_status import Terminal
-from harness.command_line.hydra_main import leave_nothing
+from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import TwinclockError, Unexpected, UserError
+from harness.records import accuracy
 from harness.records.index import RunIndex
 from harness.records.manifest import RunInfo, manifest
 from harness.records.metrics import Summary
@@ -22,15 +18,17 @@ from harness.records.record import Record
 from harness.runner.baseline import Origin, confirmed, find_references
 from harness.runner.check import check
 from harness.runner.curves import Curves
-from harness.runner.progress import Progress
 from harness.runner.resuming import alone_in, how_to_resume, resumed
+from harness.runner.run_folder import leave_nothing
 from harness.runner.setup import Setup, compose, run_info
 from harness.runner.slowdown import explained
-from harness.runner.summary import show
 from harness.runner.trial import Outcome, execute, failed
 from harness.settings.folders import shown
+from harness.settings.invocation import Invocation
 from harness.settings.outside_hydra import as_hydra_run
-from harness.sweeps.resume import typed_arguments
+from harness.terminal.console import Terminal
+from harness.terminal.progress import Progress
+from harness.terminal.summary import show
 
 LATE = "after the run had ended"
 
@@ -50,24 +48,25 @@ def run(config: DictConfig, screen: Console | None = None, resumes: bool = False
     """
     resumes = resumes or bool(config.get("resume"))
     with as_hydra_run(config), ExitStack() as lock:
+        invocation = Invocation.current()
         if resumes:
-            lock.enter_context(alone_in(Path(HydraConfig.get().runtime.output_dir)))
-        return _run(config, screen, resumes)
+            lock.enter_context(alone_in(invocation.directory))
+        return _run(config, invocation, screen, resumes)
 
 
-def _run(config: DictConfig, screen: Console | None, resumes: bool) -> Summary:
-    console, directory = Terminal(), Path(HydraConfig.get().runtime.output_dir)
+def _run(config: DictConfig, invocation: Invocation, screen: Console | None, resumes: bool) -> Summary:
+    console, directory = Terminal(), invocation.directory
     try:
         setup, notices = check(compose(config))
     except Exception as error:
         if resumes:
             pass  # the folder keeps its run
-        elif isinstance(error, UserError) and HydraConfig.get().mode == RunMode.RUN:
+        elif isinstance(error, UserError) and not invocation.is_job:
             leave_nothing()
-        elif HydraConfig.get().runtime.choices["tracking"] != "none":
+        elif invocation.choices["tracking"] != "none":
             Record(directory).refuse(_plain(config), str(error))
         raise error if isinstance(error, UserError) else Unexpected.of(error) from error
-    info = run_info(setup, _plain(config), _sweep(directory))
+    info = run_info(setup, _plain(config), directory.parent.name if invocation.is_job else None)
     if resumes:
         info, notes = resumed(setup, info, Record(directory))
         notices += notes
@@ -145,9 +144,9 @@ def recorded(
     record, origin = Record(directory), Origin(setup)
     saves = setup.settings.checkpoint.is_on
     if resumes:
-        record.reopen(_changes(record.manifest(), info, notices))
+        record.reopen(_changes(record.manifest(), setup, info, notices))
     else:
-        resumable = {"arguments": typed_arguments(), "num_samples": setup.problem.num_samples} if saves else {}
+        resumable = {"arguments": setup.invocation.arguments, "num_samples": setup.problem.num_samples} if saves else {}
         record.start(manifest(info, notices) | resumable)
     with alone_in(directory) if saves and not resumes else nullcontext():
         outcome = _compared(setup, info, progress, curves or Curves(record))
@@ -166,11 +165,11 @@ def recorded(
     return outcome
 
 
-def _changes(earlier: dict[str, Any], info: RunInfo, notices: list[str]) -> dict[str, Any]:
+def _changes(earlier: dict[str, Any], setup: Setup, info: RunInfo, notices: list[str]) -> dict[str, Any]:
     """Return the entries of the manifest that a resumed run replaces. Its notices keep the earlier settings."""
     return {
         "config": {key: value for key, value in info.config.items() if key != "resume"},
-        "arguments": [each for each in typed_arguments() if each != "++resume=true"],
+        "arguments": [each for each in setup.invocation.arguments if each != "++resume=true"],
         "notices": list(dict.fromkeys([*earlier["notices"], *notices])),
     }
 
@@ -199,7 +198,3 @@ def _index(setup: Setup) -> RunIndex:
 
 def _plain(config: DictConfig) -> dict[str, Any]:
     return cast(dict[str, Any], OmegaConf.to_container(config, resolve=True))
-
-
-def _sweep(directory: Path) -> str | None:
-    return directory.parent.name if HydraConfig.get().mode == RunMode.MULTIRUN else None

@@ -7,36 +7,36 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, cast
 
-from hydra.core.hydra_config import HydraConfig
 from omegaconf import DictConfig, OmegaConf
 from omegaconf.errors import OmegaConfBaseException
 
-from algorithms.advice.memory import savings
 from algorithms.base import Algorithm, Preflight
-from algorithms.common.gradient import GradientAlgorithm
-from algorithms.common.torch_optimizers import settings_of
 from algorithms.earlier import ask
+from algorithms.parts.advice.memory import savings
+from algorithms.parts.optimizers.torch_optimizers import settings_of
+from algorithms.parts.step.gradient import GradientAlgorithm
 from hardware.base import Hardware
-from harness.calibrate.kept import REFERENCE
-from harness.checkpoints.attempt import Checkpointing
-from harness.command_line.exit_status import Terminal
-from harness.contract.interleaving import FILE, Interleaving, read
-from harness.contract.program import Program
+from harness.core.checkpoints.attempt import Checkpointing
+from harness.core.contract.interleaving import FILE, Interleaving, read
+from harness.core.worker.program import Program
+from harness.data_files.stamps import stamp
 from harness.errors import UserError, require
-from harness.files.stamps import stamp
-from harness.models.weights import FILE as WEIGHTS
 from harness.problems.base import Problem
 from harness.records.canonical import digest
 from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
+from harness.records.stored_calibration import REFERENCE
+from harness.records.tracking import Tracking
 from harness.rules import Component, Count, Natural, Positive, given_settings
 from harness.runner.faults import Faults
-from harness.runner.progress import Progress
-from harness.samples.policies import DataPolicy
+from harness.sampling.policies import DataPolicy
 from harness.settings.build import build, class_path, instantiate
 from harness.settings.fake_problem import built_problem
+from harness.settings.invocation import Invocation
 from harness.settings.options import option_files, plain, with_parts
-from harness.sweeps.varied import for_name, varied_here
-from harness.tracking import Tracking
+from harness.settings.varied import for_name
+from harness.state.weights import FILE as WEIGHTS
+from harness.terminal.console import Terminal
+from harness.terminal.progress import Progress
 
 FAKE_STEPS = 3  # steps to simulate with fake tensors; the first is not measured, and DDP rebuilds buckets in the second
 FAKE_STEPS_IF_SPLIT = 2  # the same for a sharded or split model, whose later steps all equal the second
@@ -110,6 +110,7 @@ class Setup:
 
     Args:
         choices: group -> option as the user typed it, such as {"algorithm": "hogwild"}.
+        invocation: how the run was started.
     """
 
     algorithm: Algorithm
@@ -119,6 +120,7 @@ class Setup:
     tracking: Tracking
     settings: Settings
     choices: dict[str, str]
+    invocation: Invocation = field(default_factory=Invocation.current, compare=False, repr=False)
 
     @property
     def num_workers(self) -> int:
@@ -159,7 +161,7 @@ class Setup:
 
     def presumed(self) -> dict[str, str]:
         """Return the assumptions of a prediction that its numbers do not show, by key of docs/metrics.md."""
-        dtype, parts = self.problem.dtype, HydraConfig.get().runtime.choices
+        dtype, parts = self.problem.dtype, self.invocation.choices
         precision = getattr(getattr(self.hardware, "compute", None), "matmul_precision", None)
         computes_in = precision or self.preflight.compute_dtype or dtype
         found = {"predicted/parameter_dtype": dtype, "predicted/compute_dtype": computes_in}
@@ -206,7 +208,7 @@ def run_info(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo
     algorithm, problem, data, at_hand = ([type(each).__qualname__, given_settings(each)] for each in components)
     problem += setup.settings.weights.version()
     kind, choices, seed = setup.hardware.kind, setup.choices, setup.settings.seed
-    varied = varied_here() if group else {}
+    varied = setup.invocation.varied if group else {}
     details = _name_details(setup, varied)
     return RunInfo(
         id=new_run_id(),
@@ -239,7 +241,7 @@ def _name_details(setup: Setup, varied: Mapping[str, Any]) -> tuple[dict[str, An
 
 def changed(setup: Setup) -> dict[str, Any]:
     """Return the algorithm's settings that differ from its YAML file."""
-    files = option_files(HydraConfig.get().runtime.config_sources, "algorithm")
+    files = option_files(setup.invocation.sources, "algorithm")
     node = next(with_parts(file, "algorithm") for file in files if file.stem == setup.choices["algorithm"])
     usual = OmegaConf.create({"algorithm": node, "problem": asdict(setup.problem)}).algorithm
     changed: dict[str, Any] = {}
@@ -247,7 +249,9 @@ def changed(setup: Setup) -> dict[str, Any]:
     for key, value in (asdict(setup.algorithm) | given).items():
         part = getattr(setup.algorithm, key)
         if is_dataclass(part):
-            changed |= _changed_part(key, {"_target_": class_path(part), **value}, _usual(usual, key))
+            changed |= _changed_part(
+                setup.invocation.sources, key, {"_target_": class_path(part), **value}, _usual(usual, key)
+            )
         elif isinstance(value, dict):
             changed |= {f"{key}.{name}": each for name, each in _differing(value, _usual(usual, key) or {}).items()}
         elif _usual(usual, key) != value and (key in given or key in usual):
@@ -255,13 +259,12 @@ def changed(setup: Setup) -> dict[str, Any]:
     return changed
 
 
-def _changed_part(key: str, part: dict[str, Any], usual: dict[str, Any]) -> dict[str, Any]:
+def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str, Any]) -> dict[str, Any]:
     """Return the nearest option for a component of an algorithm, and the settings that differ from its file.
 
     The option is one of the group algorithm/`key`, or of any group if there is none of this name: `optimizer@server` is
     a `server`.
     """
-    sources = HydraConfig.get().runtime.config_sources
     files = [*option_files(sources, f"algorithm/{key}")] or [*option_files(sources, "algorithm/*")]
     options = {file.stem: plain(file) for file in sorted(files)}
     for name, option in options.items():
@@ -302,7 +305,8 @@ def compose(config: DictConfig) -> Setup:
     Raises:
         UserError: naming the field that cannot be built.
     """
-    _make_users_modules_importable()
+    invocation = Invocation.current()
+    sys.path += [folder for folder in invocation.config_dirs if folder not in sys.path]
     _calibrate_for(config.hardware)
     components = {group: _component(config, group, base) for group, base in GROUPS.items()}
     top = {key: config[key] for key in ("seed", "baseline", "replay", "runs_dir")}
@@ -311,19 +315,14 @@ def compose(config: DictConfig) -> Setup:
     settings = instantiate(Settings, top, "")
     if settings.weights.file is not None:
         components["problem"] = components["problem"].starting_from(settings.weights.file)
-    return Setup(settings=settings, choices=_choices(), **components)
-
-
-def _make_users_modules_importable() -> None:
-    for source in HydraConfig.get().runtime.config_sources:
-        if source.provider == "command-line" and source.path not in sys.path:
-            sys.path.append(source.path)
+    choices = {group: option for group, option in invocation.choices.items() if group in GROUPS}
+    return Setup(settings=settings, choices=choices, invocation=invocation, **components)
 
 
 def _calibrate_for(hardware: DictConfig) -> None:
     """Calibrate this machine, once, if the hardware's settings refer to the result."""
     if REFERENCE in str(OmegaConf.to_container(hardware, resolve=False)):
-        from harness.calibrate.everything import calibrate_once  # noqa: PLC0415 - compiles loops
+        from harness.calibration.everything import calibrate_once  # noqa: PLC0415 - compiles loops
 
         calibrate_once(Progress(Terminal()))
 
@@ -342,7 +341,3 @@ def _component(config: DictConfig, group: str, base: type) -> Any:
 
 def _plain(config: DictConfig, key: str) -> dict[str, Any]:
     return {str(k): v for k, v in cast(dict, OmegaConf.to_container(config[key], resolve=True)).items()}
-
-
-def _choices() -> dict[str, str]:
-    return {key: value for key, value in HydraConfig.get().runtime.choices.items() if key in GROUPS}

@@ -13,7 +13,7 @@ from harness.records.metrics import Summary, retarget
 from harness.runner.baseline import References
 from harness.runner.remedies import Kind, command, remedy
 from harness.runner.setup import Setup
-from harness.runner.summary import written
+from harness.terminal.summary import written
 
 NOTABLE = 1.2  # the least cost at which a cause other than the largest is named
 SWAMPED = 0.4  # fraction of time lost to other programs from which the other times tell nothing

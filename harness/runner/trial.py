@@ -6,15 +6,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from algorithms.advice.loss import steadier
+from algorithms.parts.advice.loss import steadier
 from hardware.base import Execution
-from harness.checkpoints.folder import CheckpointFolder
-from harness.contract.interleaving import FILE, Interleaving, write
-from harness.contract.place import Observation
+from harness.core.checkpoints.folder import CheckpointFolder
+from harness.core.contract.interleaving import FILE, Interleaving, write
+from harness.core.contract.place import Observation
 from harness.errors import Diverged, UserError, WorkerFailed
 from harness.kernels.compiling import announced
-from harness.models.weights import FILE as WEIGHTS
-from harness.models.weights import save_weights
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary, rates, retarget, summarise
 from harness.records.record import Record, Status
@@ -23,9 +21,11 @@ from harness.runner.attempts import Attempts
 from harness.runner.curves import Curves
 from harness.runner.evaluation import averaged, evaluate, joined
 from harness.runner.live import Live
-from harness.runner.progress import Progress
 from harness.runner.setup import Setup
 from harness.runner.warning import warning
+from harness.state.weights import FILE as WEIGHTS
+from harness.state.weights import save_weights
+from harness.terminal.progress import Progress
 
 __all__ = ["Outcome", "averaged", "evaluate", "execute", "failed", "missing"]
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from algorithms.advice.loss import steadier
+from algorithms.parts.advice.loss import steadier
 from harness.records.metrics import Row, Summary
 from harness.runner.setup import Setup
 

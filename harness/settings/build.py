@@ -19,10 +19,11 @@ from typing import Annotated, Any, ClassVar, Literal, Union, get_args, get_origi
 from omegaconf import DictConfig, OmegaConf
 from omegaconf.errors import OmegaConfBaseException
 
+from harness.data_files import reads
 from harness.errors import UserError, require
-from harness.files import reads
 from harness.rules import check, hints_of
 from harness.settings.folders import found
+from twinclock_imports.users_modules import NameClash
 
 
 def build(node: DictConfig, field: str) -> Any:
@@ -38,7 +39,7 @@ def build(node: DictConfig, field: str) -> Any:
         UserError: naming the field, if a key is unknown or missing, a type is wrong or a value is refused.
     """
     if field.startswith("algorithm."):
-        from algorithms.common import torch_optimizers  # noqa: PLC0415 - `--help` does without torch
+        from algorithms.parts.optimizers import torch_optimizers  # noqa: PLC0415 - `--help` does without torch
 
         if torch_optimizers.optimizer_class(target := str(node.get("_target_"))):
             arguments = {key: _value(node, key, _join(field, key), None) for key in map(str, node)}
@@ -159,6 +160,8 @@ def target_class(node: DictConfig, field: str) -> type:
     reads.watch(module)
     try:
         cls = getattr(import_module(module), name)
+    except NameClash as error:
+        raise UserError(f"{field}._target_={path}: {error}") from error
     except ModuleNotFoundError as error:
         if not module.startswith(str(error.name)):
             raise

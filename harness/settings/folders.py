@@ -10,6 +10,26 @@ from pathlib import Path
 
 CONF = Path(__file__).parents[2] / "conf"
 CONFIG_DIR = ("--config-dir", "-cd")  # flags whose value is a folder of the user's own
+GROUPS = (
+    "algorithm",
+    "algorithm/optimizer",
+    "algorithm/schedule",
+    "algorithm/pipeline_schedule",
+    "algorithm/mixing",
+    "algorithm/compression",
+    "algorithm/partition",
+    "algorithm/devices",
+    "algorithm/availability",
+    "hardware",
+    "hardware/compute",
+    "hardware/memory",
+    "hardware/protocol",
+    "problem",
+    "data",
+    "tracking",
+    "experiment",
+    "sweep",
+)
 
 
 def folders(arguments: Sequence[str]) -> list[Path]:

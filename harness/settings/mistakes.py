@@ -10,12 +10,11 @@ from omegaconf import DictConfig, OmegaConf
 from omegaconf.errors import OmegaConfBaseException
 
 from hardware.real.world.world import explain_end
-from harness.command_line.commands import typed
 from harness.errors import TwinclockError
 from harness.settings.build import group_with, nearest, unknown_key
-from harness.settings.folders import folders, found
-from harness.settings.help_page import GROUPS
+from harness.settings.folders import GROUPS, folders, found
 from harness.settings.unreadable import UNREADABLE, explain, misnamed, odd_blank
+from harness.terminal.commands import typed
 
 MISTAKES = (TwinclockError, HydraException, OmegaConfBaseException, *UNREADABLE)  # what ends in one sentence
 

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, cast
 
-from hydra.core.hydra_config import HydraConfig
 from omegaconf import DictConfig, OmegaConf
 
 from harness.settings.build import build
+from harness.settings.invocation import Invocation
 from harness.settings.precedence import is_ours
 
 PROBLEM_HINTS = {"learning_rate": 1.0, "minibatch_learning_rate": 1.0, "minibatch_size": 1}  # what algorithms refer to
@@ -63,7 +63,7 @@ def _inherited(path: Path, group: str) -> tuple[DictConfig, dict[str, Any]]:
 
 def _file(group: str, option: object) -> Path | None:
     folder, _, name = str(option).removesuffix("@_here_").rpartition("/")  # settings that several options share
-    files = option_files(HydraConfig.get().runtime.config_sources, f"{group}/{folder}".rstrip("/"))
+    files = option_files(Invocation.current().sources, f"{group}/{folder}".rstrip("/"))
     return next((file for file in files if name in (file.stem, file.name)), None)
 
 
@@ -88,7 +88,7 @@ def _parsed(text: str) -> DictConfig:
 
 
 def _working(group: str, works: Any) -> Iterator[str]:
-    for path in option_files(HydraConfig.get().runtime.config_sources, group):
+    for path in option_files(Invocation.current().sources, group):
         try:
             node = OmegaConf.create({"problem": PROBLEM_HINTS, group: with_parts(path, group)})
             if works(build(node[group], group)):

@@ -7,14 +7,16 @@ from typing import Any, cast
 
 from hydra._internal.config_loader_impl import ConfigLoaderImpl
 from hydra._internal.utils import create_config_search_path
-from hydra.core.hydra_config import HydraConfig
 from hydra.core.utils import setup_globals
 from hydra.types import RunMode
 from omegaconf import DictConfig, OmegaConf, open_dict, read_write
 
 from harness.errors import UserError
+from harness.old_names import current_name
 from harness.records.canonical import differences
+from harness.settings import composing  # noqa: F401 - prepares Hydra for the caller's `hydra.compose`
 from harness.settings.folders import CONF
+from harness.settings.invocation import Invocation, make_current, restored
 from harness.settings.options import option_files, with_parts
 
 GROUPS = ("algorithm", "hardware", "problem", "data", "tracking")
@@ -27,35 +29,34 @@ def as_hydra_run(config: DictConfig) -> Iterator[None]:
     Raises:
         UserError: if a component is not of a class that conf/ names.
     """
-    if HydraConfig.initialized():
+    if Invocation.current().config is not None:
         yield
         return
     setup_globals()
-    try:
+    with restored():
         _set([])
         own = _set([f"{group}={_nearest_option(config[group], group)}" for group in GROUPS])
         own.runs_dir = config.runs_dir
         with read_write(own.hydra), open_dict(own.hydra):
             own.hydra.runtime.choices = {group: own.hydra.runtime.choices[group] for group in GROUPS}
             own.hydra.mode, own.hydra.runtime.output_dir = RunMode.RUN, str(Path(own.hydra.run.dir).absolute())
-        HydraConfig.instance().set_config(own)
+        make_current(own)
         yield
-    finally:
-        HydraConfig.instance().cfg = None
 
 
 def _set(choices: list[str]) -> DictConfig:
     own = ConfigLoaderImpl(create_config_search_path(str(CONF))).load_configuration("config", choices, RunMode.RUN)
-    HydraConfig.instance().set_config(own)
+    make_current(own)
     return own
 
 
 def _nearest_option(node: DictConfig, group: str) -> str:
     """Return the option of the same class from which a component differs in the fewest settings."""
-    files = sorted(option_files(HydraConfig.get().runtime.config_sources, group))
+    files = sorted(option_files(Invocation.current().sources, group))
     options = {file.stem: _plain(with_parts(file, group)) for file in files}
     given = _plain(node)
-    if kin := [name for name, option in options.items() if option.get("_target_") == given.get("_target_")]:
+    target = current_name(str(given.get("_target_")))
+    if kin := [name for name, option in options.items() if option.get("_target_") == target]:
         return min(kin, key=lambda name: len([*differences(options[name], given)]))
     fix = "use twinclock.run(..., config_dir=FOLDER)"
     raise UserError(f"{group}._target_={given.get('_target_')} is not that of an option in conf/: {fix}")

@@ -5,7 +5,7 @@ from typing import Any
 from omegaconf import OmegaConf
 
 from harness.errors import require
-from harness.sweeps.varied import job_folder
+from harness.settings.varied import job_folder
 
 
 def per_worker(total: int, *, _root_: Any) -> int:
@@ -46,7 +46,7 @@ def calibrated(name: str, default: Any = None) -> Any:
     Raises:
         UserError: if this machine has not been calibrated; a run of `hardware=sim_here` does so first.
     """
-    from harness.calibrate.kept import value  # noqa: PLC0415 - other settings need nothing of it
+    from harness.records.stored_calibration import value  # noqa: PLC0415 - other settings need nothing of it
 
     return value(name, default)
 

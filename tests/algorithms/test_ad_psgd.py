@@ -10,11 +10,11 @@ from rich.console import Console
 from simulated_ranks import execute
 
 from algorithms.ad_psgd import Averager, expected_exchange, sides
-from algorithms.mixing.graphs import Complete, Ring, Star, Torus
+from algorithms.parts.mixing.graphs import Complete, Ring, Star, Torus
 from harness.errors import UserError
 from harness.runner import trial
-from harness.runner.progress import Progress
 from harness.runner.setup import run_info
+from harness.terminal.progress import Progress
 
 SMALL = ["problem=least_squares", "problem.samples=240", "problem.features=10", "problem.condition=10.0"]
 SMALL += ["problem.dtype=float64", "budget.epochs=2", "budget.observations=2", "algorithm.learning_rate=0.1"]

@@ -11,9 +11,9 @@ from cases import only
 from composed import setup
 from simulated_ranks import execute, results, shared_memory
 
-from algorithms.shared_memory.layout import hottest, parameters_of
-from algorithms.shared_memory.precision import encode
-from hardware.simulated.compute import Roofline
+from algorithms.parts.shared_memory.layout import hottest, parameters_of
+from algorithms.parts.shared_memory.precision import encode
+from hardware.simulated.costs.compute import Roofline
 from harness.kernels.access import LOCKING, Access, lock_words
 from harness.kernels.base import SplitModel
 from harness.kernels.factorization import FactorizationKernel

@@ -13,7 +13,7 @@ from sklearn.linear_model import LogisticRegression
 from sklearn.svm import LinearSVC
 
 from algorithms.coordinate_descent import features_of
-from hardware.simulated.compute import Roofline
+from hardware.simulated.costs.compute import Roofline
 from harness.errors import UserError
 from harness.kernels.coordinate_descent import DualKernel, logistic_dual
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel

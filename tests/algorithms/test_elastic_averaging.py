@@ -7,7 +7,7 @@ import torch
 from composed import execution, setup
 
 from algorithms.flat import flatten_
-from harness.samples.policies import Partitioned
+from harness.sampling.policies import Partitioned
 
 BATCH, PERIOD, ELASTICITY, STEP = 8, 3, 0.5, 0.1
 CHOSEN = ["algorithm=elastic_averaging", f"algorithm.period={PERIOD}", f"algorithm.elasticity={ELASTICITY}"]

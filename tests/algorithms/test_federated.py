@@ -7,7 +7,7 @@ import pytest
 import torch
 from composed import execution, setup
 
-from algorithms.federation.clients import ClientTrainer
+from algorithms.parts.federation.clients import ClientTrainer
 
 MLP = ["problem=digits_mlp", "problem.dtype=float64"]
 SQUARES = ["problem=least_squares", "problem.dtype=float64", "problem.samples=240", "problem.features=4"]

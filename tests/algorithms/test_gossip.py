@@ -9,8 +9,8 @@ from cases import only
 from composed import checked, execution, setup
 from simulated_ranks import results
 
-from algorithms.mixing.graphs import Exponential, Star
-from algorithms.mixing.matrices import Exchange
+from algorithms.parts.mixing.graphs import Exponential, Star
+from algorithms.parts.mixing.matrices import Exchange
 from harness.errors import UserError
 from harness.runner.trial import averaged
 

@@ -10,11 +10,11 @@ from composed import execution, setup
 from rich.console import Console
 
 from hardware.real.workers import processes
-from hardware.simulated.scheduler import engine
+from hardware.simulated.engine import engine
 from harness.errors import UserError, WorkerFailed
 from harness.runner import trial
-from harness.runner.progress import Progress
 from harness.runner.setup import run_info
+from harness.terminal.progress import Progress
 
 MLP = ["problem=digits_mlp", "problem.hidden_sizes=[8]", "problem.dtype=float64", "tracking=none"]
 SEARCH = [*MLP, "algorithm=hyperparameter_search", "algorithm.trials=8", "budget.epochs=2"]
@@ -85,8 +85,8 @@ def test_asha_is_replayed_in_virtual_time():
 
 def test_the_best_trial_is_sgd_with_its_settings():
     """Of the samples that are not held out, in their order: the model that counts is reproduced by hand."""
-    from algorithms.common.optimizers import Momentum
-    from algorithms.search.trainer import Trainer
+    from algorithms.parts.optimizers.built_in import Momentum
+    from algorithms.parts.search.trainer import Trainer
 
     done, composed = run(ETHERNET, "hardware.num_workers=2"), setup(*SEARCH, ETHERNET)
     best = done.metrics["search/results"][done.metrics["search/best_trial"]]

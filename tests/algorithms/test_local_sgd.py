@@ -9,8 +9,8 @@ from composed import execution, setup
 from simulated_ranks import machine, steady
 
 from algorithms.flat import flatten_
-from harness.contract.program import Program
-from harness.samples.policies import Partitioned
+from harness.core.worker.program import Program
+from harness.sampling.policies import Partitioned
 
 BATCH = 8
 MLP = ["problem=digits_mlp", "problem.dtype=float64", "tracking=none", f"algorithm.batch_size={BATCH}"]

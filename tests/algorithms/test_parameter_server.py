@@ -7,11 +7,11 @@ import torch
 from composed import execution, setup
 from simulated_ranks import SECOND, machine, steady
 
-from harness.contract.interleaving import read, write
-from harness.contract.program import Program
+from harness.core.contract.interleaving import read, write
+from harness.core.worker.program import Program
 from harness.errors import UserError, WorkerFailed
 from harness.runner.trial import averaged
-from harness.samples.policies import Partitioned
+from harness.sampling.policies import Partitioned
 
 MLP = ["problem=digits_mlp", "problem.dtype=float64", "budget.observations=2", "tracking=none"]
 EPOCHS = "budget.epochs=0.33401"  # 480 samples
@@ -145,7 +145,7 @@ def test_error_feedback_with_backup_workers_is_refused():
 
 
 def test_models_of_ones_own_are_averaged():
-    from harness.contract.place import Observation
+    from harness.core.contract.place import Observation
 
     own = [
         Observation(1.0 + rank, 0.0, 10 + rank, 5, torch.tensor([0.0, 2.0 * rank]), member=rank, milestone=0)

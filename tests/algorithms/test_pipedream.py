@@ -6,11 +6,11 @@ from composed import setup
 from torch.func import functional_call
 from uniform import run
 
-from algorithms.common.optimizers import Momentum, PlainSGD
-from algorithms.common.schedules import Constant
+from algorithms.parts.optimizers.built_in import Momentum, PlainSGD
+from algorithms.parts.optimizers.schedules import Constant
+from algorithms.parts.pipeline.stages import split, units
+from algorithms.parts.pipeline.stashing import Stashed
 from algorithms.pipedream import PipeDream, one_f_one_b
-from algorithms.pipelining.stages import split, units
-from algorithms.pipelining.stashing import Stashed
 from harness.runner.trial import averaged
 
 DIGITS = ["algorithm=pipedream", "problem=digits_mlp", "problem.dtype=float64", "problem.hidden_sizes=[9,8,7]"]

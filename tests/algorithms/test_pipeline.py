@@ -5,8 +5,8 @@ import torch
 from composed import setup
 from uniform import Uniform, pipeline, run
 
-from algorithms.pipelining.micro_batches import filled, sizes
-from algorithms.pipelining.schedules import GPipe, Interleaved, OneFOneB, ZeroBubble, ZeroBubbleV
+from algorithms.parts.pipeline.micro_batches import filled, sizes
+from algorithms.parts.pipeline.schedules import GPipe, Interleaved, OneFOneB, ZeroBubble, ZeroBubbleV
 from harness.errors import UserError
 from harness.runner.trial import averaged
 

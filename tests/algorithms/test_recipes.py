@@ -10,8 +10,8 @@ from own_models import OPTIMIZERS, assert_equal, by_pytorch, by_twinclock
 from predicting import executed
 from split_models import PLAN, SHARD, hard_chain, made, mesh
 
-from harness.checkpoints.attempt import Attempt, Checkpointing
-from harness.checkpoints.folder import CheckpointFolder
+from harness.core.checkpoints.attempt import Attempt, Checkpointing
+from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
 from harness.runner.trial import averaged
 

@@ -10,7 +10,7 @@ from composed import unchecked
 from own_models import GLOBAL_BATCH, LEARNING_RATE, OPTIMIZERS, assert_equal, by_twinclock, checked
 from split_models import SPLITS, mesh
 
-from algorithms.sharding.blocks import in_blocks, untied
+from algorithms.parts.fsdp.blocks import in_blocks, untied
 from harness.errors import UserError
 
 pytestmark = pytest.mark.ci

@@ -40,7 +40,7 @@ from split_models import (
 )
 from torch import nn
 
-from algorithms.sharding.blocks import in_blocks
+from algorithms.parts.fsdp.blocks import in_blocks
 
 ci = partial(pytest.param, marks=pytest.mark.ci)
 

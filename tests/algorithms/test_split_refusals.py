@@ -23,8 +23,8 @@ from split_models import (
 )
 from torch import nn
 
-from algorithms.common.optimizers import Optimizer
-from algorithms.sharding.checks import check_separable
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.split_models.checks import check_separable
 from harness.errors import Unfit, UserError
 
 

@@ -14,7 +14,7 @@ from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.kernels.variance_reduced import FullGradientKernel, VarianceReducedKernel
 from harness.problems.synthetic import sparse_rows
 from harness.runner.trial import evaluate
-from harness.samples.policies import Replicated
+from harness.sampling.policies import Replicated
 
 L2 = 0.1
 ROWS = [

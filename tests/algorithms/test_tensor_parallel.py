@@ -10,7 +10,7 @@ from composed import execution, setup, unchecked
 from torch._subclasses.fake_tensor import FakeTensorMode
 from torch.testing._internal.distributed import fake_pg
 
-from algorithms.splitting.layers import LayerSplit
+from algorithms.parts.tensor_parallel.layers import LayerSplit
 from harness.errors import UserError
 from harness.runner.trial import averaged
 

@@ -11,9 +11,9 @@ from own_models import Architecture, Own, assert_equal, by_pytorch, by_twinclock
 from torch import nn
 
 from harness.errors import UserError
-from harness.models.random_streams import RandomStream
 from harness.problems.custom.batches import Batches
 from harness.runner.model_check import with_embeddings_named
+from harness.state.random_streams import RandomStream
 
 CPU, OF_MODULE = torch.device("cpu"), np.random.RandomState(0)
 

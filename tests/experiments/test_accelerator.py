@@ -7,7 +7,7 @@ import torch
 
 from experiments.benchmarks import accelerator
 from experiments.benchmarks.accelerator_cases import Case, cases
-from hardware.simulated.compute import Roofline
+from hardware.simulated.costs.compute import Roofline
 
 ROOFLINE = Roofline("none", True, {"float32": 1e12, "bfloat16": 2e12}, 1e11, operator_overhead_s=1e-5, nonzero_s=None)
 BY_NAME = {case.name: case for case in cases()}

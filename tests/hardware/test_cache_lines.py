@@ -9,11 +9,11 @@ import torch
 from numba import njit
 from simulated_ranks import execute, results, shared_memory
 
-from hardware.simulated.compute import Roofline
-from hardware.simulated.memory import SharedMemory
+from hardware.simulated.costs.compute import Roofline
 from hardware.simulated.shared_memory import cache_lines
 from hardware.simulated.shared_memory.cache_lines import CacheLines
 from hardware.simulated.shared_memory.core_cache import NOWHERE
+from hardware.simulated.shared_memory.memory import SharedMemory
 from harness.errors import UserError
 from harness.kernels.access import Access, lock_words
 from harness.kernels.sparse_linear import SQUARES, SparseLinearKernel
@@ -290,7 +290,7 @@ def test_invalid_costs_are_refused(field, value):
 def test_every_field_has_a_line_in_a_device_file():
     from dataclasses import fields
 
-    from harness.calibrate.files import MEMORY
+    from harness.calibration.files import MEMORY
 
     assert {field.name for field in fields(SharedMemory)} == {*MEMORY, "pin_policy", "memory_policy", "oversubscribe"}
 

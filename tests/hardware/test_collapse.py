@@ -12,15 +12,15 @@ from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import fully_shard
 from torch.distributed.tensor.parallel import ColwiseParallel, RowwiseParallel, parallelize_module
 
+from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.collapsed import CollapsedLinks
 from hardware.simulated.network.plans import Plan, step
 from hardware.simulated.network.topologies import FatTree, Switch
-from hardware.simulated.scheduler.engine import Engine
-from hardware.simulated.symmetry import Symmetry, keeping
+from hardware.simulated.prediction.symmetry import Symmetry, keeping
 from hardware.simulated.torch_backend.fake_tensors import FakeTensors
-from harness.command_line.hydra_main import composed
-from harness.contract.preflight import Axis
+from harness.core.contract.preflight import Axis
 from harness.settings.build import build
+from harness.settings.composing import composed
 
 MIB = 2**20
 SAME = 1e-9  # of a time: what is asked of a collapse; rounding makes 1e-14

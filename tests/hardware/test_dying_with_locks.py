@@ -9,7 +9,7 @@ from naming import lacks
 from patience import impatient
 from simulated_ranks import SECOND, compute_for, execute, shared_memory
 
-from algorithms.shared_memory.replicas import Merged
+from algorithms.parts.shared_memory.replicas import Merged
 from harness.errors import WorkerFailed
 from harness.kernels.access import LOCKING, Access, lock_words
 from tests.counting import CountKernel

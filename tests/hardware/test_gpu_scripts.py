@@ -7,10 +7,10 @@ from textwrap import dedent
 import pytest
 import torch
 
-from hardware.simulated.cuda import library
-from hardware.simulated.launch.__main__ import main
+from hardware.launcher.simulated.cuda import library
+from harness.deprecated.launch_command import main
 
-PROGRAMS = Path(__file__).parent / "scripts" / "gpus"
+PROGRAMS = Path(__file__).parent / "launcher" / "gpus"
 pytestmark = pytest.mark.skipif(shutil.which("g++") is None, reason="needs a C++ compiler, g++")
 
 

@@ -13,7 +13,7 @@ from composed import execution, options, setup
 from patience import PATIENCE_S
 from pretended_gpus import show_gpus
 
-from algorithms.mixing.matrices import begin_messages
+from algorithms.parts.mixing.matrices import begin_messages
 from hardware.base import Execution, WorkerReport
 from hardware.real.cores import cuda
 from hardware.real.cores.segment import Segment

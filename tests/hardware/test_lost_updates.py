@@ -11,12 +11,12 @@ from cases import only
 from composed import setup
 from simulated_ranks import KERNELS_ALONE, NUMA_WITH_LOCKS, execute, results
 
-from harness.command_line.hydra_main import composed
 from harness.kernels.access import LOCKING, Access, lock_words
 from harness.kernels.base import SplitModel
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.problems.synthetic import sparse_rows
 from harness.settings.build import build
+from harness.settings.composing import composed
 from tests.counting import CountKernel
 
 CONF = Path(__file__).parents[2] / "conf"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from hardware.simulated.launch.__main__ import main
+from harness.deprecated.launch_command import main
 
 BEGINNING = """
 import torch, torch.distributed as dist

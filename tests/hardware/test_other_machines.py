@@ -11,7 +11,7 @@ from pages import shown
 
 from hardware.real.cores.topology import read_topology
 from hardware.real.world import card
-from harness.calibrate import bandwidth, everything, memory, rounds, waking
+from harness.calibration import bandwidth, everything, memory, rounds, waking
 from harness.environment import limits, system
 from harness.errors import UserError
 

@@ -7,9 +7,9 @@ from predicting import executed, setup_of
 from simulated_ranks import machine
 from uniform import NOWHERE, Products, Uniform, pipeline
 
-from algorithms.pipelining.schedules import GPipe, Interleaved, OneFOneB, ZeroBubble
-from harness.contract.program import Program
-from harness.samples.policies import Partitioned
+from algorithms.parts.pipeline.schedules import GPipe, Interleaved, OneFOneB, ZeroBubble
+from harness.core.worker.program import Program
+from harness.sampling.policies import Partitioned
 
 
 class FakeUniform(Uniform):

@@ -4,7 +4,7 @@ import pytest
 from predicting import executed, setup_of
 from torch._subclasses.fake_tensor import FakeTensorMode
 
-from hardware.simulated.pricing.known_error import known_error
+from hardware.simulated.prediction.known_error import known_error
 from hardware.simulated.torch_backend.fake_tensors import FakeTensors
 from harness.errors import UserError
 

@@ -13,13 +13,13 @@ from cases import only
 from commands import Python
 from patience import PATIENCE_S, wait_for
 
-from hardware.scripts.guard import children
-from hardware.simulated.launch.__main__ import main
-from hardware.simulated.ranks import arena, huge_pages, wire
-from harness.command_line.hydra_main import composed
+from hardware.launcher.common.guard import children
+from hardware.launcher.simulated.ranks import arena, huge_pages, wire
+from harness.deprecated.launch_command import main
 from harness.settings.build import build
+from harness.settings.composing import composed
 
-PROGRAMS = Path(__file__).parent / "scripts" / "programs"
+PROGRAMS = Path(__file__).parent / "launcher" / "programs"
 NEED_PACKAGES = ("accelerate_state", "lightning_metrics")
 RIGHT = {
     "accelerate_state": ["[rank0] 0 of 2", "[rank1] 1 of 2"],

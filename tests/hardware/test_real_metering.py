@@ -17,7 +17,7 @@ from hardware.real.timing.host_clock import HostClock, RunClock
 from hardware.real.timing.meter import ASIDE, NEVER, Meter
 from hardware.real.workers.fork_server import start_fork_server
 from hardware.real.workers.parcel import Parcel
-from harness.contract.place import COUNTERS, Observation
+from harness.core.contract.place import COUNTERS, Observation
 
 START_S = 1000.0
 

@@ -9,7 +9,7 @@ import torch
 from predicting import setup_of
 from torch import nn
 
-from hardware.simulated.replay.links import ReservedLinks
+from hardware.simulated.prediction.replay.links import ReservedLinks
 from harness.problems.llama import Llama
 
 FOUR = "algorithm.batch_size=4"
@@ -146,7 +146,7 @@ def test_blocks_that_only_look_equal_are_not_taken_for_each_other(block):
 
 
 def test_progress_moves_within_a_step(monkeypatch):
-    monkeypatch.setattr("hardware.simulated.scheduler.engine.LOOK_S", 1e-3)
+    monkeypatch.setattr("hardware.simulated.engine.engine.LOOK_S", 1e-3)
     setup, seen = setup_of(*TENSOR, "problem.layers=1"), []
     setup.machine.execute(program := setup.program(), seen.append)
     assert seen == sorted(seen) and seen[-1] == program.budget_samples

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from commands import forked_torchrun, module
 
-SCRIPT = Path(__file__).parent / "scripts" / "parallel_programs.py"
+SCRIPT = Path(__file__).parent / "launcher" / "parallel_programs.py"
 NUM_RANKS = [3, *(pytest.param(each, marks=pytest.mark.slow) for each in (2, 4))]
 
 
@@ -31,7 +31,7 @@ def same(one, other):
 @pytest.mark.parametrize("num_ranks", NUM_RANKS)
 def test_every_parallel_program_and_collective_computes_what_it_does_on_gloo(num_ranks):
     real = values(forked_torchrun(num_ranks, SCRIPT))
-    launch = ["hardware.simulated.launch", "--num-workers", str(num_ranks), "--log-rank", "all", "tracking=none"]
+    launch = ["hardware.launcher.simulated", "--num-workers", str(num_ranks), "--log-rank", "all", "tracking=none"]
     simulated = values(module(*launch, SCRIPT))
     assert len(real) == 32 * num_ranks
     assert real.keys() == simulated.keys()

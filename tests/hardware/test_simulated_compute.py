@@ -11,7 +11,7 @@ from torch import nn
 from torch._subclasses import FakeTensorMode
 from torch.utils.flop_counter import FlopCounterMode, flop_registry
 
-from hardware.simulated.compute import Fixed, Roofline
+from hardware.simulated.costs.compute import Fixed, Roofline
 from hardware.simulated.network.topologies import Switch
 from harness.errors import UserError
 from harness.settings.build import build

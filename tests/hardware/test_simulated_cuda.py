@@ -1,4 +1,4 @@
-"""The simulated GPU and the stores behave as CUDA and torch do. Each script of scripts/checks is launched once."""
+"""The simulated GPU and the stores behave as CUDA and torch do. Each script of launcher/checks is launched once."""
 
 import re
 import shutil
@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from hardware.simulated.launch.__main__ import main
+from harness.deprecated.launch_command import main
 
-CHECKS = Path(__file__).parent / "scripts" / "checks"
+CHECKS = Path(__file__).parent / "launcher" / "checks"
 OPTIONS = {  # script -> its ranks, and settings of sim_dgx
     "values": (2, []),
     "times": (1, ["hardware.compute.memory_bytes_per_s=1e9"]),

@@ -13,9 +13,9 @@ from naming import lacks
 from simulated_ranks import compute_for, execute, machine, program, results
 from torch.distributed import distributed_c10d as c10d
 
-from hardware.simulated.scheduler import engine as engine_module
-from hardware.simulated.scheduler.activity import Signal, TimedOut
-from hardware.simulated.scheduler.engine import Engine
+from hardware.simulated.engine import engine as engine_module
+from hardware.simulated.engine.activity import Signal, TimedOut
+from hardware.simulated.engine.engine import Engine
 from harness.errors import UserError, WorkerFailed
 
 

@@ -23,9 +23,9 @@ from torch.distributed import distributed_c10d as c10d
 
 from hardware.simulated import timeline
 from hardware.simulated.account import Account
-from hardware.simulated.launch.__main__ import main
 from hardware.timeline import Exchanged
-from harness.command_line.hydra_main import CONF
+from harness.deprecated.launch_command import main
+from harness.settings.folders import CONF
 
 TRAIN = """
     import argparse
@@ -442,7 +442,7 @@ COMPILED = """
 def launched(*arguments):
     """The command as a process of its own, in which warnings are no errors; its output and what it says at the end."""
     options = ["--num-workers", "2", "tracking=none", "--log-rank", "all"]
-    done = module("hardware.simulated.launch", *options, *arguments)
+    done = module("hardware.launcher.simulated", *options, *arguments)
     assert done.returncode == 0, done.stderr
     return done.stdout.splitlines(), done.stderr
 
@@ -470,7 +470,7 @@ def test_two_ranks_compile_where_their_time_is_measured(script):
 
 
 def test_a_rank_that_keeps_the_others_waiting_is_named(script, launch, monkeypatch):
-    monkeypatch.setattr("hardware.simulated.launch.run.PATIENCE_S", 0.3)
+    monkeypatch.setattr("hardware.launcher.simulated.run.PATIENCE_S", 0.3)
     path = script("""
         import os, threading, time
         time.sleep(0.001)  # of virtual time: the launcher may have spoken already, of a rank that was slow to start
@@ -1007,7 +1007,7 @@ def test_a_full_disk_loses_the_timeline_alone(script, capsys, tmp_path):
 
 
 def test_help_does_not_import_torch():
-    code = "import sys, hardware.simulated.launch.__main__; sys.exit('torch' in sys.modules)"
+    code = "import sys, harness.deprecated.launch_command; sys.exit('torch' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
@@ -1129,6 +1129,6 @@ def test_a_failed_wait_inside_backward_raises_as_in_torch(script, hardware, hook
     """Not by taking the error for the tensors it expects: as a process, which that would end."""
     path = script(DIES_IN_BACKWARD.format(hook=hook, join=join))
     options = ["--hardware", hardware, "--num-workers", "3", "tracking=none", "hardware.deaths={1: 0.002}"]
-    done = module("hardware.simulated.launch", *options, path)
+    done = module("hardware.launcher.simulated", *options, path)
     assert done.returncode == 1, done.stderr
     assert "error: rank" in done.stderr and "rank 1 died at 0.002 s" in done.stderr

@@ -7,7 +7,7 @@ import torch
 from cases import only
 from simulated_ranks import NUMA, execute, results, shared_memory
 
-from hardware.simulated.compute import Fixed, Roofline
+from hardware.simulated.costs.compute import Fixed, Roofline
 from harness.errors import UserError
 from harness.kernels.sparse_linear import HINGE, LOGISTIC, SQUARES, SparseLinearKernel
 from harness.kernels.sparse_rows import SparseRows

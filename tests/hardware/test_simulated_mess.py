@@ -11,7 +11,7 @@ import torch
 import torch.distributed as dist
 from simulated_ranks import GLOO, compute_for, execute, results
 
-from hardware.simulated.compute import Fixed
+from hardware.simulated.costs.compute import Fixed
 from hardware.simulated.network.topologies import FatTree, Switch
 from harness.errors import UserError
 

@@ -8,11 +8,11 @@ import torch.distributed as dist
 from composed import execution
 from simulated_ranks import NCCL, machine, program
 
-from algorithms.mixing.matrices import begin_messages
-from hardware.simulated.compute import Fixed
+from algorithms.parts.mixing.matrices import begin_messages
+from hardware.simulated.costs.compute import Fixed
 from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.network.topologies import Rails
-from harness.contract.preflight import Preflight, ring_pairs
+from harness.core.contract.preflight import Preflight, ring_pairs
 
 GPU = Fixed("none", streams=True, seconds_per_sample=1.0)
 HOSTS = Rails({}, {}, 3, 0.0, 4.0, 0.0, 0.25)  # an element takes 1 s inside a host of three GPUs, 16 s between hosts

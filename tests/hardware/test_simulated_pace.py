@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 from simulated_ranks import compute_for, results
 
-from hardware.simulated.compute import Fixed
-from hardware.simulated.pace import Pace, drawn
+from hardware.simulated.costs.compute import Fixed
+from hardware.simulated.devices.pace import Pace, drawn
 from harness.errors import UserError
 
 

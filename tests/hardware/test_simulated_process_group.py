@@ -10,7 +10,7 @@ from torch.distributed import ReduceOp
 from torch.distributed.algorithms.ddp_comm_hooks import default_hooks, powerSGD_hook
 from torch.nn.parallel import DistributedDataParallel
 
-from hardware.simulated.compute import Roofline
+from hardware.simulated.costs.compute import Roofline
 from hardware.simulated.network.topologies import Switch
 from harness.errors import WorkerFailed
 

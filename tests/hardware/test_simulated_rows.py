@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from hardware.simulated.compute import Roofline
+from hardware.simulated.costs.compute import Roofline
 
 CORE = Roofline(
     "none", False, {"float32": 1e30}, 1e30, 0.0, None, operator_row_s={"elementwise": 1.0, "_softmax": 10.0}

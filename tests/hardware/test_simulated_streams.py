@@ -11,7 +11,7 @@ from torch.distributed.fsdp import fully_shard
 from torch.distributed.pipelining import PipelineStage, Schedule1F1B, ScheduleGPipe
 from torch.nn.parallel import DistributedDataParallel
 
-from hardware.simulated.compute import Fixed, Roofline
+from hardware.simulated.costs.compute import Fixed, Roofline
 from hardware.simulated.network.topologies import Switch
 
 STREAMS = Fixed("none", streams=True, seconds_per_sample=1.0)

@@ -11,7 +11,7 @@ from simulated_ranks import execute, results
 from torch._C import _distributed_c10d as native
 from torch.distributed import distributed_c10d as c10d
 
-from hardware.simulated.compute import Fixed
+from hardware.simulated.costs.compute import Fixed
 from harness.errors import UserError, WorkerFailed
 
 

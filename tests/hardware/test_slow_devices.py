@@ -9,7 +9,7 @@ from simulated_ranks import NCCL, SECOND, compute_for, execute, results, shared_
 from simulated_ranks import machine as simulated
 from simulated_ranks import program as simulated_program
 
-from harness.contract.interleaving import Interleaving
+from harness.core.contract.interleaving import Interleaving
 from harness.errors import UserError
 from tests.hardware.toys import Slows, SlowsInTheBackground, machine, no_progress, program
 

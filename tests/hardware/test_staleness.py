@@ -10,7 +10,7 @@ import torch
 from cases import only
 from simulated_ranks import execute, shared_memory
 
-from hardware.simulated.compute import Fixed
+from hardware.simulated.costs.compute import Fixed
 from tests.counting import CountKernel
 
 FREE = shared_memory()

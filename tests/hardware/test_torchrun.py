@@ -18,7 +18,7 @@ from hardware.real.world import card
 from hardware.real.world.card import Card
 from hardware.real.world.world import find_world, joined_world
 from hardware.real.world.world_clock import WorldClock
-from harness.command_line.hydra_main import say
+from harness.commands.run.hydra_main import say
 from harness.errors import UserError
 
 MLP = ["problem=digits_mlp", "problem.dtype=float64", "budget.epochs=0.2", "budget.observations=3"]

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from composed import setup
 
-from hardware.simulated.launch.__main__ import main as launch
-from harness.calibrate.__main__ import main as calibrate
+from harness.commands.calibrate import main as calibrate
+from harness.deprecated.launch_command import main as launch
 from harness.errors import UserError
 
 ROOT = Path(__file__).parents[2]

@@ -20,13 +20,13 @@ from algorithms.base import Algorithm
 from algorithms.flat import flat_parameters
 from hardware.real.machine import RealMachine
 from hardware.real.workers import gloo_threads
-from harness.contract.program import Program
+from harness.core.worker.program import Program
 from harness.kernels.access import COORDINATES, MUTEX, SPIN, TICKET, Access, lock_words, open_mutex
 from harness.kernels.base import Kernel
 from harness.kernels.functions import prefetch_sample, read, write
 from harness.kernels.numbers import add, load
 from harness.problems.base import Problem
-from harness.samples.policies import Partitioned
+from harness.sampling.policies import Partitioned
 from tests.counting import CountKernel
 from tests.patience import PATIENCE_S
 from tests.small_steps import flat_gradient, set_gradient_, sgd_step_

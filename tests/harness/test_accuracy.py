@@ -2,13 +2,13 @@
 
 import pytest
 
-from harness.calibrate import accuracy, kept
-from harness.calibrate.accuracy import Case
+from harness.records import accuracy, stored_calibration
+from harness.records.accuracy import Case
 
 
 @pytest.fixture
 def measured(tmp_path, monkeypatch):
-    monkeypatch.setenv(kept.VARIABLE, str(tmp_path / "here.yaml"))
+    monkeypatch.setenv(stored_calibration.VARIABLE, str(tmp_path / "here.yaml"))
     cases = [("ddp", "digits_mlp", 2, 0.1), ("ddp", "cnn", 2, -0.2), ("ddp", "cnn", 8, 0.3)]
     accuracy.keep([Case(*case) for case in cases])
 
@@ -33,5 +33,5 @@ def test_the_error_of_an_unmeasured_case_is_unknown(measured, hardware, algorith
 
 
 def test_without_measurements_the_command_is_named(tmp_path, monkeypatch):
-    monkeypatch.setenv(kept.VARIABLE, str(tmp_path / "here.yaml"))
+    monkeypatch.setenv(stored_calibration.VARIABLE, str(tmp_path / "here.yaml"))
     assert "fidelity" in accuracy.sentence("sim_here", "ddp", "cnn", 2)

@@ -11,9 +11,9 @@ from rich.console import Console
 
 from harness.errors import UserError
 from harness.runner.advice import epochs_to
-from harness.runner.progress import Progress
 from harness.runner.setup import run_info
 from harness.runner.trial import execute
+from harness.terminal.progress import Progress
 
 DIGITS = ("problem=digits_mlp", "tracking=none", "baseline=none")
 QUICK = (*DIGITS, "hardware=sim_ethernet", "hardware/compute=fixed")

@@ -8,7 +8,7 @@ import pytest
 from composed import node, setup
 from run_folders import write_run
 
-from algorithms.common.optimizers import PlainSGD
+from algorithms.parts.optimizers.built_in import PlainSGD
 from algorithms.sgd import SGD
 from harness.records.record import Record
 from harness.runner.baseline import (

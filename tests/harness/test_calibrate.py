@@ -8,12 +8,12 @@ from composed import execution
 from quick_calibration import measure_quickly, needs_two_cores
 
 from hardware.real.cores.topology import Core, Topology, read_topology
-from harness.calibrate import core, files, memory
-from harness.calibrate.__main__ import main
-from harness.calibrate.constant import Constant, repeated, warning
-from harness.command_line.hydra_main import composed
+from harness.calibration import core, files, memory
+from harness.calibration.constant import Constant, repeated, warning
+from harness.commands.calibrate import main
 from harness.errors import UserError
 from harness.settings.build import build
+from harness.settings.composing import composed
 
 
 @pytest.fixture

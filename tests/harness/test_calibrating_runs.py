@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from hardware.simulated.compute import Roofline
-from harness.calibrate import loops, messages, operator_calls, operators, sharing, steps, twins, waking
-from harness.calibrate.fit import fit
+from hardware.simulated.costs.compute import Roofline
+from harness.calibration import loops, messages, operator_calls, operators, sharing, steps, twins, waking
+from harness.calibration.fit import fit
 
 CORE = Roofline("none", False, {"float32": 1e11, "float64": 5e10}, 1e10, 7e-6, None, cached_bytes_per_s={1e6: 5e10})
 MACHINE = twins.simulated(2, CORE)

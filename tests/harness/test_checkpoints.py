@@ -18,15 +18,15 @@ from torch import nn
 from worlds import by_hand, free_port, together
 
 from algorithms.all_reduce import AllReduce
-from harness.checkpoints import folder as files
-from harness.checkpoints.folder import Checkpoint, CheckpointFolder
-from harness.checkpoints.spent import Spent
-from harness.checkpoints.stateful import plain
+from harness.commands.run.resume import continued
+from harness.core.checkpoints import folder as files
+from harness.core.checkpoints.folder import Checkpoint, CheckpointFolder
+from harness.core.checkpoints.spent import Spent
 from harness.errors import UserError
 from harness.records.record import Record
 from harness.runner.check import check
 from harness.runner.resuming import alone_in
-from harness.sweeps.resume import continued
+from harness.state.stateful import plain
 
 CPU, SAVING = torch.device("cpu"), "checkpoint.every_epochs=0.4"
 

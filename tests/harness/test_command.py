@@ -3,8 +3,8 @@ import sys
 
 import pytest
 
-from harness.command_line.exit_status import status_of
 from harness.errors import UserError
+from harness.terminal.console import status_of
 
 
 @pytest.mark.parametrize(("error", "status"), [(UserError("mind the gap"), 1), (KeyboardInterrupt(), 130)])
@@ -18,7 +18,7 @@ def test_a_mistake_and_an_interrupt_have_a_status_and_no_traceback(error, status
 
 def test_a_closed_pipe_is_no_error():
     program = (
-        "import sys; from harness.command_line.exit_status import status_of;"
+        "import sys; from harness.terminal.console import status_of;"
         " sys.exit(status_of(lambda: print('word\\n' * 99999) or 0))"
     )
     piped = f'{sys.executable} -c "{program}" | head -1'

@@ -1,17 +1,17 @@
 import pytest
 import torch
 
-from algorithms.common.optimizers import PlainSGD
+from algorithms.parts.optimizers.built_in import PlainSGD
 from algorithms.sgd import SGD
 from hardware.real.timing.host_clock import HostClock
-from harness.contract.place import Place
-from harness.contract.program import Program
+from harness.core.contract.place import Place
+from harness.core.contract.rows import Rows, within_epochs
+from harness.core.worker import Worker
+from harness.core.worker.program import Program
 from harness.errors import UserError
 from harness.kernels.row_data import RowData
 from harness.runner.baseline import CONSTANT
-from harness.samples.policies import Partitioned, Replicated, ReplicatedPerNode, ShardedPerNode
-from harness.samples.rows import Rows, within_epochs
-from harness.worker import Worker
+from harness.sampling.policies import Partitioned, Replicated, ReplicatedPerNode, ShardedPerNode
 from tests.hardware.toys import ToyKernel
 
 SAMPLES = 12

@@ -8,9 +8,9 @@ from functools import partial
 import pytest
 from patience import PATIENCE_S
 
+from harness.data_files.datasets import find, find_folder
+from harness.data_files.libsvm import read
 from harness.errors import UserError
-from harness.files.libsvm import read
-from harness.problems.datasets import find, find_folder
 
 TEXT = b"+1 1:0.5 3:2\n-1 2:1\n+1 4:0.25\n"
 
@@ -127,7 +127,7 @@ def test_well_known_name_is_not_fetched_unasked(name, file):
 def test_well_known_name_is_fetched_once(server, places, monkeypatch):
     folder, address = server
     (folder / "rcv1_train.binary.bz2").write_bytes(bz2.compress(TEXT))
-    monkeypatch.setattr("harness.problems.datasets._PAGE", address + "/")
+    monkeypatch.setattr("harness.data_files.datasets._PAGE", address + "/")
     fetched = find("rcv1_train.binary", download=True)
     assert fetched == places / "cache/twinclock/rcv1_train.binary.bz2"
     (folder / "rcv1_train.binary.bz2").unlink()

@@ -7,7 +7,7 @@ import pytest
 from commands import command
 from composed import setup
 
-from harness.files.stamps import UNKNOWN, tree_stamp
+from harness.data_files.stamps import UNKNOWN, tree_stamp
 from harness.records.dependencies import Dependencies
 from harness.records.record import Record
 
@@ -105,5 +105,5 @@ def test_links_may_form_a_cycle_and_too_many_files_are_in_doubt(tmp_path, monkey
     (tmp_path / "again").symlink_to(tmp_path)
     (tmp_path / "file").touch()
     assert tree_stamp(str(tmp_path), "runs") != UNKNOWN
-    monkeypatch.setattr("harness.files.stamps.MOST_FILES", 1)
+    monkeypatch.setattr("harness.data_files.stamps.MOST_FILES", 1)
     assert tree_stamp(str(tmp_path), "runs") == UNKNOWN

@@ -12,7 +12,7 @@ from algorithms.all_reduce import AllReduce
 from experiments.benchmarks.goodput import CASES, STEPS, compared, overrides
 from hardware.real.stragglers import Straggler
 from hardware.real.timing.host_clock import HostClock
-from harness.checkpoints.spent import PARTS
+from harness.core.checkpoints.spent import PARTS
 from harness.errors import UserError
 from harness.runner.faults import Faults
 

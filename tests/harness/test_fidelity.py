@@ -9,13 +9,14 @@ import composed
 import pytest
 from omegaconf import OmegaConf
 
-from harness.calibrate import accuracy, everything, kept
-from harness.compare import fidelity
-from harness.compare.fidelity import EPOCH, Result
+from harness.calibration import everything
+from harness.commands.fidelity import errors as fidelity
+from harness.commands.fidelity.__main__ import main
+from harness.commands.fidelity.errors import EPOCH, Result
+from harness.commands.fidelity.suites import SUITES, Case
 from harness.compare.runs import read_runs
 from harness.errors import UserError
-from harness.fidelity.__main__ import main
-from harness.fidelity.suites import SUITES, Case
+from harness.records import accuracy, stored_calibration
 
 
 def result(algorithm, real_s, stored):
@@ -65,17 +66,17 @@ def test_a_mistake_is_refused_before_anything_runs(setting, named, tmp_path, mon
 
 
 def test_each_case_runs_for_real_and_with_both_calibrations(tmp_path, monkeypatch, capsys):
-    stored = shutil.copy(kept.path(), tmp_path / "stored.yaml")
+    stored = shutil.copy(stored_calibration.path(), tmp_path / "stored.yaml")
     slower = OmegaConf.merge(OmegaConf.load(stored), {"compute": {"batch_overhead_s": 1.0}})
     rounds = SimpleNamespace(measure=lambda: None)
-    calibration = SimpleNamespace(rounds=rounds, write=lambda: OmegaConf.save(slower, kept.path()))
+    calibration = SimpleNamespace(rounds=rounds, write=lambda: OmegaConf.save(slower, stored_calibration.path()))
     monkeypatch.setattr(everything, "Calibration", lambda: calibration)
     monkeypatch.setitem(SUITES, "quick", replace(SUITES["quick"], least_runs=2, limit_s=0.0))
-    monkeypatch.setenv(kept.VARIABLE, str(stored))
+    monkeypatch.setenv(stored_calibration.VARIABLE, str(stored))
     monkeypatch.chdir(tmp_path)
     assert main(["algorithm=gossip", "budget.epochs=0.2", "hardware.num_workers=2"]) == 0
     real, (first,), (second,) = (read_runs([f"runs/*/*/{name}"])[0] for name in ("real", "stored", "meanwhile"))
     assert len(real) == 2 and first.summary[EPOCH] < 1 < second.summary[EPOCH]
     assert "simulated against real" in capsys.readouterr().out
-    assert os.environ[kept.VARIABLE] == str(stored)
+    assert os.environ[stored_calibration.VARIABLE] == str(stored)
     assert "this case" in accuracy.sentence("sim_here", "gossip", "digits_mlp", 2)

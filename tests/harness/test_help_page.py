@@ -9,14 +9,14 @@ import pytest
 from commands import ROOT, command
 from composed import options
 
-from algorithms.shared_memory.layout import LAYOUTS
-from algorithms.shared_memory.precision import PRECISIONS
-from algorithms.shared_memory.replicas import MERGES, SHARING
+from algorithms.parts.shared_memory.layout import LAYOUTS
+from algorithms.parts.shared_memory.precision import PRECISIONS
+from algorithms.parts.shared_memory.replicas import MERGES, SHARING
+from harness.commands.run.help_page import GROUPS, WIDTH, description, help_page
 from harness.kernels.access import LOCKING
 from harness.rules import hints_of
-from harness.samples.policies import DataPolicy
+from harness.sampling.policies import DataPolicy
 from harness.settings.commented_yaml import settings
-from harness.settings.help_page import GROUPS, WIDTH, description, help_page
 
 OWN = """# Mine: an algorithm of my own.
 defaults:

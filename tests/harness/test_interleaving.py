@@ -5,8 +5,8 @@ from array import array
 
 import pytest
 
-from harness.contract import interleaving
-from harness.contract.interleaving import Decisions, Interleaving, read, write
+from harness.core.contract import interleaving
+from harness.core.contract.interleaving import Decisions, Interleaving, read, write
 from harness.errors import UserError
 
 

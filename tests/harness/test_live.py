@@ -14,9 +14,9 @@ from algorithms.base import Algorithm
 from hardware.real.pauses import PauseFlag, Pauses
 from hardware.real.timing.counters import LocalCounters
 from hardware.real.timing.host_clock import HostClock
-from harness.contract.monitor import Monitor
-from harness.contract.place import Observation
-from harness.contract.spool import MAPPED_BYTES, Packer, TensorFile, Unpacker, release_pages, spooled
+from harness.core.contract.monitor import Monitor
+from harness.core.contract.place import Observation
+from harness.core.contract.spool import MAPPED_BYTES, Packer, TensorFile, Unpacker, release_pages, spooled
 from harness.records.record import Record
 from harness.runner import live
 from harness.runner.curves import Curves

@@ -7,14 +7,14 @@ import pytest
 import torch
 from composed import execution, setup
 
-from algorithms.common.optimizers import PlainSGD
-from harness.contract.interleaving import Interleaving
-from harness.contract.program import Program
+from algorithms.parts.optimizers.built_in import PlainSGD
+from harness.core.contract.interleaving import Interleaving
+from harness.core.worker.index_sampler import IndexSampler
+from harness.core.worker.program import Program
 from harness.errors import UserError
 from harness.runner.trial import averaged, evaluate
-from harness.samples.local_policies import ByLabel, Dirichlet, Sharded
-from harness.samples.policies import DataPolicy, Partitioned
-from harness.samples.sampling import IndexSampler
+from harness.sampling.local_policies import ByLabel, Dirichlet, Sharded
+from harness.sampling.policies import DataPolicy, Partitioned
 from tests.harness.test_data import CONSTANT, SAMPLES, Claiming, Counting, sampled
 
 LABELS = torch.tensor([0, 1, 2] * (SAMPLES // 3))

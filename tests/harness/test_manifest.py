@@ -5,7 +5,7 @@ import pytest
 from composed import setup
 from omegaconf import OmegaConf
 
-from harness.contract.interleaving import FILE, write
+from harness.core.contract.interleaving import FILE, write
 from harness.errors import UserError
 from harness.records.manifest import RunInfo, git_state, host, manifest, new_run_id, pair_id, run_name, versions
 from harness.records.record import Record

@@ -15,11 +15,11 @@ from torch.nn.utils import parameters_to_vector
 
 from algorithms.all_reduce import AllReduce
 from algorithms.base import Algorithm
-from algorithms.common.gradient import squared_norm
-from algorithms.common.optimizers import FlatOptimizer, Optimizer
 from algorithms.flat import flatten_
+from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.step.gradient import squared_norm
 from harness.errors import UserError
-from harness.models.traits import trial_pass
+from harness.inspection.traits import trial_pass
 from harness.rules import given_settings
 from harness.runner.evaluation import restored_models
 

@@ -8,8 +8,8 @@ import pytest
 import torch
 from composed import execution
 
-from harness.contract.interleaving import Interleaving
-from harness.contract.observer import Observer
+from harness.core.contract.interleaving import Interleaving
+from harness.core.worker.observer import Observer
 from harness.errors import Diverged
 
 RARE = ["budget.observations=1", "algorithm.learning_rate=1e30", "tracking=none"]

@@ -9,9 +9,9 @@ import pytest
 import torch
 from composed import execution
 
-from harness.samples.local_policies import ByLabel, Sharded
-from harness.samples.order import Order
-from harness.samples.policies import Partitioned, Replicated, ReplicatedPerNode, ShardedPerNode
+from harness.sampling.local_policies import ByLabel, Sharded
+from harness.sampling.order import Order
+from harness.sampling.policies import Partitioned, Replicated, ReplicatedPerNode, ShardedPerNode
 from tests.harness.test_data import SAMPLES, SGD, Claiming, sampled
 
 LABELLED = SimpleNamespace(is_fake=False, num_samples=SAMPLES, labels=torch.tensor([0, 1, 2] * (SAMPLES // 3)))
@@ -32,12 +32,12 @@ def test_blockwise_order_equals_the_whole_order(data, nodes, algorithm, monkeypa
 
     whole = dealt()
     for block in (1, 2 * SAMPLES):
-        monkeypatch.setattr("harness.samples.sampling.BLOCK", block)
+        monkeypatch.setattr("harness.core.worker.index_sampler.BLOCK", block)
         assert dealt() == whole
 
 
 def test_one_worker_gets_one_permutation_per_epoch(monkeypatch):
-    monkeypatch.setattr("harness.samples.sampling.BLOCK", 1)
+    monkeypatch.setattr("harness.core.worker.index_sampler.BLOCK", 1)
     dealt = torch.cat(sampled(Partitioned("index"), 1, 5, EPOCHS * SAMPLES, Claiming, seed=3)).tolist()
     permutations = [np.random.default_rng([3, epoch]).permutation(SAMPLES) for epoch in range(EPOCHS)]
     assert dealt == np.concatenate(permutations).tolist()
@@ -51,7 +51,7 @@ def test_rows_are_permuted_as_if_the_order_were_whole(data, monkeypatch):
         return execution(*chosen, "data.order=permuted").observations[-1].parameters
 
     whole = trained()
-    monkeypatch.setattr("harness.samples.sampling.BLOCK", 1)
+    monkeypatch.setattr("harness.core.worker.index_sampler.BLOCK", 1)
     assert torch.equal(trained(), whole)
 
 
@@ -111,7 +111,7 @@ def test_no_more_than_two_blocks_are_in_memory():
 def test_concurrent_threads_draw_a_block_once(monkeypatch):
     drawn, share = [], Partitioned("index").share(1000, 1000, 0, (0, 0))
     monkeypatch.setattr(
-        "harness.samples.policies._Sequence._drawn", lambda sequence: drawn.append(sequence) or torch.zeros(1)
+        "harness.sampling.policies._Sequence._drawn", lambda sequence: drawn.append(sequence) or torch.zeros(1)
     )
     threads = [threading.Thread(target=Partitioned("index").sequence, args=(share, 1000, 987654)) for _ in range(4)]
     for thread in threads:

@@ -10,15 +10,15 @@ from composed import setup
 from predicting import LLAMA, executed
 from rich.console import Console
 
+from harness.commands.plan import search, workers
+from harness.commands.plan.answer import Answer
+from harness.commands.plan.estimates import Estimates
+from harness.commands.plan.layouts import Layout, layouts
+from harness.commands.plan.page import figure_of
+from harness.commands.plan.question import asked
+from harness.commands.plan.simulation import predict
 from harness.errors import UserError
-from harness.plan import search, workers
-from harness.plan.answer import Answer
-from harness.plan.estimates import Estimates
-from harness.plan.layouts import Layout, layouts
-from harness.plan.page import figure_of
-from harness.plan.question import asked
-from harness.plan.simulation import predict
-from harness.runner.progress import Progress
+from harness.terminal.progress import Progress
 
 FOUR = (*LLAMA, "hardware.num_workers=4")
 A100S = "+hardware/compute@hardware.compute_from_rank.2=a100"
@@ -125,7 +125,7 @@ def test_if_nothing_fits_it_names_the_shortage_and_the_fewest_gpus(planned):
 def test_the_command_writes_its_files(tmp_path):
     files = "--json", str(tmp_path / "a.json"), "--html", str(tmp_path / "a.html")
     pins = "hardware.num_workers=2", "algorithm.mesh.pipeline=1", "algorithm.checkpointing=false"
-    done = module("harness.plan", "--global-batch", "2", *LLAMA, *pins, *files)
+    done = module("harness.commands.plan", "--global-batch", "2", *LLAMA, *pins, *files)
     entries = json.loads((tmp_path / "a.json").read_text())
     assert done.returncode == 0, done.stderr
     assert {"data", "tensor", "pipeline", "micro_batch", "step_s", "memory_bytes", "command"} <= entries[0].keys()

@@ -12,7 +12,7 @@ from patience import PATIENCE_S
 
 from algorithms.flat import flat_parameters
 from harness.errors import UserError
-from harness.samples.policies import Partitioned
+from harness.sampling.policies import Partitioned
 from harness.settings.build import build
 from tests.small_steps import flat_gradient, sgd_step_, view_parameters_
 

@@ -4,7 +4,7 @@ import threading
 import pytest
 from rich.console import Console
 
-from harness.runner.progress import Progress
+from harness.terminal.progress import Progress
 
 
 class Hands:

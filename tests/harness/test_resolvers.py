@@ -3,7 +3,7 @@
 import pytest
 from omegaconf import OmegaConf
 
-from harness.command_line.callbacks import Report
+from harness.commands.run.callbacks import Report
 from harness.errors import UserError
 from harness.settings.build import build
 from harness.settings.resolvers import register

@@ -10,7 +10,7 @@ from hardware.real.cores.topology import read_topology
 from harness.errors import UserError
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.problems.synthetic import sparse_rows
-from harness.samples.policies import Partitioned
+from harness.sampling.policies import Partitioned
 
 SAMPLES, FEATURES = 60, 40
 ROWS = ["problem=logistic_regression", "problem.synthetic_samples=1000", "problem.synthetic_features=300"]
@@ -98,7 +98,7 @@ def test_many_workers_spend_the_budget_exactly(hardware, workers, epochs, data, 
 
 
 def test_simulated_workers_visit_the_rows_of_their_node_each_once_an_epoch(monkeypatch):
-    from harness.worker.kernels import Kernels
+    from harness.core.worker.kernels import Kernels
 
     visited, run_kernel = {}, Kernels.run
 

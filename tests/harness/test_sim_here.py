@@ -12,13 +12,14 @@ from omegaconf import OmegaConf
 from quick_calibration import measure_quickly, needs_two_cores
 
 from hardware.real.cores.topology import Core, Topology
-from harness.calibrate import everything, files, kept, twins
-from harness.calibrate.__main__ import main
-from harness.calibrate.constant import Constant
+from harness.calibration import everything, files, twins
+from harness.calibration.constant import Constant
+from harness.commands.calibrate import main
 from harness.errors import UserError
+from harness.records import stored_calibration
 from harness.settings.resolvers import calibrated
 
-STORED = Path(os.environ[kept.VARIABLE])
+STORED = Path(os.environ[stored_calibration.VARIABLE])
 HERE = ["hardware=sim_here", "algorithm=all_reduce", "problem=digits_mlp"]
 
 
@@ -41,10 +42,10 @@ def uncalibrated(tmp_path, monkeypatch):
         def write(self):
             measured.append(1)
             found = [*constants(OmegaConf.to_container(OmegaConf.load(STORED)))]
-            files.write_all(kept.path(), "no machine", found)
+            files.write_all(stored_calibration.path(), "no machine", found)
             return found
 
-    monkeypatch.setenv(kept.VARIABLE, str(file))
+    monkeypatch.setenv(stored_calibration.VARIABLE, str(file))
     monkeypatch.setattr(everything, "Calibration", Calibration)
     monkeypatch.setattr(everything, "MEASURING_S", 0.0)
     return file, measured
@@ -108,8 +109,8 @@ def test_everything_is_measured_and_used(tmp_path, monkeypatch, capsys):
     file = tmp_path / "mine.yaml"
     assert main(["--output", str(file)]) == 0, capsys.readouterr().err
     printed = capsys.readouterr().out
-    assert "network.latency_s" in printed and f"{kept.VARIABLE}={file}" in printed
-    monkeypatch.setenv(kept.VARIABLE, str(file))
+    assert "network.latency_s" in printed and f"{stored_calibration.VARIABLE}={file}" in printed
+    monkeypatch.setenv(stored_calibration.VARIABLE, str(file))
     hardware = setup(*HERE).hardware
     assert hardware.workers_offered == setup("hardware=cpu", *HERE[1:]).hardware.workers_offered
     assert hardware.compute.nonzero_s > 0 and hardware.meeting_s > 0

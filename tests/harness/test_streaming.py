@@ -13,12 +13,12 @@ from rich.console import Console
 
 from algorithms.flat import flat_parameters
 from harness.errors import UserError, WorkerFailed
+from harness.problems.batch import Batch, message_bytes, packed, unpacked
 from harness.runner.baseline import alone, run_key, sequential
 from harness.runner.check import check
-from harness.runner.progress import Progress
 from harness.runner.setup import run_info
 from harness.runner.trial import averaged, evaluate, execute
-from harness.samples.batch import Batch, message_bytes, packed, unpacked
+from harness.terminal.progress import Progress
 from tests.hardware.toys import DyingServer, Mean, MeetsAndBeginsAgain
 from tests.harness.test_problems import OPTIONS, somewhere
 from tests.small_steps import flat_gradient

@@ -3,8 +3,8 @@
 import pytest
 from rich.console import Console
 
-from harness.runner.summary import _doubt, show
 from harness.runner.warning import _rise
+from harness.terminal.summary import _doubt, show
 
 TIMED = {"run/id": "1", "speedup/baseline_id": "0", "run/num_workers": 2, "time/clock": "wall"}
 

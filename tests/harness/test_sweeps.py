@@ -11,15 +11,15 @@ import pytest
 from commands import ROOT, command
 from omegaconf import OmegaConf
 
-from harness.command_line import hydra_main
+from harness.commands.run import hydra_main
+from harness.commands.sweeps import journal, resume
+from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.log import logged
+from harness.commands.sweeps.plan import combinations
 from harness.errors import UserError
-from harness.sweeps import journal, resume
-from harness.sweeps.arguments import without_settings_of_swept
-from harness.sweeps.journal import Ended
-from harness.sweeps.log import logged
-from harness.sweeps.objective import objective
-from harness.sweeps.plan import combinations
-from harness.sweeps.varied import folder_name, for_name, parsed, varying
+from harness.runner.objective import objective
+from harness.settings.arguments import without_settings_of_swept
+from harness.settings.varied import folder_name, for_name, parsed, varying
 
 QUICK = ["experiment=smallest", "problem.samples=200", "problem.features=5", "baseline=none"]
 SIMULATED = [*QUICK, "hardware=sim_ethernet"]
@@ -198,7 +198,7 @@ def test_odd_and_long_values_make_safe_folders_and_names_that_differ():
 
 
 def test_the_objective_is_a_summary_value_or_the_worst_possible(monkeypatch):
-    monkeypatch.setattr("harness.sweeps.objective.worst", lambda: math.inf)
+    monkeypatch.setattr("harness.runner.objective.worst", lambda: math.inf)
     summary = {"train/loss": 0.5, "run/name": "x", "target/reached": False}
     assert objective(summary, "train/loss") == 0.5 and objective(summary, "target/time_s") == math.inf
     for key in ("train/los", "run/name"):
@@ -211,9 +211,9 @@ def test_the_objective_is_a_summary_value_or_the_worst_possible(monkeypatch):
     [({"target/reached": True}, "speedup/time_to_target", "a baseline"), ({}, "target/time_s", "a target.loss")],
 )
 def test_an_objective_that_cannot_exist_is_refused_if_a_sweeper_optimises_it(summary, key, needed, monkeypatch):
-    monkeypatch.setattr("harness.sweeps.objective._direction", lambda: None)
+    monkeypatch.setattr("harness.runner.objective._direction", lambda: None)
     assert objective(summary, key) == math.inf
-    monkeypatch.setattr("harness.sweeps.objective._direction", lambda: "maximize")
+    monkeypatch.setattr("harness.runner.objective._direction", lambda: "maximize")
     assert objective({"target/reached": False}, key) == -math.inf
     with pytest.raises(UserError, match=f"^objective={key} needs {needed}"):
         objective(summary, key)

@@ -21,9 +21,9 @@ from harness.errors import UserError
 from harness.records import wandb_runs, wandb_tracker
 from harness.records.manifest import RunInfo, manifest
 from harness.records.record import Record
+from harness.records.tracking import Files, Nothing, WandB
 from harness.records.wandb_runs import thin, upload_comparison
 from harness.settings.build import build
-from harness.tracking import Files, Nothing, WandB
 
 ROOT = Path(__file__).parents[2]
 INFO = RunInfo(

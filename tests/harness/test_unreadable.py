@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from harness.command_line.hydra_main import composed, quoted
+from harness.settings.composing import composed, quoted
 from harness.settings.mistakes import MISTAKES, sentence
 
 GOOD = "# mine\ndefaults:\n  - sim_cpu\n  - _self_\nnum_workers: 1\n"

@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[2]
 RUN_AND_COMPARISON = """
 from plotly.graph_objects import Figure, Scatter
 from harness.records.manifest import RunInfo
-from harness.tracking import WandB
+from harness.records.tracking import WandB
 
 settings = WandB("project", None, "online", "runs")
 info = RunInfo("ab12", "sim-sgd", "simulated", "virtual", 2, 0, "pair", "problem", None, [], {"seed": 0})
@@ -100,7 +100,7 @@ def test_a_comparison_arrives_with_its_figures(conversation):
 
 def test_a_dashboard_arrives_with_the_real_twin_as_its_baseline(tmp_path):
     twin, _ = write_twins(tmp_path / "runs")
-    printed, calls = talk(tmp_path, "-m", "harness.command_line.dashboard", "runs")
+    printed, calls = talk(tmp_path, "-m", "harness.commands.dashboard", "runs")
     (view,) = [asked for name, asked in calls if name == "UpsertView2"]
     assert (view["entityName"], view["projectName"]) == (ENTITY, "project")
     (run_set,) = json.loads(view["spec"])["section"]["runSets"]

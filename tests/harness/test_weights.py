@@ -10,8 +10,8 @@ from own_models import EVERYTHING, assert_equal, by_pytorch, problem_of
 from safetensors.torch import load_file, save_file
 
 from harness.errors import UserError
-from harness.models.weights import FILE
 from harness.runner.baseline import alone, run_key
+from harness.state.weights import FILE
 
 CPU = torch.device("cpu")
 

@@ -1,2 +1,2 @@
 # Clients can be sampled at all times
-_target_: algorithms.federation.availability.Always
+_target_: algorithms.parts.federation.availability.Always

@@ -1,4 +1,4 @@
 # Each client can be sampled for a fraction of every period of run time, from a random offset on
-_target_: algorithms.federation.availability.Periodic
+_target_: algorithms.parts.federation.availability.Periodic
 period_s: 1.0  # length of the period in s; 86400 for a day
 share: 0.5  # fraction of the period in which a client is available

@@ -1,2 +1,2 @@
 # No compression
-_target_: algorithms.compression.compressor.Uncompressed
+_target_: algorithms.parts.compression.compressor.Uncompressed

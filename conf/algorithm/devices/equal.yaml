@@ -1,2 +1,2 @@
 # Clients' devices are as fast as the workers that run them
-_target_: algorithms.federation.devices.Equal
+_target_: algorithms.parts.federation.devices.Equal

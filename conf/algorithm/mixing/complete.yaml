@@ -1,3 +1,3 @@
 # Every worker averages with all others
-_target_: algorithms.mixing.graphs.Complete
+_target_: algorithms.parts.mixing.graphs.Complete
 weighting: metropolis  # metropolis (doubly stochastic) or uniform (column stochastic)

@@ -1,5 +1,5 @@
 # Adam (Kingma and Ba, 2015)
-_target_: algorithms.common.optimizers.Adam
+_target_: algorithms.parts.optimizers.built_in.Adam
 weight_decay: 0.0  # weight decay: applied to the weights if decoupled, else added to the gradient
 beta1: 0.9  # decay of the first moment
 beta2: 0.999  # decay of the second moment

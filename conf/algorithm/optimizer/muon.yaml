@@ -1,5 +1,5 @@
 # Muon for the matrices of hidden layers, AdamW for all other parameters (Jordan et al., 2024)
-_target_: algorithms.common.torch_optimizers.Muon
+_target_: algorithms.parts.optimizers.torch_optimizers.Muon
 weight_decay: 0.01  # decoupled weight decay of both optimizers
 momentum: 0.95  # decay of Muon's average of gradients
 nesterov: true  # whether Muon uses Nesterov momentum

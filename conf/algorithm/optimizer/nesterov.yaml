@@ -1,5 +1,5 @@
 # Nesterov's accelerated gradient (Sutskever et al., 2013)
-_target_: algorithms.common.optimizers.Momentum
+_target_: algorithms.parts.optimizers.built_in.Momentum
 weight_decay: 0.0  # weight decay (L2 penalty): adds this times the weights to the gradient
 momentum: 0.9  # momentum factor
 nesterov: true  # use Nesterov momentum

@@ -1,5 +1,5 @@
 # Any subclass of torch.optim.Optimizer, by its name
-_target_: algorithms.common.torch_optimizers.TorchOptimizer
+_target_: algorithms.parts.optimizers.torch_optimizers.TorchOptimizer
 name: torch.optim.RMSprop  # import path of the class
 weight_decay: 0.0  # passed to the class as weight_decay
 options: {}  # its other keyword arguments, such as +algorithm.optimizer.options.alpha=0.9

@@ -1,2 +1,2 @@
 # Equal shards of the shuffled training set
-_target_: harness.samples.splits.IID
+_target_: harness.sampling.splits.IID

@@ -1,2 +1,2 @@
 # All forward passes, then all backward passes (Huang et al., 2019)
-_target_: algorithms.pipelining.schedules.GPipe
+_target_: algorithms.parts.pipeline.schedules.GPipe

@@ -1,5 +1,5 @@
 # CPU time of this host, times a ratio: differs from run to run
-_target_: hardware.simulated.compute.Measured
+_target_: hardware.simulated.costs.compute.Measured
 jitter: none                           # random factor of every compute time, with mean 1: none, exponential or lognormal(<sigma>)
 streams: false                         # a CPU thread has no streams
 ratio: 1.0                             # seconds of the simulated worker over seconds of this host

@@ -19,8 +19,8 @@ from hardware.base import WorkerReport
 from hardware.real.timing.disturbance import CoreUsage
 from hardware.real.timing.host_clock import RunClock
 from hardware.real.timing.meter import BLOCKED, COMPLETED, RELEASED, STARTED, Call
-from harness.contract.place import Observation
-from harness.contract.program import Program
+from harness.core.contract.place import Observation
+from harness.core.worker.program import Program
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,4 @@
-"""The counters of a run (`harness.contract.place.COUNTERS`), for threads and for processes."""
+"""The counters of a run (`harness.core.contract.place.COUNTERS`), for threads and for processes."""
 
 import fcntl
 from collections import defaultdict
@@ -7,7 +7,7 @@ from threading import Lock
 from typing import Protocol
 
 from hardware.real.cores.segment import Segment
-from harness.contract.place import COUNTERS
+from harness.core.contract.place import COUNTERS
 
 SAMPLES, UPDATES = COUNTERS.index("samples"), COUNTERS.index("updates")
 

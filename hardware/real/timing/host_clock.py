@@ -8,7 +8,7 @@ from threading import get_ident
 import numpy as np
 from typing_extensions import override
 
-from harness.contract.clock import Clock
+from harness.core.contract.clock import Clock
 
 
 class HostClock(Clock):

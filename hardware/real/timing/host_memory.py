@@ -7,7 +7,7 @@ import torch
 from typing_extensions import override
 
 from hardware.real.timing.meter import Log, Meter
-from harness.contract.host_memory import HostMemory
+from harness.core.contract.host_memory import HostMemory
 
 
 class MeteredHostMemory(HostMemory):

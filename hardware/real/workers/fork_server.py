@@ -37,7 +37,9 @@ def start_fork_server(modules: Sequence[str]) -> Any:
     """
     spawn.get_preparation_data("fork server")  # raises if this is a worker that is still importing the main script
     context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload(["hardware.real.workers.fork_server_preload", *_imported_by_main(), *modules])
+    context.set_forkserver_preload(
+        ["twinclock_imports.own_process", "hardware.real.workers.fork_server_preload", *_imported_by_main(), *modules]
+    )
     folder = util.get_temp_dir()
     with _environment(
         {

@@ -33,9 +33,9 @@ from typing import Any, Protocol
 import torch
 
 from hardware.real.timing.breakdown import Ledger
-from harness.contract.interleaving import Interleaving
-from harness.contract.measures import Measures
-from harness.contract.spool import TensorFile
+from harness.core.contract.interleaving import Interleaving
+from harness.core.contract.measures import Measures
+from harness.core.contract.spool import TensorFile
 from harness.errors import UserError, WorkerFailed
 
 VERBS = {

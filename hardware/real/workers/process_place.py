@@ -17,8 +17,8 @@ from hardware.real.workers.crew import Crew
 from hardware.real.workers.messages import Arrived, Line, Observed
 from hardware.real.workers.parcel import Parcel
 from hardware.real.workers.rank_place import RankPlace, say_failed
-from harness.contract.place import Observation
-from harness.contract.spool import Packer, TensorFile
+from harness.core.contract.place import Observation
+from harness.core.contract.spool import Packer, TensorFile
 
 
 @dataclass(frozen=True)

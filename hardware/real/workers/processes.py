@@ -30,15 +30,15 @@ from hardware.real.workers.fork_server import explained, start_fork_server
 from hardware.real.workers.messages import Arrived, Failed, Finished, Measured, Observed, disagreement
 from hardware.real.workers.parcel import Parcel
 from hardware.real.workers.process_place import Launch
-from harness.checkpoints.attempt import Killed
-from harness.contract.measures import Measures, so_far
-from harness.contract.monitor import Monitor
-from harness.contract.place import COUNTERS, Observation
-from harness.contract.program import Program
-from harness.contract.spool import Unpacker
+from harness.core.checkpoints.attempt import Killed
+from harness.core.contract.measures import Measures, so_far
+from harness.core.contract.monitor import Monitor
+from harness.core.contract.place import COUNTERS, Observation
+from harness.core.contract.spool import Unpacker
+from harness.core.worker.program import Program
+from harness.data_files import reads
 from harness.environment.limits import allow_files_for
 from harness.errors import WaitedInVain, WorkerFailed
-from harness.files import reads
 
 PROGRESS_S = 0.25  # between two calls of `progress`
 LEAD_S = 0.001  # from the answer at "start" to the start of the clock

@@ -22,8 +22,8 @@ from hardware.real.workers import gloo_threads
 from hardware.real.workers.crew import Background, Crew, as_failure
 from hardware.real.workers.messages import Arrived, Failed, Line, Measured, waited_in_vain
 from hardware.timeline import IDLE, MEETING
-from harness.contract.measures import copied
-from harness.contract.place import Place, turn_of
+from harness.core.contract.measures import copied
+from harness.core.contract.place import Place, turn_of
 from harness.errors import UserError
 from harness.kernels.access import Access
 from harness.kernels.base import Kernel, Model

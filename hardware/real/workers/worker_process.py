@@ -36,12 +36,12 @@ from hardware.real.workers.messages import Arrived, Failed, Finished, Line, Pipe
 from hardware.real.workers.output import print_into_log
 from hardware.real.workers.process_place import Launch, ProcessPlace
 from hardware.real.workers.rank_place import RankPlace
-from harness.contract.program import Program
+from harness.core.worker import Worker
+from harness.core.worker.program import Program
+from harness.data_files import reads
 from harness.environment import torch_private
 from harness.environment.system import pin
-from harness.files import reads
-from harness.models.random_streams import RandomStream
-from harness.worker import Worker
+from harness.state.random_streams import RandomStream
 
 PR_SET_PDEATHSIG = 1  # prctl(2)
 F_SETSIG = 10  # fcntl(2)

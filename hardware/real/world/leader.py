@@ -23,11 +23,11 @@ from hardware.real.world.member import BEAT_S, Job, StoreLine, work
 from hardware.real.world.snapshots import LeadingFlag, SnapshotReceiver
 from hardware.real.world.world import World
 from hardware.real.world.world_store import StoreCounters, WorldStore, store_of
-from harness.contract.measures import so_far
-from harness.contract.monitor import Monitor
-from harness.contract.place import Observation
-from harness.contract.program import Program
-from harness.contract.spool import spooled
+from harness.core.contract.measures import so_far
+from harness.core.contract.monitor import Monitor
+from harness.core.contract.place import Observation
+from harness.core.contract.spool import spooled
+from harness.core.worker.program import Program
 from harness.errors import LostConnection, TwinclockError, UserError, WorkerFailed
 
 SETTLE_S = 1.0  # the wait after a first failure, which may be only the consequence of another

@@ -36,9 +36,9 @@ from hardware.real.world.shared_tensors import share
 from hardware.real.world.snapshots import wait_for_snapshots
 from hardware.real.world.world_clock import WorldClock
 from hardware.real.world.world_store import FOREVER_S, StoreCounters, StoreLocks, WorldStore
-from harness.contract.place import Observation
-from harness.contract.program import Program
-from harness.contract.spool import MAPPED_BYTES
+from harness.core.contract.place import Observation
+from harness.core.contract.spool import MAPPED_BYTES
+from harness.core.worker.program import Program
 from harness.environment.system import pin
 from harness.errors import UserError
 

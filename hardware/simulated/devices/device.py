@@ -12,14 +12,14 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from hardware.simulated.account import Account
+from hardware.simulated.communication.exchange import Part
 from hardware.simulated.devices.device_memory import DeviceMemory
 from hardware.simulated.devices.interfaces import AnyDevice
+from hardware.simulated.devices.pace import Pace
 from hardware.simulated.devices.processor import RELOADING, PartT, Processor
 from hardware.simulated.devices.shared_core import UNSHARED, SharedCore
-from hardware.simulated.exchange import Part
-from hardware.simulated.pace import Pace
-from hardware.simulated.scheduler.activity import Signal, TimedOut
-from hardware.simulated.scheduler.engine import Engine
+from hardware.simulated.engine.activity import Signal, TimedOut
+from hardware.simulated.engine.engine import Engine
 from hardware.simulated.torch_backend.futures import ExchangeFuture, Outstanding
 
 __all__ = ["RELOADING", "ConnectionLost", "Device", "ExchangeFailed", "ExchangeTimedOut", "ExchangeWork", "HostDevice"]

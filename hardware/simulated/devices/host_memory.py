@@ -4,8 +4,8 @@ import torch
 from typing_extensions import override
 
 from hardware.simulated.devices.streams import StreamDevice
-from hardware.simulated.scheduler.engine import Engine
-from harness.contract.host_memory import HostMemory
+from hardware.simulated.engine.engine import Engine
+from harness.core.contract.host_memory import HostMemory
 
 
 class SimulatedHostMemory(HostMemory):

@@ -17,8 +17,8 @@ import torch
 import torch.distributed as dist
 
 from hardware.routes import Pairs
-from hardware.simulated.exchange import Route
-from hardware.simulated.scheduler.activity import Signal
+from hardware.simulated.communication.exchange import Route
+from hardware.simulated.engine.activity import Signal
 from hardware.simulated.torch_backend.futures import Outstanding
 from hardware.simulated.torch_backend.values import Call
 

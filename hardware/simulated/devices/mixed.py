@@ -4,9 +4,9 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
-from hardware.simulated.compute import Compute
-from hardware.simulated.symmetry import Symmetry
-from harness.contract.preflight import Axis
+from hardware.simulated.costs.compute import Compute
+from hardware.simulated.prediction.symmetry import Symmetry
+from harness.core.contract.preflight import Axis
 from harness.errors import require
 
 

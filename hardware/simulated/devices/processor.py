@@ -7,10 +7,10 @@ from typing import ClassVar, Generic, Protocol, TypeVar
 import torch
 import torch.distributed as dist
 
+from hardware.simulated.devices.pace import Pace
 from hardware.simulated.devices.shared_core import SharedCore
-from hardware.simulated.pace import Pace
-from hardware.simulated.scheduler.activity import Signal
-from hardware.simulated.scheduler.timekeeper import Timekeeper
+from hardware.simulated.engine.activity import Signal
+from hardware.simulated.engine.timekeeper import Timekeeper
 
 RELOADING = 0.5  # the most time to refill the caches after a computation, as a fraction of it; assumed
 

@@ -26,12 +26,12 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
+from hardware.simulated.communication.exchange import Part
 from hardware.simulated.devices.device import Device, ExchangeTimedOut, ExchangeWork
 from hardware.simulated.devices.engines import CopyEngine, Kernels
-from hardware.simulated.exchange import Part
-from hardware.simulated.pace import Pace
-from hardware.simulated.scheduler.activity import Activity, Signal, TimedOut
-from hardware.simulated.scheduler.engine import Engine
+from hardware.simulated.devices.pace import Pace
+from hardware.simulated.engine.activity import Activity, Signal, TimedOut
+from hardware.simulated.engine.engine import Engine
 from hardware.simulated.torch_backend.values import is_fake
 
 Task = Callable[["Stream"], None]

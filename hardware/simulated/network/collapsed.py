@@ -19,13 +19,13 @@ from itertools import combinations
 import numpy as np
 import simpy
 
+from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.links import Ended, Links, Traffic
 from hardware.simulated.network.plans import Plan, Step
 from hardware.simulated.network.program import Program
 from hardware.simulated.network.quotient import LinkKinds, quotient
-from hardware.simulated.scheduler.engine import Engine
-from hardware.simulated.symmetry import HINT, Symmetry, keeping
+from hardware.simulated.prediction.symmetry import HINT, Symmetry, keeping
 from harness.errors import UserError
 
 _SAME = 1e-11  # fraction of an exchange's duration below which two ends differ only by rounding

@@ -8,11 +8,11 @@ from heapq import heappop, heappush
 
 import numpy as np
 
+from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network import arrays, solver
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.plans import Plan
 from hardware.simulated.network.program import Program, lockstep_s, program
-from hardware.simulated.scheduler.engine import Engine
 
 Ended = Callable[[np.ndarray], None]
 

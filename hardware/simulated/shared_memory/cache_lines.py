@@ -24,8 +24,8 @@ import numpy as np
 import torch
 from numba import njit
 
-from hardware.simulated.memory import SharedMemory
 from hardware.simulated.shared_memory.core_cache import NOWHERE, CoreCache, drop, empty, lines_passing, sets_of, use
+from hardware.simulated.shared_memory.memory import SharedMemory
 from harness.kernels.base import Kernel
 from harness.kernels.native import inlined
 

@@ -11,7 +11,7 @@ import numpy as np
 import torch
 from numba import njit
 
-from hardware.simulated.memory import PAGE_BYTES
+from hardware.simulated.shared_memory.memory import PAGE_BYTES
 from harness.kernels.base import Kernel
 from harness.kernels.native import inlined
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import torch
 
-from hardware.simulated.scheduler.engine import Engine
+from hardware.simulated.engine.engine import Engine
 from hardware.simulated.shared_memory.shared_models import SharedModels
 from hardware.simulated.torch_backend.operators import LIKE, NEW, Operators, effects
 from harness.environment.torch_private import tree_leaves

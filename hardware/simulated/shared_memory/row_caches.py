@@ -8,8 +8,8 @@ caches still hold some rows if these only slightly exceed their size.
 import numpy as np
 import torch
 
-from hardware.simulated.memory import SharedMemory
 from hardware.simulated.shared_memory.core_cache import row_bytes
+from hardware.simulated.shared_memory.memory import SharedMemory
 from harness.kernels.base import Kernel
 
 

@@ -12,14 +12,14 @@ from typing import Any
 import numpy as np
 import torch
 
-from hardware.simulated.compute import KernelCost
-from hardware.simulated.memory import SharedMemory
-from hardware.simulated.pace import Pace
-from hardware.simulated.scheduler.activity import Died, Signal
-from hardware.simulated.scheduler.engine import Engine
+from hardware.simulated.costs.compute import KernelCost
+from hardware.simulated.devices.pace import Pace
+from hardware.simulated.engine.activity import Died, Signal
+from hardware.simulated.engine.engine import Engine
 from hardware.simulated.shared_memory import memory_ledger, memory_locks, memory_loop, memory_records
 from hardware.simulated.shared_memory.cache_lines import CacheLines
 from hardware.simulated.shared_memory.core_cache import row_bytes, row_lines
+from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.memory_ledger import Ledger, Loaded
 from hardware.simulated.shared_memory.memory_locks import Locks
 from hardware.simulated.shared_memory.memory_records import Costs

@@ -1,1 +1,1 @@
-"""The modules that use torch's internals: a `torch.distributed` backend in virtual time, and operators' costs."""
+"""The modules that use torch's internals: a `torch.distributed` backend in virtual time, and fake tensors."""

@@ -20,8 +20,8 @@ from typing import Any, NoReturn
 import torch
 import torch.distributed as dist
 
-from hardware.simulated.scheduler.activity import Signal
-from hardware.simulated.scheduler.timekeeper import Timekeeper
+from hardware.simulated.engine.activity import Signal
+from hardware.simulated.engine.timekeeper import Timekeeper
 from hardware.simulated.torch_backend.replaced import replaced
 from harness.environment.torch_private import _distributed_c10d as native
 from harness.environment.torch_private import missing, require

@@ -9,11 +9,11 @@ import torch
 import torch.distributed as dist
 
 from hardware import routes
+from hardware.simulated.communication.exchange import Route
+from hardware.simulated.costs.gpu.meter import end_kernel
 from hardware.simulated.devices.interfaces import AnyChannel, AnyDevice
 from hardware.simulated.devices.processor import PartT
 from hardware.simulated.devices.streams import StreamDevice
-from hardware.simulated.exchange import Route
-from hardware.simulated.pricing.gpu_meter import end_kernel
 
 
 class Rules(Protocol):

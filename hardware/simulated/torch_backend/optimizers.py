@@ -7,7 +7,7 @@ from typing import Any
 
 import torch
 
-from hardware.simulated.phases import BEGIN_PHASE
+from hardware.simulated.costs.phases import BEGIN_PHASE
 from hardware.simulated.torch_backend.replaced import replaced
 from harness.environment.torch_private import tree_leaves
 

@@ -19,10 +19,10 @@ import torch
 import torch.distributed as dist
 
 from hardware.routes import Pairs, Routes, hand_batches_to_groups
+from hardware.simulated.costs.gpu.meter import end_kernel
 from hardware.simulated.devices.device import ConnectionLost, ExchangeTimedOut
 from hardware.simulated.devices.interfaces import AnyChannel, AnyDevice
 from hardware.simulated.devices.processor import PartT
-from hardware.simulated.pricing.gpu_meter import end_kernel
 from hardware.simulated.torch_backend import arguments, values
 from hardware.simulated.torch_backend.messages import Messages, Rules
 from hardware.simulated.torch_backend.named_group import NamedGroup

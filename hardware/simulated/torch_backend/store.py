@@ -9,8 +9,8 @@ from typing import Any
 
 import torch.distributed as dist
 
-from hardware.simulated.scheduler.activity import Signal, TimedOut
-from hardware.simulated.scheduler.engine import Engine
+from hardware.simulated.engine.activity import Signal, TimedOut
+from hardware.simulated.engine.engine import Engine
 
 TIMEOUT = timedelta(minutes=30)  # longer than torch's 300 s: a key that is never set is a deadlock, found at once
 ROUND_TRIP_S = 1e-4  # the time of a call that polls, so that a loop of them ends; assumed

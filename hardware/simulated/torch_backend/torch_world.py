@@ -24,7 +24,7 @@ import torch.distributed as dist
 import torch.distributed.nn.functional  # before there is a group, which would become the default of its arguments
 from torch.distributed import distributed_c10d as c10d
 
-from hardware.simulated import phases
+from hardware.simulated.costs import phases
 from hardware.simulated.devices import device_memory
 from hardware.simulated.devices.interfaces import AnyDevice, AnyFabric
 from hardware.simulated.devices.processor import PartT
@@ -33,7 +33,7 @@ from hardware.simulated.torch_backend.replaced import replaced
 from harness.environment.torch_private import _distributed_c10d as native
 from harness.environment.torch_private import _World, require
 from harness.errors import UserError
-from harness.models.random_streams import forked_generators
+from harness.state.random_streams import forked_generators
 
 _thread: Any = threading.local()  # .world: that of the calling thread's rank
 

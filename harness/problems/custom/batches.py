@@ -12,9 +12,9 @@ from torch.utils.data import IterableDataset, default_collate
 
 from harness.environment.torch_private import tree_leaves, tree_map
 from harness.errors import UserError, require
-from harness.models.own_generators import generators_in_use, reseed_
-from harness.models.random_streams import forked_generators
+from harness.inspection.own_generators import generators_in_use, reseed_
 from harness.problems.custom.targets import reported
+from harness.state.random_streams import forked_generators
 
 _TARGETS = ("label", "labels", "target", "targets", "y")  # usual keys of the target
 _PROBED = 32  # samples that show whether the dataset draws from a generator of its own

@@ -20,16 +20,16 @@ from harness.environment.torch_private import (
     tree_unflatten,
 )
 from harness.errors import Unfit, UserError, require
-from harness.models.building import unwatched
-from harness.models.eager import eager
-from harness.models.random_streams import forked_generators
+from harness.inspection.eager import eager
+from harness.problems.batch import Layout, Samples
 from harness.problems.classes import MeanOutput, MeanProbability, subset
 from harness.problems.custom.batches import Batches
 from harness.problems.custom.modules import build_loss, build_on_cpu, build_on_meta
 from harness.problems.custom.targets import Target, imported, make, make_function, reported
 from harness.problems.layered import Layered
 from harness.rules import Count, Natural
-from harness.samples.batch import Layout, Samples
+from harness.state.building import unwatched
+from harness.state.random_streams import forked_generators
 
 _PROBED = 64  # samples whose shapes are compared
 

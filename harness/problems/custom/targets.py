@@ -11,8 +11,9 @@ from hydra._internal.utils import _locate  # get_object also logs its errors
 from hydra.errors import InstantiationException
 from hydra.utils import instantiate
 
+from harness.data_files import reads
 from harness.errors import TwinclockError, UserError, require
-from harness.files import reads
+from twinclock_imports.users_modules import NameClash
 
 Target = dict[str, Any] | str | None  # a mapping with `_target_` and arguments, or only the dotted name
 _LIBRARIES = (*reads.LIBRARIES, f"{Path(__file__).parents[2]}/")
@@ -54,6 +55,8 @@ def reported(what: str, fix: str) -> Iterator[None]:
         cause: BaseException = error
         while isinstance(cause, InstantiationException | ImportError) and cause.__cause__:
             cause = cause.__cause__
+        if isinstance(cause, NameClash):
+            raise UserError(f"{what}: {cause}") from error
         own = [each for each in traceback.extract_tb(cause.__traceback__) if not each.filename.startswith(_LIBRARIES)]
         where = f" in {own[-1].filename} line {own[-1].lineno}" if own else ""
         raise UserError(f"{what} ({type(cause).__name__}{where}: {' '.join(str(cause).split())}): {fix}") from error

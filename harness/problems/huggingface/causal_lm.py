@@ -11,6 +11,7 @@ from torch import nn
 from typing_extensions import override
 
 from harness.errors import UserError, require
+from harness.problems.batch import Layout
 from harness.problems.classes import MeanProbability, evenly, measure
 from harness.problems.fake_models import give_memory_
 from harness.problems.huggingface.corpus import Corpus, Windows, load_corpus
@@ -20,7 +21,6 @@ from harness.problems.language import NextToken
 from harness.problems.outline import shapes_of
 from harness.problems.without_values import empty_rows
 from harness.rules import BelowOne, Count, Natural, Positive, optional
-from harness.samples.batch import Layout
 
 FAKE_SAMPLES = 2**16  # the size of an epoch with problem.fake=true, which reads no data
 

@@ -11,11 +11,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from harness.data_files.datasets import find
+from harness.data_files.stamps import joined, stamp
+from harness.data_files.text import pieces
+from harness.data_files.tokens import Shard, Tokens, cached_shard, open_shard
 from harness.errors import UserError, require
-from harness.files.stamps import joined, stamp
-from harness.files.text import pieces
-from harness.files.tokens import Shard, Tokens, cached_shard, open_shard
-from harness.problems.datasets import find
 from harness.problems.huggingface.libraries import library, loading, quiet
 
 if TYPE_CHECKING:

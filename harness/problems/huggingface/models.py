@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 import torch
 from torch import nn
 
+from harness.data_files.stamps import joined, stamp
 from harness.errors import UserError, require
-from harness.files.stamps import joined, stamp
 from harness.problems.huggingface.libraries import library, loading, quiet
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from run_folders import write_run
 
-from harness.compare.__main__ import compare, parser
+from harness.commands.compare import compare, parser
 from harness.errors import UserError
 
 

@@ -11,7 +11,7 @@ from run_folders import write_run
 
 from hardware import timeline
 from hardware.timeline import WorkerTimeline
-from harness.compare.__main__ import compare, parser
+from harness.commands.compare import compare, parser
 
 GUIDE = (Path(__file__).parents[3] / "docs/compare.md").read_text()
 SWEEP = re.findall(r"^python run.py ([^\n]+)", GUIDE, re.M)

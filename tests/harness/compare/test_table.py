@@ -51,7 +51,7 @@ def test_nothing_to_compare_is_said(tmp_path):
 
 def test_the_command_imports_nothing_heavy():
     heavy = {"torch", "numpy", "scipy", "plotly", "wandb", "hydra"}
-    loaded = "import sys, harness.compare.__main__; print(*{name.partition('.')[0] for name in sys.modules})"
+    loaded = "import sys, harness.commands.compare; print(*{name.partition('.')[0] for name in sys.modules})"
     found = subprocess.run([sys.executable, "-c", loaded], capture_output=True, text=True, check=True, cwd=ROOT)
     assert not heavy & set(found.stdout.split())
 

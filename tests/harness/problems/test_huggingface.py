@@ -46,7 +46,7 @@ def test_pretrained_folder_has_the_tokens_and_the_loss_of_transformers(monkeypat
     saved, tokenizer = problem().build_model(CPU, 3).eval(), GPT2Tokenizer().train_new_from_iterator([TEXT], 280)
     saved.save_pretrained("model")
     tokenizer.save_pretrained("model")
-    monkeypatch.setattr("harness.files.text._BLOCK", 37)
+    monkeypatch.setattr("harness.data_files.text._BLOCK", 37)
     made = problem(model="model", pretrained=True, tokenizer=None, evaluated_samples=999, dtype="float64")
     ids = torch.tensor(tokenizer(TEXT).input_ids)
     assert tokens(made) == ids[: 4 * made.num_samples + 1].tolist() and made.notices() == []

@@ -4,13 +4,13 @@ fused: ${oc.select:algorithm.fused,false}  # true prices norms, rotary embedding
 kernel_latency_s: 1.7e-6               # s; measured on an H200, an addition to one element; assumed for other GPUs
 attention_efficiency: null             # fraction of flops_per_s that attention reaches at any shape; null: as `kernels` says
 gpu:                                   # properties of the simulated CUDA device (docs/simulated_cuda.md)
-  _target_: hardware.simulated.gpu.Gpu
+  _target_: hardware.simulated.devices.gpu.Gpu
   pinned_bytes_per_s: 2.75e10          # bytes/s to and from pinned memory of the host, each way; assumed: half of an H100's, as PCIe 4 is of PCIe 5
   pageable_bytes_per_s: 1.1e10         # bytes/s to and from pageable memory; assumed: same
   host_flops_per_s: 7.2e10             # flop/s of one core of its host, float32; assumed: 2.25 GHz x 2 AVX2 units x 8 lanes x 2 flops (epyc_socket.yaml)
   host_memory_bytes_per_s: 1.41e10     # bytes/s of that core; assumed: as cascade_lake_core.yaml
 kernels:                               # how the rates of kernels depend on their shapes
-  _target_: hardware.simulated.pricing.kernels.Kernels
+  _target_: hardware.simulated.costs.gpu.kernels.Kernels
   attention: flash                     # kernel of scaled_dot_product_attention: flash (FlashAttention-2), unfused, and where the GPU's file has them cudnn (also for FlashAttention-3) and flash1
   attention_tile_keys:                 # fixed cost of a tile of 128 queries, as a number of further keys
     flash: 205                         # measured by others on an A100, and 214 on an L40S (aiconfigurator)

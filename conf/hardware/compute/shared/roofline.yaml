@@ -1,5 +1,5 @@
 # The settings of all devices with a roofline, unless a device's own file has others
-_target_: hardware.simulated.compute.Roofline
+_target_: hardware.simulated.costs.compute.Roofline
 jitter: none                           # random factor of every compute time, with mean 1: none, exponential or lognormal(<sigma>)
 streams: false                         # a CPU runs operators synchronously
 peak_flops_per_s: {}                   # peak flop/s of the data sheet, by dtype, where flops_per_s is less

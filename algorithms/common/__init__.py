@@ -1,1 +1,0 @@
-"""Optimizers, schedules, gradients and messages of many algorithms."""

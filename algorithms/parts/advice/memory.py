@@ -1,0 +1,125 @@
+"""Settings with which workers need less memory, each with an estimate of how much it saves."""
+
+from functools import singledispatch
+from math import ceil
+from typing import Any, cast
+
+import torch
+
+from algorithms.base import Algorithm
+from algorithms.earlier import EarlierHooks, overrides
+from algorithms.fsdp import FSDP
+from algorithms.model_parallel import ModelParallel
+from algorithms.parallel_3d import Parallel3D
+from algorithms.parts.advice.loss import smallest_batch
+from algorithms.parts.pipeline.micro_batch_counts import fewer_held
+from algorithms.parts.pipeline.schedules import GPipe
+from algorithms.parts.pipeline.stages import most_stages
+from algorithms.parts.tensor_parallel.plan import allows_sequence_parallel, larger_degree
+from algorithms.pipeline import Pipeline
+from algorithms.tensor_parallel import TensorParallel
+from harness.core.contract.memory_use import MemoryUse, Saving
+from harness.problems.base import Problem
+from harness.problems.outline import shapes_of
+
+
+def savings(algorithm: Algorithm, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
+    """Return settings that save memory: those of the algorithm itself, then those that most algorithms have."""
+    if overrides(algorithm, "frees_memory"):
+        return cast(Any, algorithm).frees_memory(problem, num_workers, use)
+    return savings_of(algorithm, problem, num_workers, use)
+
+
+@singledispatch
+def savings_of(algorithm: EarlierHooks, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
+    """Return the savings that apply to any algorithm: a smaller batch, bfloat16, a stateless optimizer, or FSDP."""
+    assert isinstance(algorithm, Algorithm)
+    found, least, size = [], smallest_batch(algorithm), algorithm.batch_size
+    if size > least:
+        fits = max(least, min(use.samples(size), size - 1))
+        saved_bytes = (1 - fits / size) * use.passing_bytes
+        found.append(Saving(f"algorithm.batch_size={fits}", saved_bytes, saved_bytes))
+    if "bfloat16" in problem.dtypes and problem.dtype != "bfloat16":
+        activations_too = getattr(algorithm, "param_dtype", None) in (None, problem.dtype)
+        times = 4.0 if problem.dtype == "float64" else 2.0
+        found.append(use.kept_less("problem.dtype=bfloat16", times, passing_too=activations_too))
+    if not getattr(getattr(algorithm, "optimizer", None), "is_stateless", True):
+        found.append(Saving("algorithm/optimizer=sgd", use.state_bytes, use.state_bytes))
+    if not algorithm.splits_model and num_workers > 1:
+        # FSDP shards gradients too, which `kept_bytes` does not include
+        found.append(Saving("algorithm=fsdp", (1 - 1 / num_workers) * use.kept_bytes, use.kept_bytes))
+    return found
+
+
+_of_any = savings_of.dispatch(Algorithm)
+
+
+@savings_of.register
+def _(algorithm: FSDP, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
+    found = [] if algorithm.checkpointing is True else [use.passing_less("algorithm.checkpointing=true")]
+    if not algorithm.reshard_after_forward:
+        dtype = getattr(torch, algorithm.param_dtype or problem.dtype)
+        gathered_bytes = sum(each.numel() for each in shapes_of(problem).parameters()) * dtype.itemsize
+        found.append(Saving("algorithm.reshard_after_forward=true", 0, min(gathered_bytes, use.passing_bytes)))
+    shards = algorithm.shards(num_workers)
+    if shards < num_workers:
+        found.append(use.kept_less("algorithm.shard_size=0", num_workers / shards))
+    elif more := use.sharers(num_workers):
+        settings = " ".join([f"hardware.num_workers={more}", *["algorithm.shard_size=0"] * (algorithm.shard_size > 0)])
+        found.append(use.kept_less(settings, more / num_workers))
+    return [*found, *_of_any(algorithm, problem, num_workers, use)]
+
+
+@savings_of.register
+def _(algorithm: TensorParallel, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
+    found, sequence_parallel = [], algorithm.sequence_parallel
+    if not sequence_parallel and num_workers > 1 and allows_sequence_parallel(problem, num_workers):
+        found.append(use.passing_less("algorithm.sequence_parallel=true", num_workers))
+    if more := larger_degree(problem, num_workers, use.sharers(num_workers), sequence_parallel):
+        found.append(use.kept_less(f"hardware.num_workers={more}", more / num_workers, passing_too=True))
+    return [*found, *_of_any(algorithm, problem, num_workers, use)]
+
+
+@savings_of.register
+def _(algorithm: Pipeline, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
+    schedule = algorithm.pipeline_schedule
+    most = most_stages(problem) // schedule.stages_per_worker
+    held = fewer_held(schedule, num_workers, algorithm.micro_batches, algorithm.batch_size)
+    found = [use.passing_less(settings, times) for settings, times in held.items()]
+    more = [number for number in range(num_workers + 1, most + 1) if schedule.fits(number, algorithm.micro_batches)]
+    activations_too = isinstance(schedule, GPipe)  # with 1F1B, more stages also hold more micro-batches
+    needed = ceil(num_workers * use.peak_bytes / use.limit_bytes) if activations_too else use.sharers(num_workers)
+    enough = [number for number in more if number >= needed]
+    for number in enough[:1] or more[-1:]:
+        found.append(use.kept_less(f"hardware.num_workers={number}", number / num_workers, activations_too))
+    return [*found, *_of_any(algorithm, problem, num_workers, use)]
+
+
+@savings_of.register
+def _(algorithm: ModelParallel, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
+    return savings_of(algorithm.pipeline, problem, num_workers, use)
+
+
+@savings_of.register
+def _(algorithm: Parallel3D, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
+    shape, mesh, schedule = algorithm.mesh.shape(num_workers), algorithm.mesh, algorithm.pipeline_schedule
+    sequence_parallel, micro_batches = bool(algorithm.sequence_parallel), algorithm.micro_batches
+    found = [] if algorithm.checkpointing is True else [use.passing_less("algorithm.checkpointing=true")]
+    if shape.tensor > 1 and not sequence_parallel and allows_sequence_parallel(problem, shape.tensor):
+        found.append(use.passing_less("algorithm.sequence_parallel=true", shape.tensor))
+    if shape.pipeline > 1:
+        held = fewer_held(schedule, shape.pipeline, micro_batches, algorithm.batch_size)
+        found += [use.passing_less(settings, times) for settings, times in held.items()]
+    if shape.data > 1 and not algorithm.shard_data:
+        found.append(use.kept_less("algorithm.shard_data=true", shape.data))
+        if not algorithm.distributed_optimizer:
+            saved_bytes = (1 - 1 / shape.data) * use.state_bytes  # master weights are sharded too
+            most_bytes = 1.5 * saved_bytes if algorithm.master_weights else saved_bytes
+            found.append(Saving("algorithm.distributed_optimizer=true", saved_bytes, most_bytes))
+    if wider := larger_degree(problem, shape.tensor, 2 * shape.tensor, sequence_parallel):
+        settings = mesh.longer(shape, "tensor", wider)
+        found.append(use.kept_less(settings, wider / shape.tensor, passing_too=True))
+    deeper = 2 * shape.pipeline
+    if deeper * schedule.stages_per_worker <= most_stages(problem) and schedule.fits(deeper, micro_batches):
+        found.append(use.kept_less(mesh.longer(shape, "pipeline", deeper), 2, isinstance(schedule, GPipe)))
+    return [*found, *_of_any(algorithm, problem, num_workers, use)]

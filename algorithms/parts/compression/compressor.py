@@ -1,0 +1,144 @@
+"""The base classes of the options of `algorithm/compression`, which send a vector x in fewer bytes.
+
+    none       x
+    half       x, in float16 or bfloat16                                       quantization.py
+    sign, qsgd x, in one bit or a few per entry
+    top_k, random_k  a few entries of x                                        sparsification.py
+    power_sgd  low-rank factors of the mean of all x                           power_sgd.py
+
+To average vectors over all workers, an algorithm asks for an `Averaging`, which every compression has. To send a vector
+to one rank it needs a message, which a `Compressor` makes. For many messages it needs a `Sender`, which feeds errors
+back, or `Known`, for a vector that changes.
+"""
+
+from abc import ABC, abstractmethod
+from dataclasses import dataclass
+from typing import ClassVar
+
+import torch
+from torch import nn
+from typing_extensions import override
+
+from algorithms.parts.compression.averaging import Averaging, MeanOfMessages, WholeMean
+from algorithms.parts.compression.error_feedback import Sender
+from harness.core.worker import Worker
+from harness.errors import UserError
+from harness.rules import Component
+
+
+@dataclass(frozen=True)
+class Compression(Component, ABC):
+    """A way to send vectors in fewer bytes."""
+
+    is_exact: ClassVar[bool] = False  # whether it is lossless
+
+    @abstractmethod
+    def averaging(self, model: nn.Module, worker: Worker) -> Averaging:
+        """Return an object that averages vectors such as the model's gradient over all workers.
+
+        Args:
+            model: the model whose flattened parameters are shaped like the vectors.
+        """
+
+    @property
+    def remembers(self) -> bool:
+        """Whether a message depends on the messages before it."""
+        return False
+
+
+@dataclass(frozen=True)
+class Compressor(Compression):
+    """A compression that turns one vector into one message, a tensor of bytes."""
+
+    @property
+    def is_contraction(self) -> bool:
+        """Whether E |Q(x) - x|^2 <= (1 - delta) |x|^2, which error feedback needs."""
+        return True
+
+    @abstractmethod
+    def num_bytes(self, vector: torch.Tensor) -> int:
+        """Return the size of the message that a vector like this one becomes."""
+
+    @abstractmethod
+    def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        """Return the message, uint8, shape (num_bytes,). It may be a view of the vector.
+
+        Args:
+            vector: float32 or float64, shape (n,).
+            generator: the sender's random number generator.
+        """
+
+    @abstractmethod
+    def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+        """Return the vector in a message, shaped like `like`. It may be a view of the message."""
+
+    def sender(self, generator: torch.Generator) -> Sender:
+        """Return an encoder for a sequence of vectors that go to the same receivers.
+
+        Args:
+            generator: the sender's random number generator.
+        """
+        return Sender(self, generator, error_feedback=False)
+
+    @override
+    def averaging(self, model: nn.Module, worker: Worker) -> Averaging:
+        return MeanOfMessages(self, self.sender(worker.generator))
+
+
+@dataclass(frozen=True)
+class Uncompressed(Compressor):
+    """Sends the vector without compression."""
+
+    is_exact: ClassVar[bool] = True
+
+    @override
+    def num_bytes(self, vector: torch.Tensor) -> int:
+        return vector.nbytes
+
+    @override
+    def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        return vector.view(torch.uint8)
+
+    @override
+    def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+        return message.view(like.dtype)
+
+    @override
+    def averaging(self, model: nn.Module, worker: Worker) -> Averaging:
+        return WholeMean()
+
+
+@dataclass(frozen=True)
+class LossyCompressor(Compressor):
+    """A compressor that loses information.
+
+    Args:
+        error_feedback: whether the compression error is added to the next vector. Algorithms that send differences
+            (`differences.py`), such as CHOCO, have their own error feedback, and ignore this.
+    """
+
+    error_feedback: bool
+
+    @property
+    @override
+    def remembers(self) -> bool:
+        return self.error_feedback
+
+    @override
+    def sender(self, generator: torch.Generator) -> Sender:
+        return Sender(self, generator, self.error_feedback)
+
+
+def messages(compression: Compression, algorithm: str) -> Compressor:
+    """Return the compression, for an algorithm in which one rank sends to another.
+
+    Raises:
+        UserError: if it can only average over all workers.
+    """
+    if isinstance(compression, Compressor):
+        return compression
+    name = type(compression).__name__
+    raise UserError(
+        f"algorithm/compression must support send/recv with algorithm={algorithm}, got {name}, which "
+        "works only in an all-reduce: use none, half, sign, qsgd, top_k or random_k"
+    )

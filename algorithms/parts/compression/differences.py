@@ -1,0 +1,111 @@
+"""Sends a vector that changes, as compressed differences from the receivers' estimate u of it.
+
+    sender of x:   q  <-  Q(x - u);   send q;   u  <-  u + q
+    receiver:      receive q;   u  <-  u + q
+
+The error of Q in one difference is part of the next one, so that u follows x (Koloskova, Stich and Jaggi, ICML 2019,
+Algorithm 1; EF21 of Richtarik, Sokolov and Fatkhullin, NeurIPS 2021, does so with gradients). No other error feedback
+is needed. Q must be a contraction, because errors with a large variance would grow.
+"""
+
+from abc import ABC, abstractmethod
+
+import torch
+from typing_extensions import override
+
+from algorithms.parts.compression.compressor import Compression, Compressor, messages
+from harness.errors import require
+from harness.state.stateful import Stateful
+
+
+class Known(Stateful, ABC):
+    """The receivers' estimate of one rank's vector. The sender and all receivers have an equal copy each.
+
+    Attributes:
+        vector: u, shape (n,).
+    """
+
+    vector: torch.Tensor
+
+    @abstractmethod
+    def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        """Encode the vector as a message, and update the estimate as its receivers will."""
+
+    @abstractmethod
+    def decode(self, message: torch.Tensor) -> torch.Tensor:
+        """Apply a received message. Return the decoded difference, or the vector if it is sent uncompressed."""
+
+    @abstractmethod
+    def pulled(self, pull: torch.Tensor) -> None:
+        """Subtract a vector that sender and receivers both know, shape (n,)."""
+
+
+class KnownByDifferences(Known):
+    """A vector that is sent by compressed differences.
+
+    Args:
+        vector: the initial value, which all ranks have.
+    """
+
+    stateful = ("vector",)
+
+    def __init__(self, compressor: Compressor, vector: torch.Tensor) -> None:
+        self._compressor, self.vector = compressor, vector.clone()
+
+    @override
+    def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        message = self._compressor.encode(vector - self.vector, generator)
+        self.decode(message)
+        return message
+
+    @override
+    def decode(self, message: torch.Tensor) -> torch.Tensor:
+        difference = self._compressor.decode(message, self.vector)
+        self.vector += difference
+        return difference
+
+    @override
+    def pulled(self, pull: torch.Tensor) -> None:
+        self.vector -= pull
+
+
+class KnownWhole(Known):
+    """A vector that is sent uncompressed, so that nothing has to be remembered.
+
+    Args:
+        vector: the initial value.
+    """
+
+    def __init__(self, compressor: Compressor, vector: torch.Tensor) -> None:
+        self._compressor, self.vector = compressor, vector
+
+    @override
+    def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        return self._compressor.encode(vector, generator)
+
+    @override
+    def decode(self, message: torch.Tensor) -> torch.Tensor:
+        """Return the vector, perhaps as a view of the message."""
+        self.vector = self._compressor.decode(message, self.vector)
+        return self.vector
+
+    @override
+    def pulled(self, pull: torch.Tensor) -> None:
+        pass
+
+
+def known(compressor: Compressor, vector: torch.Tensor) -> Known:
+    """Return the initial estimate of a vector, which is equal on the sender and its receivers."""
+    return (KnownWhole if compressor.is_exact else KnownByDifferences)(compressor, vector)
+
+
+def of_differences(compression: Compression, algorithm: str) -> Compressor:
+    """Return the compression, for an algorithm that sends differences.
+
+    Raises:
+        UserError: if it can only average over all workers, or if its errors would grow.
+    """
+    compressor = messages(compression, algorithm)
+    rule = f"must be false in {algorithm}, whose errors would add up: set algorithm.compression.unbiased=false"
+    require(compressor.is_contraction, "algorithm.compression.unbiased", rule, True)
+    return compressor

@@ -1,0 +1,85 @@
+"""Error feedback: the compression error of a vector is added to the next one.
+
+    x_t  <-  g_t + e_t;   send Q(x_t);   e_{t+1}  <-  x_t - Q(x_t)
+
+(Stich, Cordonnier and Jaggi, NeurIPS 2018, Algorithm 1; Karimireddy et al., ICML 2019, Algorithm 2.) All messages and e
+sum to all vectors, so that nothing is lost, only late. In the papers g is a gradient times the learning rate. In
+`all_reduce` it is the gradient itself, which is equivalent while the learning rate is constant. Q must be a
+contraction, because the errors of an unbiased Q with a large variance would grow.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import torch
+
+from harness.errors import require
+from harness.state.stateful import Stateful
+
+if TYPE_CHECKING:
+    from algorithms.parts.compression.compressor import Compressor
+
+
+class ErrorFeedback(Stateful):
+    """Accumulates the compression error of a sender's vectors.
+
+    Attributes:
+        residual: e, shaped like the vectors; None before the first one.
+
+    >>> feedback = ErrorFeedback()
+    >>> corrected = feedback.corrected(torch.tensor([1.0, 4.0]))
+    >>> feedback.record(corrected, torch.tensor([0.0, 4.0]))
+    >>> feedback.corrected(torch.tensor([1.0, 1.0]))
+    tensor([2., 1.])
+    """
+
+    stateful = ("residual",)
+
+    def __init__(self) -> None:
+        self.residual: torch.Tensor | None = None
+
+    def corrected(self, vector: torch.Tensor) -> torch.Tensor:
+        """Return the vector plus the residual, which is to be sent now."""
+        return vector.clone() if self.residual is None else vector + self.residual
+
+    def record(self, corrected: torch.Tensor, heard: torch.Tensor) -> None:
+        """Remember the difference between what was to be sent and what receivers decode."""
+        self.residual = corrected - heard
+
+
+class Sender(Stateful):
+    """Encodes a sequence of one rank's vectors for the same receivers.
+
+    Args:
+        generator: this rank's random number generator.
+        error_feedback: whether the compression error is added to the next vector.
+    """
+
+    stateful = ("feedback",)
+
+    def __init__(self, compressor: Compressor, generator: torch.Generator, error_feedback: bool) -> None:
+        self._compressor, self._generator = compressor, generator
+        self.feedback = ErrorFeedback() if error_feedback else None
+
+    def encode(self, vector: torch.Tensor) -> torch.Tensor:
+        """Return the next message, uint8. The vector is not changed."""
+        if self.feedback is None:
+            return self._compressor.encode(vector, self._generator)
+        corrected = self.feedback.corrected(vector)
+        message = self._compressor.encode(corrected, self._generator)
+        self.feedback.record(corrected, self._compressor.decode(message, corrected))
+        return message
+
+
+def require_contraction(unbiased: bool, error_feedback: bool) -> None:
+    """Refuse to feed back the errors of an unbiased compressor, which would grow.
+
+    Raises:
+        UserError: naming the field.
+    """
+    rule = (
+        "must be false with error feedback, whose errors would grow: set algorithm.compression.unbiased=false, or "
+        "algorithm.compression.error_feedback=false (except in choco_sgd, elastic_averaging, stochastic_gradient_push)"
+    )
+    require(not (unbiased and error_feedback), "unbiased", rule, unbiased)

@@ -1,0 +1,85 @@
+"""Averages a worker's vector with its neighbours by compressed differences: CHOCO-Gossip and quantized push-sum.
+
+    q_i  <-  Q(x_i - u_i);   send q_i to the neighbours, receive theirs
+    u_i  <-  u_i + q_i                                 the neighbours' estimate of x_i
+    h_i  <-  h_i + sum over neighbours j of W[i, j] q_j        = sum of W[i, j] u_j, kept without keeping the u_j
+    x_i  <-  x_i + gamma * (W[i, i] u_i + h_i - u_i)
+
+(Koloskova, Stich and Jaggi, ICML 2019, Algorithm 1.) If the columns of W sum to 1, all that is added to the x_i sums to
+0, whatever Q does, so that the average stays the same. With weights that are averaged likewise, but not compressed,
+this is push-sum. Taheri, Mokhtari, Hassani and Pedarsani (ICML 2020, Algorithm 1) have gamma = 1, which needs a fine Q.
+A smaller gamma works with any contraction (Toghani and Uribe, arXiv:2204.08160). W must be the same at every step,
+because workers build on what their neighbours have received before.
+"""
+
+from typing import Self
+
+import torch
+
+from algorithms.parts.compression.bits import joined
+from algorithms.parts.compression.compressor import Compressor
+from algorithms.parts.compression.differences import KnownByDifferences
+from algorithms.parts.mixing.matrices import Row, begin_messages
+from harness.state.stateful import Stateful
+
+
+class CompressedAveraging(Stateful):
+    """One worker's vector, and its averages with those of its neighbours.
+
+    Args:
+        vector: x_i, written in place, shape (n,). All workers begin with the same values.
+        row: this worker's row of W.
+        step: gamma.
+        generator: this worker's random number generator.
+        whole: optional values that are averaged in the same way, in place, but sent uncompressed, shape (m,).
+
+    Attributes:
+        known: u_i, the neighbours' estimate of the vector.
+    """
+
+    stateful = ("_known", "_neighbours_sum")
+
+    def __init__(
+        self,
+        vector: torch.Tensor,
+        row: Row,
+        compressor: Compressor,
+        step: float,
+        generator: torch.Generator,
+        whole: torch.Tensor | None = None,
+    ) -> None:
+        self._vector, self._whole, self._row, self._step = vector, whole, row, step
+        self._compressor, self._generator = compressor, generator
+        self._known = KnownByDifferences(compressor, vector)
+        self._neighbours_sum = vector * sum(row.receives.values())  # h_i
+        self._whole_bytes = 0 if whole is None else whole.nbytes
+
+    @property
+    def known(self) -> torch.Tensor:
+        """The neighbours' estimate of the vector."""
+        return self._known.vector
+
+    def begin(self) -> Self:
+        """Start the sends and receives of one round. The caller may change the vector before `finish`."""
+        message = self._known.encode(self._vector, self._generator)
+        message = message if self._whole is None else joined(self._whole, message)
+        self._buffers = {rank: torch.empty_like(message) for rank in self._row.receives}
+        self._works = begin_messages(dict.fromkeys(self._row.sends, message), self._buffers)
+        return self
+
+    def finish(self) -> None:
+        """Wait for the neighbours' messages, and move the vector towards the average."""
+        for work in self._works:
+            work.wait()
+        if self._whole is not None:
+            self._average_whole(self._whole)
+        for rank, buffer in self._buffers.items():
+            decoded = self._compressor.decode(buffer[self._whole_bytes :], self._vector)
+            self._neighbours_sum.add_(decoded, alpha=self._row.receives[rank])
+        self._vector.add_(torch.add(self._neighbours_sum, self.known, alpha=self._row.own - 1), alpha=self._step)
+
+    def _average_whole(self, whole: torch.Tensor) -> None:
+        change = whole * (self._row.own - 1)
+        for rank, buffer in self._buffers.items():
+            change.add_(buffer[: self._whole_bytes].view(whole.dtype), alpha=self._row.receives[rank])
+        whole.add_(change, alpha=self._step)

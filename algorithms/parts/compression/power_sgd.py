@@ -1,0 +1,123 @@
+"""PowerSGD: the mean of all workers' matrices, in factors of low rank (Vogels, Karimireddy and Jaggi, NeurIPS 2019).
+
+    for every layer's matrix:                                     (Algorithm 1, one step of subspace iteration)
+        P  <-  mean over workers of M_i Q;   P  <-  orthonormal columns of P
+        Q  <-  mean over workers of M_i' P                        Q is the next step's too, if `warm_start`
+        all decode  P Q',  the mean over workers of  P (M_i' P)'
+    M_i  <-  this step's matrix and what P (M_i' P)' left out of those before         (Algorithm 2, error feedback)
+
+A layer with more than two dimensions is flattened to a matrix from dimension 1 on. Vectors are not compressed,
+nor is an n x m matrix whose factors would be no smaller: r (n + m) >= n m. Each step sends two messages: one with P
+of all layers and the uncompressed tensors, and one with Q of all layers.
+
+We deviate in the feedback. A worker adds what its own part of P Q' left out of its own matrix, not what the mean left
+out. The mean over workers is the same, and so are all models, but differences between workers do not accumulate in
+their feedback. Columns are made orthonormal by QR, which can handle zeros, not by Gram-Schmidt.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from math import prod
+
+import torch
+from torch import nn
+from typing_extensions import override
+
+from algorithms.parts.compression.averaging import Averaging, WholeMean
+from algorithms.parts.compression.compressor import Compression
+from algorithms.parts.compression.error_feedback import ErrorFeedback
+from harness.core.worker import Worker
+from harness.rules import Count
+from harness.state.parameters import trainable
+from harness.state.stateful import Stateful
+
+
+@dataclass(frozen=True)
+class PowerSGD(Compression):
+    """Sends low-rank factors of each layer's gradient matrix.
+
+    Args:
+        matrix_rank: the number of columns of the factors, r.
+        warm_start: whether to iterate from the Q of the step before, not from a random one.
+        error_feedback: whether the compression error is added to the next vector.
+    """
+
+    matrix_rank: Count
+    warm_start: bool
+    error_feedback: bool
+
+    @override
+    def averaging(self, model: nn.Module, worker: Worker) -> Averaging:
+        return MeanOfMatrices(self, [each.shape for each in trainable(model).values()], worker)
+
+    def is_smaller(self, shape: Sequence[int]) -> bool:
+        """Return whether the factors of a parameter are smaller than the parameter."""
+        rows, columns = _matrix(shape)
+        return self.matrix_rank * (rows + columns) < rows * columns
+
+
+class MeanOfMatrices(Averaging, Stateful):
+    """Averages flat vectors across workers by low-rank factors of each parameter's matrix.
+
+    Args:
+        shapes: the shapes of the parameters, in their order in the vector.
+    """
+
+    stateful = ("_generator", "feedback", "_q")
+
+    def __init__(self, compression: PowerSGD, shapes: Sequence[Sequence[int]], worker: Worker) -> None:
+        self._compression, self._mean = compression, WholeMean()
+        self._generator = torch.Generator().manual_seed(worker.seed)  # all workers draw the same Q
+        self.feedback = ErrorFeedback() if compression.error_feedback else None
+        self._shapes = [_matrix(shape) for shape in shapes]
+        self._in_factors = [compression.is_smaller(shape) for shape in shapes]
+        self._q: list[torch.Tensor] = []
+
+    @override
+    def average_(self, vector: torch.Tensor) -> None:
+        corrected = vector if self.feedback is None else self.feedback.corrected(vector)
+        wholes, matrices = self._parts(corrected)
+        means = self._mean_of([*wholes, *map(torch.mm, matrices, self._start(matrices))])
+        p = [torch.linalg.qr(mean).Q for mean in means[len(wholes) :]]
+        own = [matrix.T @ left for matrix, left in zip(matrices, p, strict=True)]
+        if self.feedback is not None:
+            self.feedback.record(corrected, self._joined(wholes, p, own))
+        self._q = self._mean_of(own)
+        vector.copy_(self._joined(means[: len(wholes)], p, self._q))
+
+    def _start(self, matrices: list[torch.Tensor]) -> list[torch.Tensor]:
+        """Return the Q that the power iteration starts from: the previous step's, or a random one."""
+        if self._q and self._compression.warm_start:
+            return self._q
+        sizes = [(matrix.shape[1], self._compression.matrix_rank) for matrix in matrices]
+        return [torch.randn(size, generator=self._generator).to(matrices[0]) for size in sizes]
+
+    def _parts(self, vector: torch.Tensor) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
+        """Return views of the tensors that are sent uncompressed, and of those that are sent in factors."""
+        parts = vector.split([rows * columns for rows, columns in self._shapes])
+        views = [part.view(shape) for part, shape in zip(parts, self._shapes, strict=True)]
+        split = list(zip(views, self._in_factors, strict=True))
+        return [part for part, factors in split if not factors], [part for part, factors in split if factors]
+
+    def _joined(self, wholes: list[torch.Tensor], p: list[torch.Tensor], q: list[torch.Tensor]) -> torch.Tensor:
+        """Reconstruct the flat vector from the uncompressed tensors and the factors."""
+        whole, product = iter(wholes), map(torch.mm, p, (each.T for each in q))
+        return torch.cat([next(product if factors else whole).reshape(-1) for factors in self._in_factors])
+
+    def _mean_of(self, parts: list[torch.Tensor]) -> list[torch.Tensor]:
+        """Return the mean of each tensor over the workers, using one all-reduce."""
+        if not parts:
+            return []
+        mean = torch.cat([part.reshape(-1) for part in parts])
+        self._mean.average_(mean)
+        split = mean.split([part.numel() for part in parts])
+        return [each.view(part.shape) for each, part in zip(split, parts, strict=True)]
+
+
+def _matrix(shape: Sequence[int]) -> tuple[int, int]:
+    """Return the rows and columns of a parameter as a matrix, n and m.
+
+    >>> _matrix((8, 3, 5, 5)), _matrix((7,)), _matrix(())
+    ((8, 75), (7, 1), (1, 1))
+    """
+    return prod(shape[:1]), prod(shape[1:])

@@ -1,0 +1,123 @@
+"""Compressors that send all entries of a vector, each in a few bits.
+
+    half  x in float16 or bfloat16; means are taken in that precision, by all-reduce
+    sign  |x|_1 / n * sign(x): a bit per entry (Karimireddy et al., ICML 2019, section 4)
+    qsgd  |x|_2 * sign(x_i) * level_i / s, with level_i = s |x_i| / |x|_2 rounded at random, in expectation without
+          error (Alistarh et al., NIPS 2017, section 3.1); levels in whole bits, not Elias' code
+
+qsgd is unbiased, E Q(x) = x, if `unbiased`; else it is divided by what makes it a contraction,
+E |Q(x) - x|^2 <= (1 - delta) |x|^2, as sign is, and as error feedback and CHOCO need (Koloskova et al., ICML 2019,
+section 3.2).
+"""
+
+import math
+from dataclasses import dataclass
+from typing import Literal
+
+import torch
+from torch import nn
+from typing_extensions import override
+
+from algorithms.parts.compression.averaging import Averaging, MeanInHalf
+from algorithms.parts.compression.bits import joined, packed, split, unpacked
+from algorithms.parts.compression.compressor import LossyCompressor
+from algorithms.parts.compression.error_feedback import require_contraction
+from harness.core.worker import Worker
+
+
+@dataclass(frozen=True)
+class Half(LossyCompressor):
+    """Sends vectors in half precision.
+
+    Args:
+        precision: float16 (11 significant bits, up to 65,504) or bfloat16 (8 significant bits, the range of float32).
+    """
+
+    precision: Literal["float16", "bfloat16"]
+
+    @override
+    def num_bytes(self, vector: torch.Tensor) -> int:
+        return 2 * len(vector)
+
+    @override
+    def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        return vector.to(self.dtype).view(torch.uint8)
+
+    @override
+    def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+        return message.view(self.dtype).to(like.dtype)
+
+    @override
+    def averaging(self, model: nn.Module, worker: Worker) -> Averaging:
+        return MeanInHalf(self.sender(worker.generator), self.dtype)
+
+    @property
+    def dtype(self) -> torch.dtype:
+        """The dtype that is sent."""
+        return torch.float16 if self.precision == "float16" else torch.bfloat16
+
+
+@dataclass(frozen=True)
+class Sign(LossyCompressor):
+    """Sends signs, and the mean magnitude."""
+
+    @override
+    def num_bytes(self, vector: torch.Tensor) -> int:
+        return vector.element_size() + math.ceil(len(vector) / 8)
+
+    @override
+    def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        """Return the mean magnitude, then a bit for each sign."""
+        return joined(vector.abs().mean().view(1), packed(vector >= 0, 1))
+
+    @override
+    def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+        scale, signs = split(message, like.element_size())
+        return (2 * unpacked(signs, 1, len(like)).to(like.dtype) - 1) * scale.view(like.dtype)
+
+
+@dataclass(frozen=True)
+class QSGD(LossyCompressor):
+    """Quantizes each element's magnitude with stochastic rounding.
+
+    Args:
+        bits: the bits of an entry's sign and level, for 1, 7 or 127 levels.
+        unbiased: whether E Q(x) = x; if not, the result is divided by tau = 1 + min(n / s^2, sqrt(n) / s).
+    """
+
+    bits: Literal[2, 4, 8]
+    unbiased: bool
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        require_contraction(self.unbiased, self.error_feedback)
+
+    @property
+    @override
+    def is_contraction(self) -> bool:
+        return not self.unbiased
+
+    @override
+    def num_bytes(self, vector: torch.Tensor) -> int:
+        return vector.element_size() + math.ceil(len(vector) * self.bits / 8)
+
+    @override
+    def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        """Return the norm, then the levels, shifted to be positive."""
+        norm, chance = vector.norm(), torch.rand(len(vector), generator=generator, dtype=vector.dtype)
+        chance = chance.to(vector.device)  # drawn on the host, so that it is the same on every device
+        exact = vector.abs() * (self._levels / norm.clamp_min(torch.finfo(vector.dtype).tiny))
+        level = (exact + chance).floor().clamp_max(self._levels)  # rounding errors may exceed the last level
+        return joined(norm.view(1), packed(level * vector.sign() + self._levels, self.bits))
+
+    @override
+    def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+        norm, codes = split(message, like.element_size())
+        level = unpacked(codes, self.bits, len(like)).to(like.dtype) - self._levels
+        rough = math.sqrt(len(like)) / self._levels
+        tau = 1 if self.unbiased else 1 + min(rough**2, rough)
+        return level * (norm.view(like.dtype) / (self._levels * tau))
+
+    @property
+    def _levels(self) -> int:
+        return 2 ** (self.bits - 1) - 1

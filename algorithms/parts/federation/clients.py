@@ -1,0 +1,202 @@
+"""Clients of federated learning, which have samples of their own and train from the model that they are sent.
+
+    client k:  y <- x
+               E epochs over its samples:  y <- y - eta_l (g_k(y) + mu (y - x) + drift)
+               sends x - y, compressed
+
+A worker trains clients, one at a time. A client whose device is k times as slow takes k times as long for all of this:
+the worker's time is stretched, for real or in virtual time. A client's connection is its worker's with the server.
+"""
+
+from abc import ABC
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any, ClassVar
+
+import numpy as np
+import torch
+from typing_extensions import override
+
+from algorithms.base import Preflight, Takes
+from algorithms.parts.compression.compressor import Compression, Compressor, messages
+from algorithms.parts.compression.error_feedback import Sender
+from algorithms.parts.federation.availability import Availability
+from algorithms.parts.federation.devices import Devices
+from algorithms.parts.federation.tasks import Task, do_tasks
+from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.servers.buffers import SentBuffers
+from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.worker import Worker
+from harness.errors import require
+from harness.problems.base import Problem
+from harness.rules import Count, NonNegative, Positive
+from harness.sampling.splits import Split
+from harness.state.random_streams import RandomStream
+
+_ORDER, _NOISE = 9_107_483, 2_750_159  # salts that separate these random streams from others with the same seed
+
+
+@dataclass(frozen=True)
+class WithClients(GradientAlgorithm, ABC):
+    """An algorithm whose workers train the clients of one server.
+
+    Args:
+        num_clients: the number of clients, each of which has a part of the training set.
+        local_epochs: the passes of a client over its samples each time it is sampled, E.
+        proximal: mu of FedProx.
+        partition: which client has which samples.
+        devices: how slow the devices of clients are.
+        availability: when clients can be sampled.
+        compression: how messages of clients are compressed.
+        optimizer: updates the model of a client. It is new each time the client is sampled.
+        schedule: multiplies the learning rate, which stays the same while a client trains.
+        server: the optimizer of the server.
+        server_learning_rate: the learning rate of the server.
+    """
+
+    synchronous: ClassVar[bool] = False  # clients have more or fewer samples
+    is_sgd: ClassVar[bool] = False
+    takes: ClassVar[Takes] = "own"
+
+    num_clients: Count
+    local_epochs: Count
+    proximal: NonNegative
+    partition: Split
+    devices: Devices
+    availability: Availability
+    compression: Compression
+    optimizer: Optimizer
+    schedule: Schedule
+    server: Optimizer
+    server_learning_rate: Positive
+
+    @override
+    def servers(self) -> int:
+        return 1
+
+    @property
+    def compressor(self) -> Compressor:
+        """The compressor of clients' messages.
+
+        Raises:
+            UserError: if the compression can only average over all workers.
+        """
+        return messages(self.compression, type(self).__name__.lower())
+
+    @override
+    def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
+        assert self.compressor
+        rule = f"must be at most the {problem.num_samples} samples of the training set"
+        require(self.num_clients <= problem.num_samples, "algorithm.num_clients", rule, self.num_clients)
+        self.partition.check_labels(problem, "algorithm/partition", "algorithm/partition=iid")
+        self.availability.timetable(self.num_clients, seed=0)
+        return Preflight()
+
+
+class Clients:
+    """The samples and availability of all clients.
+
+    Attributes:
+        sizes: the number of samples of each client, shape (clients,).
+        owners: the clients that have samples, in order.
+        timetable: when clients are available; None if they always are.
+    """
+
+    def __init__(self, algorithm: WithClients, worker: Worker, problem: Problem) -> None:
+        self._algorithm, self._worker, self._problem = algorithm, worker, problem
+        self._parts = algorithm.partition.split(problem, algorithm.num_clients, worker.seed)
+        self.sizes = np.array([len(part) for part in self._parts])
+        self.owners = np.flatnonzero(self.sizes)
+        self.timetable = algorithm.availability.timetable(algorithm.num_clients, worker.seed)
+
+    def work(self, client: int) -> int:
+        """Return the number of samples that a client processes each time it is sampled."""
+        return int(self.sizes[client]) * self._algorithm.local_epochs
+
+    def learning_rate(self, left: int) -> float:
+        """Return the learning rate of a client that is sampled when `left` samples of the budget remain."""
+        epochs = (self._worker.sampler.budget - left) / self._problem.num_samples
+        return self._algorithm.learning_rate * self._algorithm.schedule.factor(
+            epochs, self._worker.sampler.total_epochs
+        )
+
+    def batches(self, task: Task) -> Iterator[torch.Tensor]:
+        """Yield the batches of a task, in a new order in every epoch."""
+        random, left = np.random.default_rng([self._worker.seed, _ORDER, task.number, task.client]), task.samples
+        while left:
+            order = random.permutation(self._parts[task.client])[:left]
+            yield from self._worker.sampler.batches_of(torch.from_numpy(order), self._algorithm.batch_size)
+            left -= len(order)
+
+
+class ClientTrainer:
+    """Trains one client after the other on a worker.
+
+    Attributes:
+        weights: y, shape (parameters,).
+        buffers: the model's buffers, which arrive with a task and leave with its answer.
+    """
+
+    def __init__(self, algorithm: WithClients, worker: Worker, problem: Problem, clients: Clients) -> None:
+        self._algorithm, self._worker, self._problem, self._clients = algorithm, worker, problem, clients
+        self._model = FlatModel(algorithm, problem, problem.build_model(worker.device, worker.seed))
+        self.weights, self.buffers = self._model.weights, SentBuffers(self._model.module)
+        self._noise = torch.Generator()
+        self._senders: dict[int, Sender] = {}  # the encoder of each client trained here
+
+    def train(self, common: torch.Tensor, task: Task, drift: torch.Tensor | None = None) -> tuple[torch.Tensor, float]:
+        """Train a client, starting from the server's model.
+
+        Args:
+            common: x, shape (parameters,).
+            drift: is added to every gradient.
+
+        Returns:
+            the compressed message of x - y, and the sum of the steps' learning rates, K eta_l.
+        """
+        algorithm, seed, model = self._algorithm, self._worker.seed, self._model
+        random = self._problem.traits.drawing_from(RandomStream(seed, _NOISE, task.number, task.client))
+        with self._worker.timing.slowed(algorithm.devices.slowdown(task.client, seed)), random:
+            self.weights.copy_(common)
+            learning_rate, steps = self._clients.learning_rate(task.left), 0
+            flat_optimizer = FlatOptimizer(algorithm.optimizer, self.weights, model.gradient, learning_rate)
+            for batch in self._clients.batches(task):
+                model.backward(batch)
+                model.clip()
+                if algorithm.proximal:
+                    model.gradient.add_(self.weights - common, alpha=algorithm.proximal)
+                if drift is not None:
+                    model.gradient += drift
+                is_corrected = algorithm.proximal or drift is not None  # then every parameter has a gradient
+                flat_optimizer.step(unused=() if is_corrected else model.unused.names())
+                model.zero_grad()
+                steps += 1
+            entropy = np.random.SeedSequence((seed, _NOISE, task.number, task.client))
+            self._noise.manual_seed(int(entropy.generate_state(1)[0]))
+            return self._sender(task.client).encode(common - self.weights), steps * learning_rate
+
+    def serve_tasks(self, like: torch.Tensor, play: Callable[[torch.Tensor, Task], torch.Tensor]) -> None:
+        """Run the server's tasks (`do_tasks`), with the model's buffers attached to the messages in both directions."""
+
+        def with_buffers(message: torch.Tensor, task: Task) -> torch.Tensor:
+            return self.buffers.attach(play(self.buffers.load(message, like.dtype), task))
+
+        self._worker.state.track(trainer=self)
+        for _ in self._worker.state.intervals():
+            do_tasks(self._worker, self.buffers.attach(like), with_buffers)
+
+    def state_dict(self) -> dict[int, Any]:
+        """Return the error feedback of this worker's clients. All other state arrives with each task."""
+        return {client: sender.state_dict() for client, sender in self._senders.items()}
+
+    def load_state_dict(self, state: dict[int, Any]) -> None:
+        """Restore what `state_dict` has returned."""
+        for client, saved in state.items():
+            self._sender(client).load_state_dict(saved)
+
+    def _sender(self, client: int) -> Sender:
+        if client not in self._senders:
+            self._senders[client] = self._algorithm.compressor.sender(self._noise)
+        return self._senders[client]

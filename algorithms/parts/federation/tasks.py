@@ -1,0 +1,91 @@
+"""The messages between a federated server and its workers: a task with the model to begin from, and its result.
+
+    server -> worker  a vector, such as the model, and the client that is to train from it
+    worker -> server  that client's answer
+
+Both are sent anew for every client, as to devices that keep nothing, and are counted so. While a worker trains a
+client, it sends its last answer and receives its next task.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+import torch
+import torch.distributed as dist
+
+from algorithms.parts.compression.bits import joined, split
+from harness.core.worker import Worker
+
+
+class Task(NamedTuple):
+    """The task that a worker gets with the model: its number, the client that trains, and the samples to process.
+
+    A task of 0 samples means that there are no more. `left` is what remained of the budget when the task was given, or
+    when its round began.
+    """
+
+    number: int
+    client: int
+    samples: int
+    left: int
+
+
+GOODBYE = Task(0, 0, 0, 0)
+
+
+def message(vector: torch.Tensor, task: Task) -> torch.Tensor:
+    """Return a message with a copy of a vector and its task, uint8."""
+    return joined(vector, torch.tensor(task, dtype=torch.int64, device=vector.device))
+
+
+def do_tasks(worker: Worker, like: torch.Tensor, play: Callable[[torch.Tensor, Task], torch.Tensor]) -> None:
+    """Receive tasks and send answers, until the server has no more tasks.
+
+    Args:
+        like: a vector of the shape and dtype that the server sends.
+        play: returns the answer to a vector and a task, uint8, always of the same length.
+    """
+    server, inbox, sending = worker.num_workers, message(like, GOODBYE), list[dist.Work | None]()
+    coming = dist.irecv(inbox, server)
+    while True:
+        wait([coming])
+        vector, numbers = split(inbox, like.nbytes)
+        task = Task(*numbers.view(torch.int64).tolist())
+        if not task.samples:
+            return wait(sending)
+        coming = dist.irecv(inbox, server)
+        answer = play(vector.view(like.dtype), task)
+        worker.measure("comm/download_bytes", float(inbox.nbytes))
+        worker.measure("comm/upload_bytes", float(answer.nbytes))
+        wait(sending)
+        sending = [dist.isend(answer, server)]
+
+
+def answers(
+    vector: torch.Tensor, tasks: Sequence[Task], ranks: Sequence[int], num_bytes: int
+) -> Iterator[torch.Tensor]:
+    """Send workers their tasks, and yield their answers in the order of tasks. All messages are in flight together.
+
+    Args:
+        vector: what all of them begin from.
+        ranks: the worker that does each task.
+        num_bytes: the size of an answer.
+    """
+    inboxes = vector.new_empty((len(tasks), num_bytes), dtype=torch.uint8)
+    coming = [dist.irecv(inbox, rank) for inbox, rank in zip(inboxes, ranks, strict=True)]
+    going = [dist.isend(message(vector, task), rank) for task, rank in zip(tasks, ranks, strict=True)]
+    for inbox, *works in zip(inboxes, going, coming, strict=True):
+        wait(works)  # a worker that has answered has also received its task
+        yield inbox
+
+
+def dismiss(worker: Worker, vector: torch.Tensor) -> None:
+    """Tell all workers that there are no more tasks."""
+    wait([dist.isend(message(vector, GOODBYE), rank) for rank in range(worker.num_workers)])
+
+
+def wait(works: Iterable[dist.Work | None]) -> None:
+    """Wait until all these messages have been sent or received."""
+    for work in works:
+        assert work is not None  # None only for a rank outside the group
+        work.wait()

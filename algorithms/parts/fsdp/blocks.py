@@ -1,0 +1,74 @@
+"""Chooses the blocks of a model: the modules that FSDP gathers one at a time, and that are checkpointed.
+
+All ranks must call the same blocks in the same order, and a block's parameters exist only while it runs. Parameters
+outside of all blocks belong to the root, and stay gathered during the whole forward and backward pass.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from torch import nn
+
+from algorithms.parts.pipeline.chain_checks import why_no_chain
+from algorithms.parts.pipeline.stages import units
+from algorithms.parts.split_models.trace import Trace, trace_of
+from harness.problems.base import Problem
+from harness.problems.layered import Layered
+from harness.problems.trial_model import trial_model
+
+_CONTAINERS = (nn.ModuleList, nn.Sequential)
+
+
+def in_blocks(model: nn.Module, problem: Problem) -> tuple[nn.Module, list[nn.Module]]:
+    """Return the module to call in place of the model, and its blocks in the order in which they run."""
+    only_called = isinstance(problem, Layered) and not problem.has_own_loss
+    if only_called and type(model) is nn.Sequential and not why_no_chain(problem):
+        grouped = nn.Sequential(*units(model))
+        return grouped, [*grouped]
+    trace = trace_of(problem)
+    names = set(_block_names(model, "", trace))
+    if any(names.isdisjoint(stack) for stack in trace.branches):
+        return model, []
+    return model, [model.get_submodule(name) for name in sorted(names, key=trace.called.index)]
+
+
+def notes_of_blocks(problem: Problem) -> list[str]:
+    """Return a warning if control flow leaves a model without blocks."""
+    if problem.is_fake:
+        return []
+    trace = trace_of(problem)
+    with trial_model(problem) as model:
+        if in_blocks(model, problem)[1] or not trace.branches or not [*model.children()]:
+            return []
+    where = "".join(min(trace.branches, key=len)[-1:]) or "the loss or the model's `forward`"
+    effect = "the model is gathered all at once, and nothing is checkpointed"
+    return [f"{where} reads tensor values or random numbers in Python, so ranks may call different modules: {effect}"]
+
+
+def untied(blocks: Sequence[nn.Module], root: nn.Module) -> list[nn.Module]:
+    """Return the blocks that share no parameter with the rest of the root."""
+    everywhere = _registrations(root)
+    return [block for block in blocks if _registrations(block).items() <= everywhere.items()]
+
+
+def _registrations(module: nn.Module) -> Counter[int]:
+    return Counter(id(parameter) for _, parameter in module.named_parameters(remove_duplicate=False))
+
+
+def _block_names(module: nn.Module, prefix: str, trace: Trace) -> Iterator[str]:
+    """Yield the elements of the outermost lists of modules, and the modules next to those lists."""
+    for key, child in module.named_children():
+        name = prefix + key
+        if next(child.parameters(), None) is None:
+            continue
+        has_list = not isinstance(module, _CONTAINERS) and any(isinstance(sub, _CONTAINERS) for sub in child.modules())
+        branches = any(stack[-1:] == (name,) for stack in trace.branches)
+        if (branches or not has_list) and _is_self_contained(child, name, trace):
+            yield name
+        else:
+            yield from _block_names(child, f"{name}.", trace)
+
+
+def _is_self_contained(module: nn.Module, name: str, trace: Trace) -> bool:
+    stacks = [stack for key, _ in module.named_parameters(name) for stack in trace.readers.get(key, ())]
+    return name in trace.called and name not in trace.leaky and all(name in stack for stack in stacks)

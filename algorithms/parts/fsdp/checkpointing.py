@@ -1,0 +1,82 @@
+"""Activation checkpointing whose second forward pass changes neither buffers nor random generators."""
+
+import random
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+import numpy as np
+from torch import nn
+from torch.utils.checkpoint import checkpoint
+
+from algorithms.parts.fsdp.selective import recomputing_attention, selective_contexts
+from algorithms.parts.split_models.trace import Trace
+from harness.errors import require
+
+
+class ForwardState:
+    """A copy of a module's buffers, and of the generators of Python and NumPy. Torch restores only its own."""
+
+    def __init__(self, module: nn.Module) -> None:
+        owned = [(each, *buffer) for each in module.modules() for buffer in each.named_buffers(recurse=False)]
+        self._buffers = [(owner, name, buffer.detach().clone()) for owner, name, buffer in owned]
+        self._python, self._numpy = random.getstate(), np.random.get_state()
+
+    @contextmanager
+    def replayed(self) -> Iterator[None]:
+        """Run a recomputation from the saved state, and restore the current state afterwards."""
+        present = [(owner, name, getattr(owner, name)) for owner, name, _ in self._buffers]
+        python, numpy = random.getstate(), np.random.get_state()
+        _set([(owner, name, buffer.clone()) for owner, name, buffer in self._buffers], self._python, self._numpy)
+        try:
+            yield
+        finally:
+            _set(present, python, numpy)
+
+
+def check_checkpointing(kind: bool | str) -> None:
+    """Refuse an unknown value of `algorithm.checkpointing`."""
+    rule = "must be true, false, selective or attention"
+    require(kind in (True, False, "selective", "attention"), "algorithm.checkpointing", rule, kind)
+
+
+def checkpoint_(blocks: Iterable[nn.Module], trace: Trace, kind: bool | str = True, early_stop: bool = True) -> None:
+    """Let each block free its activations, and compute them again in the backward pass.
+
+    Args:
+        kind: True for all activations, or a kind of `selective.py`.
+        early_stop: whether a recomputation stops once the backward pass has all that it needs.
+    """
+    options: dict[str, Any] = {"context_fn": selective_contexts} if kind == "selective" else {}
+    run = partial(checkpoint, use_reentrant=False, early_stop=early_stop, **options)
+    for block in blocks:
+        if kind == "attention":
+            block.forward = partial(recomputing_attention, block.forward)
+        elif trace.changed_buffers or trace.branches:
+            block.forward = partial(_checkpoint_with_state, run, block, block.forward)
+        else:
+            block.forward = partial(run, block.forward)
+
+
+def _checkpoint_with_state(
+    checkpointed: Callable[..., Any], block: nn.Module, forward: Callable[..., Any], /, *args: Any, **kwargs: Any
+) -> Any:
+    state = None
+
+    def run(*inputs: Any) -> Any:
+        nonlocal state
+        if state is None:
+            state = ForwardState(block)
+            return forward(*inputs, **kwargs)
+        with state.replayed():
+            return forward(*inputs, **kwargs)
+
+    return checkpointed(run, *args)
+
+
+def _set(buffers: Iterable[tuple[nn.Module, str, Any]], python: Any, numpy: Any) -> None:
+    for owner, name, buffer in buffers:
+        setattr(owner, name, buffer)
+    random.setstate(python)
+    np.random.set_state(numpy)

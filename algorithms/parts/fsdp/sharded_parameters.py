@@ -1,0 +1,112 @@
+"""The shards that a rank keeps of modules under torch's FSDP2, with their optimizer."""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import nn
+from torch.distributed.fsdp import FSDPModule
+from torch.distributed.tensor import DTensor
+
+from algorithms.parts.fsdp.wrapping import Sharding
+from algorithms.parts.split_models.local_parameters import DimShard, LocalParameter
+from algorithms.parts.split_models.split_optimizer import Groups, Settings, SplitOptimizer
+from algorithms.parts.step.footprint import Footprint
+from harness.core.worker import Worker
+from harness.state.stateful import Stateful
+
+
+class ShardedParameters(Stateful):
+    """Updates the local tensors of parameters that `Sharding.apply_` has made DTensors, and replicated scalars.
+
+    Args:
+        root: a module that contains all sharded ones.
+    """
+
+    stateful = ("_optimizer",)
+
+    def __init__(
+        self,
+        settings: Settings,
+        worker: Worker,
+        groups: Groups,
+        parameters: Sequence[LocalParameter],
+        root: nn.Module,
+        sharding: Sharding,
+    ) -> None:
+        self._parameters, self._tensors, self._device = parameters, [each.tensor for each in parameters], worker.device
+        self._data_groups = [group for group in sharding.mesh.get_all_groups() if group.size() > 1]
+        self._scalars = [index for index, each in enumerate(parameters) if not each.shape]
+        with worker.clock.paused():
+            if sharding.mesh.size(-1) > 1:
+                groups = groups._replace(shard=self._data_groups[-1])
+                for each in parameters:
+                    each.shards += [DimShard(self._data_groups[-1], 0, rows) for rows in each.tensor.shape[:1]]
+            self._frozen = [_local(each) for each in root.parameters() if not each.requires_grad]
+        self._weights = [_local(each).detach() for each in self._tensors]
+        watches = sharding.paths_differ and parameters and not settings.optimizer.is_plain
+        self._used = _UsedParameters(parameters, root) if watches else None
+        self._optimizer = SplitOptimizer(settings, worker, groups, parameters, self._weights)
+
+    def step(
+        self, learning_rate: float, sum_partial: Callable[[], None] = lambda: None, footprint: Footprint | None = None
+    ) -> None:
+        """Update the weights after a batch's backward passes, and free the gradients; see `FlatParameters.step`."""
+        sum_partial()
+        unused = self._used.unused_by_all(self._data_groups, self._device) if self._used else ()
+        gradients, marked = [], []
+        for each, tensor, weight in zip(self._parameters, self._tensors, self._weights, strict=True):
+            if tensor.grad is None or each.name in unused:
+                marked.append(each.name)
+                gradients.append(torch.full_like(weight, -0.0))
+            else:  # a computed -0.0 must not be mistaken for the mark of an unused parameter
+                gradients.append(
+                    _local(tensor.grad) + 0.0 if each.tied_ranks or not each.shape else _local(tensor.grad)
+                )
+            tensor.grad = None
+        if self._scalars:
+            self._average_([gradients[index] for index in self._scalars])
+        self._optimizer.step(learning_rate, gradients, marked)
+        if footprint is not None:
+            footprint.record([*self._optimizer.updated.values(), *self._frozen], self._optimizer.state)
+        self._optimizer.zero_grad()
+
+    def flat(self) -> torch.Tensor:
+        """Return the local tensors, one after the other, shape (elements,)."""
+        return torch.cat([weight.flatten() for weight in self._weights] or [torch.empty(0)])
+
+    def _average_(self, scalars: list[torch.Tensor]) -> None:
+        stacked = torch.stack(scalars)
+        for group in self._data_groups:
+            dist.all_reduce(stacked, group=group)
+            stacked /= group.size()
+        for scalar, mean in zip(scalars, stacked, strict=True):
+            scalar.copy_(mean)
+
+
+class _UsedParameters:
+    """Notes which gathered parameters get a gradient. FSDP reduces zeros for the others, which hides them."""
+
+    def __init__(self, parameters: Sequence[LocalParameter], root: nn.Module) -> None:
+        self._names, self._unhooked, self._used = [each.name for each in parameters], [*parameters], set[str]()
+        for module in root.modules():
+            if isinstance(module, FSDPModule):
+                module.register_forward_pre_hook(self._hook_gathered)
+
+    def unused_by_all(self, groups: Sequence[dist.ProcessGroup], device: torch.device) -> set[str]:
+        uses = torch.tensor([name in self._used for name in self._names], dtype=torch.int32, device=device)
+        self._used.clear()
+        for group in groups:
+            dist.all_reduce(uses, group=group)
+        return {name for name, count in zip(self._names, uses.tolist(), strict=True) if not count}
+
+    def _hook_gathered(self, *_: Any) -> None:
+        """Hook the parameters that are gathered for the first time. FSDP keeps these objects from then on."""
+        for each in [each for each in self._unhooked if not isinstance(each.tensor, DTensor)]:
+            each.tensor.register_hook(lambda grad, name=each.name: None if grad is None else self._used.add(name))
+            self._unhooked.remove(each)
+
+
+def _local(tensor: torch.Tensor) -> torch.Tensor:
+    return tensor.to_local() if isinstance(tensor, DTensor) else tensor

@@ -1,0 +1,133 @@
+"""Applies torch's FSDP2 (`fully_shard`) to the blocks of any module, and then to its root."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+import torch
+from torch import nn
+from torch.autograd.function import FunctionCtx
+from torch.distributed.device_mesh import DeviceMesh
+from torch.distributed.fsdp import MixedPrecisionPolicy, fully_shard
+from typing_extensions import override
+
+from algorithms.parts.fsdp.blocks import untied
+from algorithms.parts.split_models.trace import tensors_in
+from algorithms.parts.step.gradient import Loss
+from harness.environment.torch_private import tree_map_only
+from harness.problems.batch import Samples
+
+
+class LossRoot(nn.Module):
+    """The FSDP root module. It wraps the whole loss, so that the loss may read parameters and call submodules."""
+
+    def __init__(self, model: nn.Module, loss: Loss) -> None:
+        super().__init__()
+        self.model, self._loss = model, loss
+
+    def loss(self, batch: Samples) -> torch.Tensor:
+        """Return the loss of a batch. The batch is hidden from FSDP, which would search it for tensors."""
+        return self(partial(self._loss, batch))
+
+    def forward(self, compute: Callable[[], torch.Tensor]) -> torch.Tensor:
+        """Compute the loss between FSDP's hooks."""
+        return compute()
+
+
+@dataclass(frozen=True)
+class Sharding:
+    """How modules are sharded.
+
+    Args:
+        reshard: whether a block is freed after its forward pass.
+        paths_differ: whether ranks may use different parameters of a block.
+        shard_frozen: whether frozen parameters are sharded too. Scalars never are: FSDP refuses them.
+        master_dtype: the dtype to which the shards of trainable parameters are converted; None to leave them.
+    """
+
+    mesh: DeviceMesh
+    reshard: bool
+    paths_differ: bool
+    shard_frozen: bool
+    policy: MixedPrecisionPolicy = field(default_factory=MixedPrecisionPolicy)
+    master_dtype: torch.dtype | None = None
+
+    def apply_(self, root: nn.Module, blocks: Sequence[nn.Module]) -> list[nn.Module]:
+        """Shard a module in place, and return the blocks that are gathered by themselves."""
+        replicated = {
+            each for each in root.parameters() if not (each.ndim and (each.requires_grad or self.shard_frozen))
+        }
+        self._prepare_(root, replicated)
+        sharded = [block for block in untied(blocks, root) if not replicated.issuperset(block.parameters())]
+        for module in [*sharded, root]:
+            module.register_forward_hook(_anchored if self.paths_differ else _without_views, with_kwargs=True)
+            options = {"reshard_after_forward": self.reshard and module is not root, "mp_policy": self.policy}
+            wrapped = fully_shard(module, mesh=self.mesh, ignored_params=replicated or None, **options)  # type: ignore[call-overload]
+            wrapped.set_force_sum_reduction_for_comms(True)  # gloo cannot average
+            if self.paths_differ:
+                wrapped.set_reduce_scatter_unused_params(True, recurse=False)
+        return sharded
+
+    def _prepare_(self, root: nn.Module, replicated: set[nn.Parameter]) -> None:
+        for parameter in root.parameters():
+            if not parameter.is_contiguous():
+                parameter.data = parameter.data.contiguous()
+            if self.master_dtype and parameter.requires_grad and parameter not in replicated:
+                parameter.data = _cast(self.master_dtype, parameter.data)
+            if (
+                self.policy.param_dtype
+                and not self.master_dtype
+                and parameter in replicated
+                and not parameter.requires_grad
+            ):
+                parameter.data = _cast(self.policy.param_dtype, parameter.data)
+        for module in root.modules():
+            if isinstance(module, nn.Embedding | nn.EmbeddingBag):
+                module.sparse = False  # a reduce-scatter takes dense gradients
+
+
+def cast_around_(model: nn.Module, inside: torch.dtype, outside: torch.dtype) -> None:
+    """Cast a model's floating-point inputs to the dtype in which it computes, and its outputs back."""
+    model.register_forward_pre_hook(lambda _, args, kwargs: _cast(inside, (args, kwargs)), with_kwargs=True)
+    model.register_forward_hook(lambda _, args, outputs: _cast(outside, outputs))
+
+
+def _cast(dtype: torch.dtype, tree: Any) -> Any:
+    return tree_map_only(torch.Tensor, lambda each: each.to(dtype) if each.is_floating_point() else each, tree)
+
+
+def _without_views(module: nn.Module, args: Any, kwargs: Any, outputs: Any) -> Any:
+    """Copy outputs that are views: an in-place operator on a view drops FSDP's backward hook."""
+    if isinstance(outputs, torch.Tensor):
+        return outputs.clone() if outputs._is_view() else outputs
+    return tree_map_only(torch.Tensor, partial(_without_views, module, args, kwargs), outputs)
+
+
+def _anchored(module: nn.Module, args: Any, kwargs: Any, outputs: Any) -> Any:
+    """Link a block's outputs to its inputs, so that a rank which skips the block's work joins its collectives."""
+    inputs = [each for each in tensors_in((args, kwargs)) if each.requires_grad]
+    for each in inputs:
+        if isinstance(each.grad_fn, FunctionCtx):  # FSDP's own node, whose zeros would count as a use of earlier blocks
+            each.grad_fn.set_materialize_grads(False)
+
+    def anchored(output: torch.Tensor) -> torch.Tensor:
+        anchors = inputs or [torch.empty(0, requires_grad=True)]
+        return _Anchor.apply(output, *anchors) if output.is_floating_point() else output
+
+    return tree_map_only(torch.Tensor, anchored, outputs)
+
+
+class _Anchor(torch.autograd.Function):
+    """Copies a tensor. The backward pass also reaches the anchors, and gives them no gradient."""
+
+    @staticmethod
+    @override
+    def forward(ctx: Any, output: torch.Tensor, *anchors: torch.Tensor) -> torch.Tensor:
+        ctx.set_materialize_grads(False)
+        return output.clone()
+
+    @staticmethod
+    @override
+    def backward(ctx: Any, gradient: torch.Tensor | None) -> tuple[torch.Tensor | None, ...]:
+        return gradient, *(None for _ in ctx.needs_input_grad[1:])

@@ -1,0 +1,274 @@
+"""The settings of optimizers, and wrappers that bind torch's optimizers to parameters.
+
+    sgd       w <- w - eta * g                                        (Robbins and Monro 1951)
+    momentum  v <- mu * v + g;  w <- w - eta * v, or with Nesterov's correction w <- w - eta * (g + mu * v)
+              (Polyak 1964; Nesterov 1983, as Sutskever et al., ICML 2013, section 2)
+    adam      Kingma and Ba, ICLR 2015, Algorithm 1; decoupled weight decay makes it AdamW (Loshchilov and Hutter, ICLR
+              2019, Algorithm 2)
+
+An algorithm applies one wherever its paper takes a step: on every worker, at a server, or on the average of workers.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Mapping, Sequence
+from copy import deepcopy
+from dataclasses import KW_ONLY, dataclass
+from typing import Any
+
+import torch
+from torch import nn
+from typing_extensions import override
+
+from algorithms.flat import layout_behind
+from algorithms.parts.optimizers.parameter_groups import check_group, torch_groups
+from harness.errors import require
+from harness.rules import BelowOne, Component, NonNegative, Positive, optional
+from harness.state.parameters import Slot
+
+
+class BoundOptimizer:
+    """One or more torch optimizers with a common learning rate, which each parameter group scales by its own factor.
+
+    Args:
+        learning_rate: the learning rate with which the optimizers were made.
+    """
+
+    def __init__(self, optimizers: Sequence[torch.optim.Optimizer], learning_rate: float) -> None:
+        self.optimizers = optimizers
+        groups = [group for optimizer in optimizers for group in optimizer.param_groups]
+        self._factors = [(group, group["lr"] / learning_rate if learning_rate else 1.0) for group in groups]
+
+    @property
+    def state(self) -> Mapping[Any, Any]:
+        """The optimizer state, by parameter."""
+        return {parameter: state for optimizer in self.optimizers for parameter, state in optimizer.state.items()}
+
+    def state_dict(self) -> list[dict[str, Any]]:
+        """Return the state of each optimizer."""
+        return [optimizer.state_dict() for optimizer in self.optimizers]
+
+    def load_state_dict(self, state: Sequence[dict[str, Any]]) -> None:
+        """Restore what `state_dict` has returned, with its dtypes: torch would cast it to those of the parameters."""
+        for optimizer, saved in zip(self.optimizers, state, strict=True):
+            optimizer.load_state_dict(saved)
+            parameters = [parameter for group in optimizer.param_groups for parameter in group["params"]]
+            for index, values in saved["state"].items():
+                for key, value in values.items() if isinstance(index, int) else ():
+                    if isinstance(value, torch.Tensor) and optimizer.state[parameters[index]][key].dtype != value.dtype:
+                        optimizer.state[parameters[index]][key] = value
+        groups = [group for optimizer in self.optimizers for group in optimizer.param_groups]  # new objects
+        self._factors = [(group, factor) for group, (_, factor) in zip(groups, self._factors, strict=True)]
+
+    def step(self, learning_rate: float) -> None:
+        """Update the parameters whose `grad` is not None."""
+        for group, factor in self._factors:
+            group["lr"] = learning_rate * factor
+        for optimizer in self.optimizers:
+            optimizer.step()
+
+    def zero_grad(self) -> None:
+        """Set all gradients to None."""
+        for optimizer in self.optimizers:
+            optimizer.zero_grad()
+
+
+@dataclass(frozen=True)
+class Optimizer(Component, ABC):
+    """The settings of an optimizer. A subclass needs only `over`.
+
+    Args:
+        weight_decay: the L2 penalty: this times the weights is added to the gradient.
+        groups: parameter groups with options of their own; see parameter_groups.py.
+    """
+
+    weight_decay: NonNegative
+    _: KW_ONLY
+    groups: list[dict[str, Any]] = optional([])
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        for group in self.groups:
+            check_group(group)
+
+    @property
+    def is_elementwise(self) -> bool:
+        """Whether each element is updated by itself, so that the optimizer may get a flat vector or a shard."""
+        return type(self).over in (PlainSGD.over, Momentum.over, Adam.over)
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether a step is w <- w - eta * g and nothing more, as native kernels take it."""
+        return False
+
+    @property
+    def is_stateless(self) -> bool:
+        """Whether the optimizer keeps nothing from step to step."""
+        return False
+
+    @abstractmethod
+    def over(self, parameters: Sequence[nn.Parameter], learning_rate: float) -> torch.optim.Optimizer:
+        """Return torch's optimizer of these parameters. If `groups` is set, they are torch's parameter groups."""
+
+    def bind(
+        self,
+        parameters: Mapping[str, nn.Parameter],
+        learning_rate: float,
+        shapes: Mapping[str, torch.Size] | None = None,
+    ) -> BoundOptimizer:
+        """Return the optimizer of these parameters, in their groups.
+
+        Args:
+            parameters: the parameters or shards, by their names in the unsharded model. There may be none.
+            shapes: their shapes in the unsharded model, if shards have another number of dimensions.
+        """
+        shapes = shapes or {name: parameter.shape for name, parameter in parameters.items()}
+        groups = torch_groups(self.groups, parameters, shapes, learning_rate)
+        return BoundOptimizer([self.over(groups, learning_rate)] if groups else [], learning_rate)
+
+
+@dataclass(frozen=True)
+class PlainSGD(Optimizer):
+    """w <- w - eta * g."""
+
+    @property
+    @override
+    def is_plain(self) -> bool:
+        return self.weight_decay == 0 and not self.groups and self.is_elementwise
+
+    @property
+    @override
+    def is_stateless(self) -> bool:
+        return True
+
+    @override
+    def over(self, parameters: Sequence[nn.Parameter], learning_rate: float) -> torch.optim.Optimizer:
+        return torch.optim.SGD(parameters, learning_rate, weight_decay=self.weight_decay)
+
+
+@dataclass(frozen=True)
+class Momentum(Optimizer):
+    """SGD with momentum.
+
+    Args:
+        momentum: the momentum factor, mu.
+        nesterov: whether to use Nesterov momentum.
+    """
+
+    momentum: BelowOne
+    nesterov: bool
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        rule = "must be > 0 with nesterov=true"
+        require(self.momentum > 0 or not self.nesterov, "momentum", rule, self.momentum)
+
+    @override
+    def over(self, parameters: Sequence[nn.Parameter], learning_rate: float) -> torch.optim.Optimizer:
+        return torch.optim.SGD(
+            parameters, learning_rate, self.momentum, weight_decay=self.weight_decay, nesterov=self.nesterov
+        )
+
+
+@dataclass(frozen=True)
+class Adam(Optimizer):
+    """Adam or AdamW, which scale updates by running moments of the gradient.
+
+    Args:
+        beta1: the decay of the first moment.
+        beta2: the decay of the second moment.
+        epsilon: is added to the root of the second moment.
+        decoupled: whether weight decay acts on w itself (AdamW), not on the gradient.
+    """
+
+    beta1: BelowOne
+    beta2: BelowOne
+    epsilon: Positive
+    decoupled: bool
+
+    @override
+    def over(self, parameters: Sequence[nn.Parameter], learning_rate: float) -> torch.optim.Optimizer:
+        kind = torch.optim.AdamW if self.decoupled else torch.optim.Adam
+        betas = (self.beta1, self.beta2)
+        return kind(parameters, learning_rate, betas=betas, eps=self.epsilon, weight_decay=self.weight_decay)
+
+
+class FlatOptimizer:
+    """An optimizer bound to flat weights, in the fastest of three ways that gives plain PyTorch's result.
+
+    Plain SGD is one operator; torch's optimizer would take as long as half the backward pass of a small model. An
+    elementwise optimizer without groups gets the vector as one parameter, until a parameter is unused in some step. Any
+    other optimizer gets a view of each parameter in its shape.
+
+    Args:
+        weights: shape (parameters,), written in place.
+        gradient: shape (parameters,), read at every step; the caller sets it to zero.
+        learning_rate: the learning rate of the first step.
+        layout: where each parameter lies in both vectors. A gradient of `flatten_` needs none.
+    """
+
+    def __init__(
+        self,
+        optimizer: Optimizer,
+        weights: torch.Tensor,
+        gradient: torch.Tensor,
+        learning_rate: float,
+        layout: Sequence[Slot] | None = None,
+    ) -> None:
+        self._optimizer, self._weights, self._gradient = optimizer, weights, gradient
+        self._learning_rate = self._first_learning_rate = learning_rate
+        self._layout = layout_behind(gradient) if layout is None else layout
+        self._views: dict[str, tuple[nn.Parameter, torch.Tensor]] = {}  # (weights, gradient) by name
+        self.is_plain, self._bound = optimizer.is_plain, BoundOptimizer([], learning_rate)
+        if optimizer.groups or not optimizer.is_elementwise:
+            self._bind_views()
+        elif not self.is_plain:
+            parameter = nn.Parameter(weights)
+            parameter.grad = gradient
+            self._bound = optimizer.bind({"": parameter}, learning_rate)
+
+    @property
+    def state(self) -> Mapping[Any, Any]:
+        """The optimizer state, by parameter."""
+        return self._bound.state
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the optimizer state, without the weights."""
+        return {"learning_rate": self._learning_rate, "has_views": bool(self._views), "bound": self._bound.state_dict()}
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        """Restore what `state_dict` has returned."""
+        if state["has_views"] and not self._views:
+            self._bind_views()
+        self._learning_rate = state["learning_rate"]
+        self._bound.load_state_dict(state["bound"])
+
+    def step(self, learning_rate: float | None = None, unused: Collection[str] = ()) -> None:
+        """Update the weights.
+
+        Args:
+            learning_rate: used from this step on; None for the one of the step before.
+            unused: the names of the parameters to skip, as torch skips those whose `grad` is None.
+        """
+        if learning_rate is not None:
+            self._learning_rate = learning_rate
+        if self.is_plain and not unused:
+            self._weights.add_(self._gradient, alpha=-self._learning_rate)
+            return
+        if unused and not self._views:
+            self._bind_views()
+        for name, (parameter, gradient) in self._views.items():
+            parameter.grad = None if name in unused else gradient
+        self._bound.step(self._learning_rate)
+
+    def _bind_views(self) -> None:
+        """Switch from one flat parameter to a view of each parameter, and split the optimizer state accordingly."""
+        flat_state: dict[str, Any] = next(iter(self.state.values()), {})
+        parameters = {slot.name: nn.Parameter(slot.view(self._weights)) for slot in self._layout}
+        self._views = {slot.name: (parameters[slot.name], slot.view(self._gradient)) for slot in self._layout}
+        shapes = {slot.name: slot.shape for slot in self._layout}
+        self._bound = self._optimizer.bind(parameters, self._first_learning_rate, shapes)
+        for slot in self._layout:
+            for key, value in flat_state.items():
+                is_vector = isinstance(value, torch.Tensor) and value.shape == self._weights.shape
+                own = slot.view(value) if is_vector else deepcopy(value)
+                self._bound.optimizers[0].state[parameters[slot.name]][key] = own

@@ -1,0 +1,113 @@
+"""Any subclass of `torch.optim.Optimizer` by its name, and Muon with AdamW for the parameters that Muon leaves out."""
+
+import inspect
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pkgutil import resolve_name
+from typing import Any, Literal
+
+import torch
+from torch import nn
+from typing_extensions import override
+
+from algorithms.parts.optimizers.built_in import Adam, BoundOptimizer, Optimizer
+from algorithms.parts.optimizers.parameter_groups import matches
+from harness.errors import require
+from harness.rules import BelowOne, Count, Positive
+
+_ELEMENTWISE = ("ASGD", "Adadelta", "Adagrad", "Adam", "AdamW", "Adamax", "NAdam", "RAdam", "RMSprop", "Rprop", "SGD")
+
+
+@dataclass(frozen=True)
+class TorchOptimizer(Optimizer):
+    """A subclass of `torch.optim.Optimizer`, of torch, of another package or of the user's.
+
+    Args:
+        name: the import path of the class, such as "torch.optim.RMSprop".
+        options: its keyword arguments, except `lr` and `weight_decay`.
+    """
+
+    name: str
+    options: dict[str, Any]
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        rule = "must name a subclass of torch.optim.Optimizer, such as torch.optim.RMSprop"
+        require(optimizer_class(self.name) is not None, "name", rule, self.name)
+        for key, setting in (("lr", "algorithm.learning_rate"), ("weight_decay", "the optimizer's own weight_decay")):
+            require(key not in self.options, "options", f"must not have {key}: set {setting}", self.options)
+
+    @property
+    @override
+    def is_elementwise(self) -> bool:
+        return optimizer_class(self.name) in [getattr(torch.optim, name) for name in _ELEMENTWISE]
+
+    @override
+    def over(self, parameters: Sequence[nn.Parameter], learning_rate: float) -> torch.optim.Optimizer:
+        kind = optimizer_class(self.name)
+        options = {key: tuple(value) if isinstance(value, list) else value for key, value in self.options.items()}
+        if self.weight_decay or "weight_decay" in inspect.signature(kind).parameters:
+            options["weight_decay"] = self.weight_decay
+        return kind(parameters, lr=learning_rate, **options)
+
+
+@dataclass(frozen=True)
+class Muon(Optimizer):
+    """`torch.optim.Muon` for the matrices of hidden layers, AdamW for all other parameters (Jordan et al., 2024).
+
+    Args:
+        momentum: the decay of Muon's average of gradients.
+        nesterov: whether Muon uses Nesterov momentum.
+        ns_steps: the Newton-Schulz iterations that orthogonalise an update, in bfloat16.
+        adjust_lr_fn: how the learning rate of a matrix depends on its shape; see `torch.optim.Muon`.
+        adamw_names: patterns of the names of matrices that AdamW updates, such as embeddings and the output layer.
+        beta1: the decay of AdamW's first moment.
+        beta2: the decay of AdamW's second moment.
+        epsilon: is added to the root of AdamW's second moment.
+    """
+
+    momentum: BelowOne
+    nesterov: bool
+    ns_steps: Count
+    adjust_lr_fn: Literal["original", "match_rms_adamw"]
+    adamw_names: list[str]
+    beta1: BelowOne
+    beta2: BelowOne
+    epsilon: Positive
+
+    @override
+    def over(self, parameters: Sequence[nn.Parameter], learning_rate: float) -> torch.optim.Optimizer:
+        options = {key: getattr(self, key) for key in ("momentum", "nesterov", "ns_steps", "adjust_lr_fn")}
+        return torch.optim.Muon(parameters, learning_rate, self.weight_decay, **options)
+
+    @override
+    def bind(
+        self,
+        parameters: Mapping[str, nn.Parameter],
+        learning_rate: float,
+        shapes: Mapping[str, torch.Size] | None = None,
+    ) -> BoundOptimizer:
+        hidden = {name: p for name, p in parameters.items() if p.ndim == 2 and not matches(name, self.adamw_names)}
+        others = {name: p for name, p in parameters.items() if name not in hidden}
+        adamw = Adam(self.weight_decay, self.beta1, self.beta2, self.epsilon, decoupled=True, groups=self.groups)
+        both = super().bind(hidden, learning_rate, shapes), adamw.bind(others, learning_rate, shapes)
+        return BoundOptimizer([optimizer for each in both for optimizer in each.optimizers], learning_rate)
+
+
+def settings_of(target: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of `TorchOptimizer` for YAML with a torch optimizer as `_target_`; else no settings."""
+    if (kind := optimizer_class(target)) is None:
+        return {}
+    default = getattr(inspect.signature(kind).parameters.get("weight_decay"), "default", 0.0)
+    own: dict[str, Any] = {"weight_decay": default if isinstance(default, int | float) else 0.0, "groups": []}
+    options = {key: value for key, value in arguments.items() if key not in (*own, "_target_", "_partial_")}
+    return {"name": target, "options": options} | {key: arguments.get(key, value) for key, value in own.items()}
+
+
+def optimizer_class(name: str) -> Any:
+    """Return the subclass of `torch.optim.Optimizer` with this import path, or None if there is none."""
+    try:
+        found = resolve_name(name)
+    except (ImportError, AttributeError, ValueError):
+        return None
+    return found if isinstance(found, type) and issubclass(found, torch.optim.Optimizer) else None

@@ -1,0 +1,147 @@
+"""Checks by trial passes that a model can be computed layer by layer, and cut into the stages of a pipeline."""
+
+from collections import Counter
+from collections.abc import Sequence
+from itertools import accumulate
+from typing import Any
+
+import torch
+from torch import nn
+
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.pipeline.stages import counted, holders, split, units
+from algorithms.parts.split_models.checks import check_separable, check_splittable
+from algorithms.parts.split_models.trace import Trace, trace_of
+from harness.errors import Unfit, UserError
+from harness.problems.base import Problem
+from harness.problems.chain import chain_of, decoder_of, is_chain
+from harness.problems.layered import Layered
+from harness.problems.outline import outlines, shapes_of
+from harness.problems.trial_model import cached_on_problem, first_samples, trial_model
+from harness.state.parameters import trainable
+from harness.state.random_streams import forked_generators
+
+_UNCUT = "use algorithm=fsdp"
+_DOES_MORE = "its `forward`, or the problem's `loss`, does more than call one layer after the other"
+_VIEWS = ("Alias", "Slice", "View", "UnsafeView")
+
+
+@cached_on_problem
+def why_no_chain(problem: Problem) -> str:
+    """Return why the model cannot be run as a chain of layers that each pass on one tensor; "" if it can."""
+    if not isinstance(problem, Layered) or not is_chain(model := shapes_of(problem)):
+        return "it is not a chain of layers"
+    if problem.is_fake:
+        return "" if type(model) is nn.Sequential or _chain_has_the_graph(problem) else _DOES_MORE
+    try:
+        if len(problem.layout(first_samples(problem))) != 2:
+            return "a sample is not one input and one target"
+    except Unfit:
+        return "its samples differ in shape"
+    if isinstance(model, nn.Sequential) and (reason := _why_not_separate(model, trace_of(problem))):
+        return reason
+    is_plain = type(model) is nn.Sequential and not (model._forward_hooks or model._forward_pre_hooks)
+    if (problem.has_own_loss or not is_plain) and not _chain_gives_the_loss(problem):
+        return _DOES_MORE
+    ends = accumulate(map(len, units(chain_of(model))))
+    several = [end - 1 for end in ends if outlines(problem, 2)[end - 1].dtype is None]
+    return f"its layer {several[0]} does not return one tensor" if several else ""
+
+
+def check_chain(problem: Layered, optimizer: Optimizer, num_workers: int, autocast: str | None) -> None:
+    """Refuse a model or an optimizer that a pipeline would treat differently than one process does."""
+    check_splittable(problem)
+    if reason := why_no_chain(problem):
+        raise UserError(f"a pipeline cannot cut this model, because {reason}: change that, or {_UNCUT}")
+    check_separable(optimizer, num_workers)
+    if not optimizer.is_plain and (name := _cut_off_parameter(problem)):
+        reason = "a later layer detaches its input, which a pipeline stage cannot tell from a gradient of zeros"
+        raise UserError(f"the parameter {name} gets no gradient because {reason}: freeze it, or {_UNCUT}")
+    if autocast:
+        outlines(problem, 2, autocast)  # cached while the data are on the CPU
+
+
+def check_cuts(problem: Layered, balance: str, samples: int, num_stages: int, no_ties: str = "") -> None:
+    """Refuse a split in which several stages would update the same buffer, or share a parameter that they may not.
+
+    Args:
+        no_ties: why stages may not share a trainable parameter, and the fix; "" if they may.
+    """
+    changed = trace_of(problem).changed_buffers
+    if num_stages == 1 or not (changed or no_ties):
+        return
+    with trial_model(problem) as model:  # moving a model to "meta" can untie its parameters
+        stages: Sequence[nn.Module] = (parts := units(chain := chain_of(model)))
+    if balance != "measured":  # with measured costs, a stage may end after any unit
+        stages = split(chain, num_stages, counted(parts, balance, problem, samples))
+    held_by = holders(stages)
+    for name in changed:
+        if len(held_by.get(model.get_buffer(name), ())) > 1:
+            raise UserError(f"several pipeline stages would update the buffer {name}: give each its own, or {_UNCUT}")
+    for name, parameter in trainable(model).items():
+        if no_ties and len(held_by.get(parameter, ())) > 1:
+            raise UserError(f"the parameter {name} is tied across pipeline stages, {no_ties}")
+
+
+@cached_on_problem
+def _cut_off_parameter(problem: Layered) -> str:
+    """Return a trainable parameter that gets no gradient because a later layer detaches its input; "" if none does."""
+    if not problem.traits.unused:
+        return ""
+    with trial_model(problem) as model:
+        outputs, targets = problem.gather(first_samples(problem))
+        boundaries = []
+        for unit in units(chain_of(model, outputs.shape[1:])):
+            outputs = unit(outputs.clone())
+            if outputs.requires_grad:
+                outputs.retain_grad()
+                boundaries.append((unit, outputs))
+        problem.objective(outputs, targets).backward()
+    cut_off = {parameter for unit, output in boundaries if output.grad is None for parameter in unit.parameters()}
+    return next((name for name in problem.traits.unused if model.get_parameter(name) in cut_off), "")
+
+
+def _why_not_separate(model: nn.Sequential, trace: Trace) -> str:
+    for name, _ in model.named_parameters(recurse=False):
+        return f"the parameter {name} is in none of its layers"
+    for name, stacks in trace.readers.items():
+        if any(len(stack) < 2 or stack[1] not in trace.layers[name] for stack in stacks):
+            return f"the parameter {name} is read outside of its layer"
+    leaky = [name for name, _ in model.named_children() if name in trace.leaky]
+    return f"an activation of its layer {leaky[0]} is used without being returned" if leaky else ""
+
+
+def _chain_has_the_graph(problem: Layered) -> bool:
+    """Return whether the chain and the model give autograd the same operators: fake tensors have no loss to compare."""
+    with trial_model(problem) as model:
+        inputs = problem.gather(first_samples(problem))[0]
+        for block in [*decoder.blocks][1:] if (decoder := decoder_of(model)) else ():
+            block.forward = lambda hidden, *_, **__: hidden  # the chain calls blocks just as the model does
+        whole = model(inputs)
+        return _operators(getattr(whole, "logits", whole)) == _operators(chain_of(model, inputs.shape[1:])(inputs))
+
+
+def _operators(output: torch.Tensor) -> Counter[str]:
+    nodes = [output.grad_fn] if output.grad_fn else []
+    seen = set(nodes)
+    for node in nodes:
+        nodes += (earlier := {each for each, _ in node.next_functions if each is not None} - seen)
+        seen |= earlier
+    return Counter(node.name() for node in nodes if not node.name().startswith(_VIEWS))
+
+
+def _chain_gives_the_loss(problem: Layered) -> bool:
+    """Return whether the chain has the model's outputs and loss. Both have the same rounding errors."""
+    samples, of_model = first_samples(problem), list[Any]()
+    with trial_model(problem) as model, forked_generators(0), torch.no_grad():
+        model.register_forward_hook(lambda _, args, output: of_model.append(getattr(output, "logits", output)))
+        loss = problem.loss(model, samples)
+    with trial_model(problem) as model, forked_generators(0), torch.no_grad():
+        outputs, targets = problem.gather(samples)
+        try:
+            for layer in chain_of(model, outputs.shape[1:]):
+                outputs = layer(outputs)
+            pairs = [(problem.objective(outputs, targets), loss), *((outputs, each) for each in of_model)]
+            return all((got - want).norm() <= 4 * torch.finfo(want.dtype).eps * want.norm() for got, want in pairs)
+        except (TypeError, RuntimeError, AttributeError):  # the layers do not fit together without the model's code
+            return False

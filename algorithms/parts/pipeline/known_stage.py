@@ -1,0 +1,167 @@
+"""Torch's pipeline stage, with shapes that are known in advance."""
+
+from collections.abc import Callable, Sequence
+from copy import copy
+from functools import partial
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import nn
+from torch.distributed.pipelining.stage import PipelineStage
+from torch.nn.functional import pad
+from typing_extensions import override
+
+from algorithms.parts.pipeline.stage_shapes import sendable
+from harness.core.contract.repeats import StagePasses
+
+KEPT_BYTES = 1 << 13  # a receive buffer up to this size is reused: allocating it anew would slow small models down
+
+
+class KnownStage(PipelineStage):
+    """A stage whose shapes are known, so that workers need not exchange messages to agree on them.
+
+    Torch keeps a buffer for the input and one for the gradient of every micro-batch. Here large ones exist only from
+    their receive until their use, so that memory does not grow with the number of micro-batches.
+
+    Attributes:
+        autocast: the dtype of `torch.autocast` around forward passes; None without it.
+        splits_backward: whether a zero-bubble schedule may compute the gradients of inputs and of weights apart.
+        unreached: the stages whose inputs have got no gradient yet. This one removes itself.
+        unpadded: if the module must not see padding, tensors like the unpadded input and output of each micro-batch.
+        passes: runs its forward and backward passes, or replays them in a simulation.
+    """
+
+    def __init__(
+        self,
+        submodule: nn.Module,
+        stage_index: int,
+        num_stages: int,
+        device: torch.device,
+        input_args: Any = None,
+        output_args: Any = None,
+        output_grads: Any = None,
+        input_grads: Any = None,
+        group: dist.ProcessGroup | None = None,
+        dw_builder: Any = None,
+        get_mesh: Any = None,
+    ) -> None:
+        shapes = input_args, output_args, output_grads, input_grads
+        super().__init__(submodule, stage_index, num_stages, device, *shapes, group, dw_builder, get_mesh)
+        self._output, self._chunk, self.splits_backward = output_args, 0, True
+        self.unreached: set[int] = set()
+        self.autocast: torch.dtype | None = None
+        self.unpadded: Sequence[Sequence[torch.Tensor]] = ()
+        self.passes = StagePasses()
+
+    @override
+    def forward_one_chunk(self, fwd_chunk_id: int, *args: Any, **options: Any) -> Any:
+        self._chunk = fwd_chunk_id
+        outputs = super().forward_one_chunk(fwd_chunk_id, *args, **options)
+        _free(self.args_recv_info[fwd_chunk_id], KEPT_BYTES)
+        return outputs
+
+    @override
+    def backward_one_chunk(self, bwd_chunk_id: int, *args: Any, **options: Any) -> None:
+        self._chunk = bwd_chunk_id
+        super().backward_one_chunk(bwd_chunk_id, *args, **options)
+        _free(self.grad_recv_info.get(bwd_chunk_id, ()), KEPT_BYTES)
+
+    @override
+    def get_fwd_recv_ops(self, fwd_chunk_id: int) -> list[dist.P2POp]:
+        _allocate(self.args_recv_info[fwd_chunk_id])
+        return super().get_fwd_recv_ops(fwd_chunk_id)
+
+    @override
+    def get_bwd_recv_ops(self, bwd_chunk_id: int) -> list[dist.P2POp]:
+        _allocate(self.grad_recv_info.get(bwd_chunk_id, ()))
+        return super().get_bwd_recv_ops(bwd_chunk_id)
+
+    @override
+    def _setup_forward_recv_info(self, num_microbatches: int, *more: Any) -> None:
+        super()._setup_forward_recv_info(1, *more)
+        self.args_recv_info = _for_each(self.args_recv_info[0], num_microbatches)
+
+    @override
+    def _create_grad_recv_info(self, *args: Any) -> Any:
+        _free(receives := super()._create_grad_recv_info(*args))
+        return receives
+
+    @override
+    def backward_weight_one_chunk(self, bwd_chunk_id: int, *args: Any, **options: Any) -> Any:
+        self._chunk = bwd_chunk_id
+        return super().backward_weight_one_chunk(bwd_chunk_id, *args, **options)
+
+    @override
+    def forward_maybe_with_nosync(self, inputs: torch.Tensor) -> torch.Tensor:
+        return self.passes.run("forward", self._chunk, partial(self._sendable_output, inputs))
+
+    def loss(self, compute: Callable[[], torch.Tensor]) -> torch.Tensor:
+        """Return the loss of the micro-batch that has just gone forward."""
+        return self.passes.run("loss", self._chunk, compute)
+
+    def _sendable_output(self, inputs: torch.Tensor) -> torch.Tensor:
+        outputs = self._without_padding(inputs, self.unpadded[self._chunk]) if self.unpadded else self._forward(inputs)
+        if not self.is_last:
+            outputs = sendable(outputs, self._output)
+            if not self._output.requires_grad:
+                outputs = outputs.detach().clone()
+        # After a backward pass torch detaches outputs in place, which it refuses for views.
+        return outputs.clone() if outputs is inputs or outputs._is_view() else outputs
+
+    @override
+    def backward_maybe_with_nosync(self, backward_type: str, bwd_kwargs: dict, last_backward: bool = False) -> Any:
+        if not self.splits_backward and backward_type == "weight":
+            return (), None
+        kind = backward_type if self.splits_backward else "full"
+        if kind != backward_type and self.is_last:  # a full pass would skip the loss in the tuple of a split one
+            bwd_kwargs = bwd_kwargs | {"stage_output": bwd_kwargs["stage_output"][0]}
+        compute = partial(super().backward_maybe_with_nosync, kind, bwd_kwargs, last_backward)
+        if kind == "weight":
+            return self.passes.run(kind, self._chunk, lambda: compute()[:0]), None  # the weights keep their gradients
+        gradients, groups = self.passes.run(kind, self._chunk, compute)
+        if kind == "full" and self.is_last:  # torch keeps all losses, and each graph would keep the stage's input
+            bwd_kwargs["stage_output"].detach_()
+        if gradients[0] is not None:
+            self.unreached.discard(self.stage_index)
+        if kind == "input":
+            gradients = tuple(each if each is None else each.contiguous() for each in gradients)
+        return gradients, groups
+
+    def _forward(self, inputs: torch.Tensor) -> torch.Tensor:
+        if self.autocast is None:
+            return self.submod(inputs)
+        with torch.autocast(self.device.type, self.autocast):
+            return self.submod(inputs)
+
+    def _without_padding(self, inputs: torch.Tensor, like: Sequence[torch.Tensor]) -> torch.Tensor:
+        if not like:  # the micro-batch is all padding
+            return torch.zeros_like(self._output, device=self.device)
+        outputs = self._forward(inputs[: len(like[0])] if self.is_first else inputs[tuple(map(slice, like[0].shape))])
+        if self.is_last:
+            return outputs
+        missing = [full - size for full, size in zip(self._output.shape, like[1].shape, strict=True)]
+        return pad(sendable(outputs, like[1]), [end for size in reversed(missing) for end in (0, size)])
+
+    @override
+    def _post_metadata_inference_cleanup(self) -> None:
+        """Do nothing, as no shapes were inferred. Torch would drop the gradients that FSDP has accumulated so far."""
+
+
+def _for_each(receives: Sequence[Any], micro_batches: int) -> dict[int, tuple]:
+    """Return a copy of torch's receive descriptors for each micro-batch, with their buffers freed."""
+    _free(receives)
+    return {number: tuple(map(copy, receives)) for number in range(micro_batches)}
+
+
+def _free(receives: Sequence[Any], kept_bytes: int = 0) -> None:
+    """Free receive buffers, leaving expanded scalars of their shape. Autograd keeps those that it needs."""
+    for each in receives:
+        if each.buffer is not None and each.buffer.nbytes > kept_bytes:
+            each.buffer = each.buffer.new_empty(()).expand(each.buffer.shape)
+
+
+def _allocate(receives: Sequence[Any]) -> None:
+    for each in receives:
+        if each.buffer is not None and not any(each.buffer.stride()):
+            each.buffer = each.buffer.new_empty(each.buffer.shape)

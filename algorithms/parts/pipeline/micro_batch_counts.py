@@ -1,0 +1,60 @@
+"""Checks the number of micro-batches, and suggests settings that keep fewer activations in memory."""
+
+from itertools import count
+
+from algorithms.parts.pipeline.schedules import GPipe, PipelineSchedule
+from algorithms.parts.split_models.trace import trace_of
+from harness.errors import UserError
+from harness.problems.base import Problem
+
+
+def check_micro_batches(order: PipelineSchedule, num_workers: int, micro_batches: int, batch_size: int) -> None:
+    """Refuse a number of micro-batches that a schedule cannot do, or of which some would be empty.
+
+    Raises:
+        UserError: naming numbers that work.
+
+    >>> from algorithms.parts.pipeline.schedules import Interleaved
+    >>> check_micro_batches(Interleaved(2), num_workers=4, micro_batches=2, batch_size=3)
+    Traceback (most recent call last):
+    ...
+    harness.errors.UserError: algorithm.micro_batches must be a multiple of 4, the workers of the pipeline, with \
+algorithm/pipeline_schedule=interleaved, and at most algorithm.batch_size=3, got 2: set algorithm.micro_batches=4 \
+algorithm.batch_size=4
+    """
+    if order.fits(num_workers, micro_batches) and micro_batches <= batch_size:
+        return
+    more = next(number for number in count(micro_batches) if order.fits(num_workers, number))
+    fewer = [number for number in range(1, min(micro_batches, batch_size) + 1) if order.fits(num_workers, number)]
+    changes = [f"algorithm.micro_batches={more}"] * (more != micro_batches)
+    changes += [f"algorithm.batch_size={more}"] * (more > batch_size)
+    ways = [f"algorithm.micro_batches={number}" for number in fewer[-1:]] + [" ".join(changes)]
+    rule = f"must be {order.rule(num_workers)}, and at most algorithm.batch_size={batch_size}"
+    raise UserError(f"algorithm.micro_batches {rule}, got {micro_batches}: set {', or '.join(ways)}")
+
+
+def check_batch_norm(problem: Problem, micro_batches: int, batch_size: int) -> list[str]:
+    """Refuse micro-batches that are too small for BatchNorm, and warn that buffers are updated for each of them."""
+    if problem.traits.batch_norm is not None and batch_size < 2 * micro_batches:
+        raise UserError(
+            f"BatchNorm layer {problem.traits.batch_norm} needs 2 samples in each of {micro_batches} micro-batches, "
+            f"got algorithm.batch_size={batch_size}: set algorithm.batch_size={2 * micro_batches}"
+        )
+    changed = trace_of(problem).changed_buffers[: micro_batches > 1]
+    return [f"{name} is updated for each micro-batch, as with algorithm.accumulate={micro_batches}" for name in changed]
+
+
+def fewer_held(order: PipelineSchedule, num_workers: int, micro_batches: int, batch_size: int) -> dict[str, float]:
+    """Return settings that reduce a pipeline's activation memory, each with the factor of the reduction.
+
+    >>> fewer_held(GPipe(), num_workers=4, micro_batches=8, batch_size=8)
+    {'algorithm/pipeline_schedule=one_f_one_b': 2.0}
+    >>> from algorithms.parts.pipeline.schedules import OneFOneB
+    >>> fewer_held(OneFOneB(), num_workers=4, micro_batches=8, batch_size=32)
+    {'algorithm.micro_batches=32': 4.0}
+    """
+    if isinstance(order, GPipe):
+        fits = micro_batches > num_workers
+        return {"algorithm/pipeline_schedule=one_f_one_b": micro_batches / num_workers} if fits else {}
+    most = max((number for number in range(1, batch_size + 1) if order.fits(num_workers, number)), default=0)
+    return {f"algorithm.micro_batches={most}": most / micro_batches} if most > micro_batches else {}

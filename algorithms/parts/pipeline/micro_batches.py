@@ -1,0 +1,186 @@
+"""One worker's passes over the micro-batches of a batch, by torch.distributed.pipelining.
+
+Torch needs micro-batches of equal size. If a batch cannot be divided into equal ones, some are padded with its first
+sample, which costs time but does not count in the loss. A user's model, which may have BatchNorm, never sees the
+padding. Torch gets all shapes in advance, because inferring them would take time during the run.
+"""
+
+from collections.abc import Iterator, Sequence
+from contextlib import nullcontext
+from functools import partial
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch.distributed.fsdp import FSDPModule
+
+from algorithms.parts.pipeline.held_stages import HeldStages
+from algorithms.parts.pipeline.known_stage import KnownStage
+from algorithms.parts.pipeline.schedules import Loss, PipelineSchedule
+from algorithms.parts.pipeline.static_shapes import with_static_shapes
+from algorithms.parts.split_models.checks import paths_differ
+from algorithms.parts.split_models.shared_batches import BatchReader
+from algorithms.parts.split_models.trace import trace_of
+from harness.core.contract.repeats import StagePasses, stage_passes
+from harness.core.worker import Worker
+from harness.errors import UserError
+from harness.problems.base import Problem
+from harness.problems.batch import Batch, Samples
+from harness.problems.layered import Layered
+
+
+class Passes:
+    """A worker's forward and backward passes, batch by batch.
+
+    Args:
+        held: the worker's stages.
+        order: the pipeline schedule.
+        micro_batches: the number of micro-batches of one run of the schedule.
+        objective: returns the loss, given the outputs of the last stage and the targets; None for the problem's own.
+        group: the workers of the pipeline; None for all workers.
+        accumulate: how often the schedule runs for a batch.
+        autocast: the dtype of `torch.autocast`; None without it.
+        replica: the pipeline's coordinate on the data axis.
+    """
+
+    def __init__(
+        self,
+        problem: Layered,
+        held: HeldStages,
+        order: PipelineSchedule,
+        micro_batches: int,
+        worker: Worker,
+        objective: Loss | None = None,
+        group: dist.ProcessGroup | None = None,
+        accumulate: int = 1,
+        autocast: str | None = None,
+        replica: int = 0,
+    ) -> None:
+        self._problem, self._schedule, self._micro_batches, self._worker = problem, order, micro_batches, worker
+        self._held, self._objective, self._group = held, objective or problem.objective, group
+        self._accumulate, self._autocast = accumulate, getattr(torch, autocast) if autocast else None
+        self._is_first, self._is_last = 0 in held.numbers, len(held.stages) - 1 in held.numbers
+        self._read = BatchReader(problem, worker, replica if worker.num_workers > 1 else None)
+        self._hides_padding = problem.runs_user_code or bool(trace_of(problem).changed_buffers)
+        self._passes: dict[tuple[int, int], StagePasses] = {}  # by the size of a micro-batch, and the stage
+        self._prepared: dict[int, tuple[Any, list[KnownStage]]] = {}  # by the size of a micro-batch
+        self._shapes: dict[int, list[torch.Tensor]] = {}  # by the size of a micro-batch
+        self._unreached: set[int] = set()  # the stages whose inputs this batch has given no gradient yet
+        self._counts: Iterator[int] = iter(())  # samples of the micro-batches whose losses are still to come
+        self._samples = self._size = 0  # the sizes of the batch and of a padded micro-batch
+
+    def run(self, batch: Samples) -> None:
+        """Add the gradient of the mean loss over a batch to those of this worker's stages."""
+        self._samples, at_once = len(batch), self._micro_batches
+        counts = micro_batch_sizes(self._problem, self._samples, self._accumulate * at_once)
+        rounds = [counts[first : first + at_once] for first in range(0, len(counts), at_once)]
+        rows = self._read(batch) if self._is_first or self._is_last else []
+        cut = [each.split([*map(sum, rounds)]) if len(rounds) > 1 else [each] for each in rows]
+        self._unreached.update(self._held.numbers if rounds else ())
+        for number, of_round in enumerate(rounds):
+            self._run_schedule([each[number] for each in cut], of_round + [0] * (at_once - len(of_round)))
+        for number in self._unreached:
+            if self._shapes[self._size][number].requires_grad:
+                self._held.no_input_gradient(number)
+
+    def _run_schedule(self, rows: Sequence[torch.Tensor], counts: Sequence[int]) -> None:
+        self._counts, self._size, is_padded = iter(counts), counts[0], counts[-1] < counts[0]
+        if self._size not in self._prepared:
+            with self._worker.clock.paused():
+                self._prepared[self._size] = self._prepare()
+        schedule, stages = self._prepared[self._size]
+        if is_padded and rows:
+            positions = filled(counts).to(self._worker.device)
+            rows = [each.index_select(0, positions) for each in rows]
+        for stage in stages:
+            stage.unpadded = self._unpadded(stage, counts) if is_padded and self._hides_padding else []
+            stage.passes = StagePasses() if is_padded else self._passes[self._size, stage.stage_index]
+        try:
+            schedule.step(*rows[: self._is_first], target=rows[1] if self._is_last else None, return_outputs=False)
+        except RuntimeError as error:  # torch wraps what a stage raises
+            if isinstance(error.__cause__, UserError):
+                raise error.__cause__ from None
+            raise
+
+    def _unpadded(self, stage: KnownStage, counts: Sequence[int]) -> list[list[torch.Tensor]]:
+        """Return tensors like a stage's unpadded input and output, for each micro-batch that is not empty."""
+        for count in {*counts} - {0} - self._shapes.keys():
+            with self._worker.clock.paused():
+                self._shapes[count] = self._held.shapes(count)
+        return [self._shapes[count][stage.stage_index : stage.stage_index + 2] if count else [] for count in counts]
+
+    def _loss(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
+        """Return a micro-batch's term of the mean loss of its batch. Torch calls this in micro-batch order."""
+        last = self._prepared[self._size][1][-1]
+        return last.loss(partial(self._term, outputs, targets, next(self._counts)))
+
+    def _term(self, outputs: torch.Tensor, targets: torch.Tensor, count: int) -> torch.Tensor:
+        if count == 0:
+            return (outputs * 0).sum()
+        if count < self._size:
+            outputs, targets = outputs if self._hides_padding else outputs[:count], targets[:count]
+        with torch.autocast(outputs.device.type, self._autocast) if self._autocast else nullcontext():
+            return self._objective(outputs, targets) * (count / self._samples)
+
+    def _prepare(self) -> tuple[Any, list[KnownStage]]:
+        held, device, trace, stages = self._held, self._worker.device, trace_of(self._problem), []
+        shapes = self._shapes[self._size] = held.shapes(self._size)
+        reuses = any(trace.uses[name] > len(numbers) for name, numbers in held.stages_of.items())
+        # Torch's split backward pass finds only weights on the way from the input, miscounts reused ones, and calls no
+        # hooks after accumulation.
+        may_split = not (reuses or paths_differ(self._problem) or self._problem.traits.hooked)
+        for number in held.numbers:
+            inputs, outputs = shapes[number : number + 2]
+            stage = KnownStage(
+                held.stages[number], number, len(held.stages), device, inputs, outputs, group=self._group
+            )
+            stage.autocast, stage.unreached = self._autocast, self._unreached
+            stage.splits_backward = inputs.requires_grad and may_split
+            splits = self._schedule.delays_weights
+            varies = splits and isinstance(stage.submod, FSDPModule)  # FSDP adds up the gradients that are there
+            self._passes[self._size, number] = StagePasses() if varies else stage_passes(self._micro_batches, splits)
+            stages.append(stage)
+        return with_static_shapes(self._schedule.over(stages, self._micro_batches, self._loss)), stages
+
+
+def micro_batch_sizes(problem: Problem, samples: int, most: int) -> list[int]:
+    """Return the sizes of at most this many micro-batches; none for a single sample that BatchNorm refuses."""
+    number = min(most, samples // problem.traits.min_batch_size)
+    return sizes(samples, number) if number else []
+
+
+def cut_batch(problem: Problem, batch: Samples, most: int) -> Sequence[Samples]:
+    """Return at most this many micro-batches. Inputs and targets are read once for all of them."""
+    counts = micro_batch_sizes(problem, len(batch), most)
+    if len(counts) < 2:
+        return [batch] * len(counts)
+    if not isinstance(problem, Layered) or problem.has_own_loss:
+        return batch.tensor_split(len(counts))
+    cut = zip(*(rows.split(counts) for rows in problem.rows_of(batch)), strict=True)
+    return [Batch(problem, rows, count) for rows, count in zip(cut, counts, strict=True)]
+
+
+def sizes(samples: int, micro_batches: int) -> list[int]:
+    """Return the sizes of the micro-batches of a batch, which differ by at most one sample.
+
+    >>> sizes(7, 3)
+    [3, 2, 2]
+    """
+    few, more = divmod(samples, micro_batches)
+    return [few + 1] * more + [few] * (micro_batches - more)
+
+
+def filled(counts: Sequence[int]) -> torch.Tensor:
+    """Return the samples of all micro-batches after each has been padded to the size of the first one.
+
+    Args:
+        counts: the number of samples of each micro-batch, the largest first.
+
+    Returns:
+        positions in the batch, int64.
+
+    >>> filled([3, 2, 2]).tolist()
+    [0, 1, 2, 3, 4, 0, 5, 6, 0]
+    """
+    parts = torch.arange(sum(counts)).split(list(counts))
+    return torch.cat([torch.cat([part, part.new_zeros(counts[0] - len(part))]) for part in parts])

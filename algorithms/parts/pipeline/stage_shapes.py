@@ -1,0 +1,59 @@
+"""The shapes of the activations that stages send to each other, whether or not their layers are split."""
+
+from collections.abc import Sequence
+from itertools import accumulate
+
+import torch
+
+from algorithms.parts.pipeline.stages import inputs_like
+from algorithms.parts.tensor_parallel.layers import LayerSplit
+from harness.errors import UserError
+from harness.problems.layered import Layered
+from harness.problems.outline import META, outlines
+
+
+class StageShapes:
+    """The shapes of the inputs and outputs of all stages.
+
+    Args:
+        sizes: the number of layers of each stage.
+        layers: how layers are split; None if they are not.
+        frozen: the number of stages before the first one with a trainable parameter. Their outputs need no gradient.
+        autocast: the dtype of `torch.autocast`; None without it.
+    """
+
+    def __init__(
+        self,
+        problem: Layered,
+        sizes: Sequence[int],
+        layers: LayerSplit | None = None,
+        frozen: int = 0,
+        autocast: str | None = None,
+    ) -> None:
+        self._problem, self._layers, self._frozen, self._autocast = problem, layers, frozen, autocast
+        self._ends = list(accumulate(sizes))
+
+    def __call__(self, samples: int) -> list[torch.Tensor]:
+        """Return a tensor on the device "meta" for the input of each stage, and one for the output of the last stage.
+
+        Args:
+            samples: the number of samples that go through the stages at once.
+        """
+        layers, tensors = outlines(self._problem, samples, self._autocast), [inputs_like(self._problem, samples, META)]
+        for stage, end in enumerate(self._ends):
+            full = torch.empty(layers[end - 1].shape, dtype=layers[end - 1].dtype, device=META)
+            local = full if self._layers is None else self._layers.local_output(end - 1, full)
+            tensors.append(local.requires_grad_(stage >= self._frozen and local.is_floating_point()))
+        return tensors
+
+
+def sendable(outputs: torch.Tensor, expected: torch.Tensor) -> torch.Tensor:
+    """Return a stage's outputs as the next stage expects them. Autocast's dtypes may differ between devices.
+
+    Raises:
+        UserError: if they have another shape.
+    """
+    if outputs.shape != expected.shape:
+        shapes = f"a pipeline stage returned shape {tuple(outputs.shape)}, and the next expects {tuple(expected.shape)}"
+        raise UserError(f"{shapes}: pad all samples to one shape, or use algorithm=fsdp")
+    return (outputs if outputs.dtype == expected.dtype else outputs.to(expected.dtype)).contiguous()

@@ -1,0 +1,167 @@
+"""The stages of a pipeline: successive parts of a chain of layers, each on one worker.
+
+A chain is cut between units. A unit is a layer with parameters and the layers without any that follow it, such as an
+activation. So every stage has parameters, and may change in place only what it has computed itself.
+"""
+
+from collections.abc import Iterable, Sequence
+from itertools import accumulate, pairwise
+
+import torch
+import torch.distributed as dist
+from torch import nn
+
+from algorithms.parts.pipeline.balance import cut, parameters, seconds
+from harness.core.worker import Worker
+from harness.errors import Unfit, UserError, require
+from harness.problems.base import Problem
+from harness.problems.chain import chain_of, is_chain
+from harness.problems.layered import Layered
+from harness.problems.outline import outlines, shapes_of
+from harness.problems.trial_model import cached_on_problem
+
+
+def check_layered(problem: Problem) -> Layered:
+    """Return the problem, if its model is a chain of layers.
+
+    Raises:
+        Unfit: if it is not.
+    """
+    if not isinstance(problem, Layered) or not most_stages(problem):
+        kinds = "an nn.Sequential, or a Hugging Face decoder of the Llama or GPT-2 kind"
+        raise Unfit(f"a pipeline cuts a chain of layers ({kinds}), and this model is not one; algorithm=fsdp takes any")
+    return problem
+
+
+def check_costs(problem: Problem, balance: str) -> None:
+    """Refuse to balance stages by measured times if the model has fake tensors.
+
+    Raises:
+        UserError: naming the other ways to balance them.
+    """
+    rule = "must be layers, blocks, parameters or flops for a problem with fake tensors"
+    require(balance != "measured" or not problem.is_fake, "algorithm.balance", rule, balance)
+
+
+def check_stages(problem: Problem, num_workers: int, stages_per_worker: int, field: str) -> None:
+    """Refuse more stages than the model has layers with parameters.
+
+    Args:
+        field: the setting that says how many workers have stages.
+
+    Raises:
+        UserError: naming the largest number of workers, and a deeper model.
+    """
+    problem = check_layered(problem)
+    layers = most_stages(problem)
+    most, needed = layers // stages_per_worker, num_workers * stages_per_worker
+    if needed > layers:
+        ways = [f"{field}={most}"] * (most > 0) + [problem.deepened(needed)] * bool(problem.deepened(needed))
+        if stages_per_worker > 1 and num_workers <= layers:
+            ways.append("algorithm/pipeline_schedule=one_f_one_b, of one stage a worker")
+        remedy = f"set {', or '.join(ways)}" if ways else "use a deeper model"
+        raise UserError(
+            f"{field}={num_workers} needs {needed} layers with parameters, {stages_per_worker} a worker, and the model "
+            f"has {layers}: {remedy}"
+        )
+
+
+@cached_on_problem
+def most_stages(problem: Problem) -> int:
+    """Return the largest number of stages into which the model can be cut; 0 if it is not a chain."""
+    return len(units(chain_of(model))) if isinstance(problem, Layered) and is_chain(model := shapes_of(problem)) else 0
+
+
+def units(model: nn.Sequential) -> list[nn.Sequential]:
+    """Return the units that no stage boundary splits: a layer with parameters, and the layers after it that have none.
+
+    `nn.Flatten` begins the next unit: torch does not allow a stage to return a view, which could be overwritten.
+
+    >>> [len(unit) for unit in units(nn.Sequential(nn.Linear(2, 2), nn.ReLU(), nn.Flatten(), nn.Linear(2, 1)))]
+    [2, 2]
+    """
+    layers = [*model]  # children() would leave out a module that occurs twice
+    own = [index for index, layer in enumerate(layers) if parameters(layer)]
+    begins = [0]
+    for before, index in pairwise(own):
+        flat = [between for between in range(before + 1, index) if isinstance(layers[between], nn.Flatten)]
+        begins.append((flat or [index])[0])
+    return [nn.Sequential(*layers[begin:end]) for begin, end in pairwise([*begins, len(layers)])]
+
+
+def split(model: nn.Sequential, num_stages: int, costs: Sequence[float]) -> list[nn.Sequential]:
+    """Return the stages of a model, whose parameters are those of the model.
+
+    Args:
+        costs: the cost of each unit of the model.
+    """
+    parts = units(model)
+    return [chain(parts[index] for index in part) for part in cut(costs, num_stages)]
+
+
+def chain(parts: Iterable[nn.Sequential]) -> nn.Sequential:
+    """Concatenate several `nn.Sequential`s into one."""
+    return nn.Sequential(*[layer for part in parts for layer in part])
+
+
+def costs_of(model: nn.Sequential, balance: str, problem: Layered, samples: int, worker: Worker) -> list[float]:
+    """Return the cost of each unit of a model, the same on all workers. Measuring is part of the run's time.
+
+    Args:
+        balance: the cost by which stages are balanced, see balance.py.
+        samples: the number of samples that go through the model at once.
+    """
+    if balance == "measured":
+        return _measured(units(model), inputs_like(problem, samples, worker.device), worker)
+    with worker.clock.paused():
+        return counted(units(model), balance, problem, samples)
+
+
+def counted(parts: Sequence[nn.Sequential], balance: str, problem: Layered, samples: int) -> list[float]:
+    """Return the cost of each unit, for every `balance` except "measured"."""
+    if balance == "layers":
+        return [1.0] * len(parts)
+    if balance == "blocks":
+        return [0.25 if index in (0, len(parts) - 1) else 1.0 for index in range(len(parts))]
+    if balance == "parameters":
+        return [float(parameters(part)) for part in parts]
+    of_layers = iter(outlines(problem, samples))
+    return [sum(next(of_layers).flops for _ in part) for part in parts]
+
+
+def _measured(parts: Sequence[nn.Module], inputs: torch.Tensor, worker: Worker) -> list[float]:
+    """Return the seconds of each part, which rank 0 measures and sends to the others."""
+
+    def read_clock() -> float:
+        worker.timing.synchronize()
+        return worker.timing.read_clock()
+
+    costs = torch.zeros(len(parts), dtype=torch.float64, device=worker.device)
+    if worker.rank == 0:
+        costs.copy_(torch.tensor(seconds(parts, inputs, read_clock)))
+    dist.broadcast(costs, 0)
+    return costs.tolist()
+
+
+def inputs_like(problem: Layered, samples: int, device: torch.device) -> torch.Tensor:
+    """Return zeros with the shape and dtype of the first layer's inputs."""
+    shape, dtype = problem.layout(torch.zeros(samples, dtype=torch.int32))[0]
+    return torch.zeros(shape, dtype=dtype, device=device)
+
+
+def holders(stages: Sequence[nn.Module]) -> dict[torch.Tensor, list[int]]:
+    """Return the numbers of the stages that have each parameter and buffer."""
+    found: dict[torch.Tensor, list[int]] = {}
+    for number, stage in enumerate(stages):
+        for tensor in (*stage.parameters(), *stage.buffers()):
+            found.setdefault(tensor, []).append(number)
+    return found
+
+
+def overwrite_inputs(problem: Layered, parts: Sequence[nn.Sequential]) -> list[bool]:
+    """Return for each part whether it needs a copy of its input, since autograd forbids in-place changes of a leaf."""
+    if problem.is_fake:
+        return [False] * len(parts)
+    layers, ends = outlines(problem, 2), [0, *accumulate(map(len, parts))]
+    # Any layer counts: those before it may return their input, or a view of it.
+    return [any(layer.in_place for layer in layers[begin:end]) for begin, end in pairwise(ends)]

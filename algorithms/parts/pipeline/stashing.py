@@ -1,0 +1,181 @@
+"""A stage whose weights change while batches are in flight, and its messages (`pipedream.py`).
+
+Each batch keeps a copy of the weights that it went forward with, for its backward pass. The stage receives the inputs
+of a batch while it works on the one before. It begins to receive a gradient only when it has to wait for it.
+"""
+
+from collections import deque
+from contextlib import nullcontext
+from dataclasses import dataclass
+
+import torch
+from torch import nn
+
+from algorithms.flat import flatten_
+from algorithms.parts.pipeline.held_stages import HeldStages
+from algorithms.parts.pipeline.neighbors import Message, Neighbors
+from algorithms.parts.pipeline.stage_shapes import sendable
+from algorithms.parts.split_models.shared_batches import BatchReader
+from algorithms.parts.step.gradient import Block
+from harness.core.worker import Worker
+from harness.problems.batch import Samples
+from harness.problems.layered import Layered
+from harness.state.parameters import trainable
+
+
+class Stashed:
+    """A copy of a stage's trainable weights, with which a batch goes forward. Buffers and frozen weights are shared.
+
+    Args:
+        gradient: the gradient of the stage. All copies add to it, since only one goes backward at a time.
+    """
+
+    def __init__(self, stage: nn.Module, gradient: torch.Tensor) -> None:
+        copies = {each: nn.Parameter(each.detach()) for each in trainable(stage).values()}
+        self.weights, _ = flatten_(nn.ParameterList(copies.values()), gradient=gradient)
+        for original, copy in copies.items():
+            if original.grad is not None:
+                copy.grad = original.grad  # whose version counter shows that the parameter was used
+        slots = [(module._parameters, *item) for module in stage.modules() for item in module._parameters.items()]
+        self._stage, self._slots = (
+            stage,
+            [(table, key, each, copies[each]) for table, key, each in slots if each in copies],
+        )
+
+    def stage(self, inputs: torch.Tensor) -> torch.Tensor:
+        """Return the stage's outputs with these weights. `torch.func.functional_call` does that with more overhead."""
+        for table, key, _, copy in self._slots:
+            table[key] = copy
+        outputs = self._stage(inputs)
+        for table, key, original, _ in self._slots:
+            table[key] = original
+        return outputs
+
+
+@dataclass
+class InFlight:
+    """A batch in flight.
+
+    Args:
+        learning_rate: the learning rate of the step along its gradient.
+        arrival: the message with its inputs from the stage before; None at the first stage.
+    """
+
+    samples: Samples
+    learning_rate: float
+    arrival: Message | None
+    version: int = 0  # the number of steps that led to the weights it goes through
+    stashed: Stashed | None = None
+    outputs: torch.Tensor | None = None  # the loss, at the last stage
+    answer: Message | None = None  # the receive of the outputs' gradient, once it has started
+
+
+class StashingStage:
+    """A worker's stage.
+
+    Args:
+        held: what the worker holds of the model, which is one stage.
+        gradient: the gradient of the stage's weights. Backward passes add to it.
+        autocasting: returns the context in which forward passes run.
+
+    Attributes:
+        depth: the number of batches that are in flight once the pipeline is full.
+    """
+
+    def __init__(
+        self,
+        problem: Layered,
+        held: HeldStages,
+        gradient: torch.Tensor,
+        worker: Worker,
+        autocasting: Block = nullcontext,
+    ) -> None:
+        self._autocasting, self._read = autocasting, BatchReader(problem, worker, 0 if worker.num_workers > 1 else None)
+        self._problem, self._held, self._worker = problem, held, worker
+        self._is_first, self._is_last = worker.rank == 0, worker.rank == worker.num_workers - 1
+        self.depth = worker.num_workers - worker.rank
+        self._free = deque(Stashed(held.stages[worker.rank], gradient) for _ in range(self.depth))
+        self._shapes: dict[int, list[torch.Tensor]] = {}  # by samples of a batch: the last one may be smaller
+        self._in_flight: deque[InFlight] = deque()
+        self._neighbors = Neighbors(worker.memory.on_gpu)
+        self._sent: deque[Message] = deque()
+        self._arrival: Message | None = None  # the receive of the next batch's inputs
+
+    def expect(self, samples: Samples, learning_rate: float) -> InFlight:
+        """Begin to receive the inputs of the next batch."""
+        if len(samples) not in self._shapes:
+            with self._worker.clock.paused():
+                self._shapes[len(samples)] = self._held.shapes(len(samples))
+        rank = self._worker.rank
+        self._arrival = None if self._is_first else self._receive(len(samples), rank, rank - 1)
+        return InFlight(samples, learning_rate, self._arrival)
+
+    def await_next(self) -> None:
+        """Wait for the inputs of the next batch, before the model is observed.
+
+        Observing a model synchronizes the device. That would deadlock if the device still waited for inputs which
+        depend on this host's later work.
+        """
+        if self._arrival is not None:
+            self._arrival.wait()
+
+    def forward(self, batch: InFlight, weights: torch.Tensor, steps: int) -> None:
+        """Let a batch go forward through the newest weights.
+
+        Args:
+            weights: the newest weights, shape (parameters,).
+            steps: the number of steps that led to them.
+        """
+        stashed = batch.stashed = self._free.popleft()
+        self._in_flight.append(batch)
+        if not self._free:  # the oldest batch goes backward next
+            self._expect_gradient(self._in_flight[0])
+        stashed.weights.copy_(weights)
+        batch.version, rank = steps, self._worker.rank
+        rows = self._read(batch.samples) if self._is_first or self._is_last else ()
+        shapes = self._shapes[len(batch.samples)]
+        inputs = rows[0] if batch.arrival is None else batch.arrival.wait().requires_grad_(shapes[rank].requires_grad)
+        with self._autocasting():
+            outputs = stashed.stage(inputs)
+            if self._is_last:
+                batch.outputs = self._problem.objective(outputs, rows[1])
+                return
+        batch.outputs = sendable(outputs, shapes[rank + 1])
+        self._send(batch.outputs.detach(), rank + 1)
+
+    def _expect_gradient(self, batch: InFlight) -> None:
+        """Begin to receive the gradient of a batch's outputs: gloo sends it only to a stage that expects it."""
+        needed = self._shapes[len(batch.samples)][self._worker.rank + 1].requires_grad
+        if needed and batch.answer is None and not self._is_last:
+            batch.answer = self._receive(len(batch.samples), self._worker.rank + 1, self._worker.rank + 1)
+
+    def backward(self, batch: InFlight) -> None:
+        """Let the oldest batch go backward through the weights that it went forward with."""
+        assert batch.outputs is not None and batch.stashed is not None
+        rank = self._worker.rank
+        self._expect_gradient(self._in_flight.popleft())
+        gradient = None if batch.answer is None else batch.answer.wait()
+        if batch.outputs.requires_grad:
+            batch.outputs.backward(gradient)
+        if batch.arrival is not None and (inputs := batch.arrival.tensor).requires_grad:
+            if inputs.grad is None:
+                self._held.no_input_gradient(rank)
+            self._send(torch.zeros_like(inputs) if inputs.grad is None else inputs.grad, rank - 1)
+        self._free.append(batch.stashed)
+
+    def close(self) -> None:
+        """Wait until all messages have been sent."""
+        while self._sent:
+            self._sent.popleft().wait()
+
+    def _receive(self, samples: int, boundary: int, source: int) -> Message:
+        """Begin to receive the input of stage number `boundary`, or the gradient of that input."""
+        like = self._shapes[samples][boundary]
+        tensor = torch.empty(like.shape, dtype=like.dtype, device=self._worker.device)
+        return self._neighbors.receive(tensor, source)
+
+    def _send(self, tensor: torch.Tensor, target: int) -> None:
+        tensor = tensor.contiguous()
+        self._sent.append(self._neighbors.send(tensor, target))
+        while len(self._sent) > 2 * self._worker.num_workers:  # sent by now: free their memory
+            self._sent.popleft().wait()

@@ -1,0 +1,120 @@
+"""The server of a hyperparameter search, which assigns jobs to workers and keeps the weights of all trials."""
+
+import math
+from collections.abc import Callable
+
+import torch
+import torch.distributed as dist
+
+from algorithms.parts.search.strategies import Job, Jobs
+from algorithms.parts.servers.correspondence import Correspondence
+from harness.core.worker import Worker
+from harness.state.stateful import Stateful
+
+STOP = (-1, 0, 0)
+WEIGHTS = 1  # tag of a trained model, which is received concurrently with other workers' results
+
+
+class SearchServer(Stateful):
+    """Gives trials to workers, and keeps their results and the best model.
+
+    Args:
+        initial: the state of a new trial, as a message.
+        load: gives this rank's model the buffers of a state, and returns its flat weights.
+    """
+
+    stateful = ("_jobs", "_best", "_score", "_best_s", "_weights", "_samples", "_losses")
+
+    def __init__(
+        self,
+        worker: Worker,
+        jobs: Jobs,
+        initial: torch.Tensor,
+        load: Callable[[torch.Tensor], torch.Tensor] = lambda state: state,
+    ) -> None:
+        self._worker, self._jobs, self._load = worker, jobs, load
+        self._workers = Correspondence(worker, torch.zeros(2, dtype=torch.float64))
+        self._running: dict[int, tuple[Job, torch.Tensor, dist.Work | None]] = {}  # by worker, with its receive buffer
+        self._waiting: list[int] = []
+        self._best, self._score, self._best_s = initial, (math.inf, 0), 0.0
+        self._weights: dict[int, torch.Tensor] = {}  # by trial
+        self._samples: dict[int, int] = {}
+        self._losses: dict[int, float] = {}
+
+    def run(self, settings: Callable[[int], dict[str, float]]) -> None:
+        """Serve until all workers have left, then record the results.
+
+        Args:
+            settings: returns the searched settings of a trial, by name, given its number.
+        """
+        self._worker.state.track(search=self)
+        for _ in self._worker.state.intervals():
+            for _ in range(self._worker.num_workers):
+                self._workers.expect()
+            while self._workers.expected:
+                source, result = self._workers.receive()
+                if source in self._running:
+                    self._record(*self._running.pop(source), *result.tolist())
+                    self._publish(settings)
+                self._waiting.append(source)
+                self._give_out()
+            self._workers.close()
+        self._conclude(settings)
+
+    def _record(self, job: Job, weights: torch.Tensor, work: dist.Work | None, loss: float, steps: float) -> None:
+        """Record the result of a job. If it is the best one so far, its model becomes the model of the run."""
+        assert work is not None  # None only for a rank outside the group
+        work.wait()
+        self._weights[job.trial] = weights
+        self._samples[job.trial], self._losses[job.trial] = job.end, loss
+        self._jobs.report(job, loss)
+        if math.isfinite(loss) and (loss, job.trial) < self._score:
+            self._best, self._score, self._best_s = (
+                weights,
+                (loss, job.trial),
+                self._worker.state.start_s + self._worker.clock.now(),
+            )
+        self._worker.observe(self._load(self._best), job.end - job.begin, int(steps))
+
+    def _give_out(self) -> None:
+        """Send jobs to waiting workers as long as there are any, and tell them to stop when the search is over.
+
+        Before a checkpoint they stop too.
+        """
+        while self._waiting:
+            stops = self._jobs.over or self._worker.state.is_due()
+            if (job := None if stops else self._jobs.next()) is None and not stops:
+                return
+            worker = self._waiting.pop(0)
+            if job is None:
+                self._workers.send(worker, torch.tensor(STOP))
+                continue
+            model = torch.empty_like(self._best)
+            self._running[worker] = job, model, dist.irecv(model, worker, tag=WEIGHTS)
+            self._workers.send(worker, torch.tensor([job.trial, job.begin, job.end]))
+            if job.begin:
+                self._workers.send(worker, self._weights[job.trial])
+            self._workers.expect()
+
+    def _publish(self, settings: Callable[[int], dict[str, float]]) -> None:
+        """Publish the results so far. This happens less often as trials accumulate, since it writes all of them."""
+        if len(self._losses) % max(1, len(self._losses) // 16) == 0:
+            self._conclude(settings)
+            self._worker.progress.publish()
+
+    def _conclude(self, settings: Callable[[int], dict[str, float]]) -> None:
+        conclude, (loss, best) = self._worker.conclude, self._score
+        conclude("search/trials", len(self._losses))
+        conclude("search/diverged", sum(not math.isfinite(each) for each in self._losses.values()))
+        conclude("search/results", [self._result(trial, settings(trial)) for trial in sorted(self._losses)])
+        if math.isfinite(loss):
+            conclude("search/best_trial", best)
+            conclude("search/best_loss", loss)
+            conclude("search/best_time_s", self._best_s)
+            for name, value in settings(best).items():
+                conclude(f"search/best_{name}", value)
+
+    def _result(self, trial: int, settings: dict[str, float]) -> dict[str, float]:
+        loss = self._losses[trial]
+        found = {"trial": trial, "samples": self._samples[trial], **settings}
+        return found | ({"validation_loss": loss} if math.isfinite(loss) else {})

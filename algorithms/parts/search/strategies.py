@@ -1,0 +1,167 @@
+"""Decides which trial of a search is trained next, and how far, without knowing workers, clocks or models.
+
+    Rungs    n trials share the budget of a rung equally; the best 1 / eta of them share that of the next, equally large
+             one, and so on (successive halving; Jamieson and Talwalkar, AISTATS 2016, Algorithm 1, with any eta for
+             their 2). One rung alone is grid or random search.
+    Asha     a worker that is free takes a trial among the best 1 / eta of the highest rung in which one has not been
+             promoted yet, or else begins a new one (Li et al., MLSys 2020, Algorithm 2, with s = 0)
+
+A trial whose loss is not finite is never promoted.
+"""
+
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from typing_extensions import override
+
+from harness.state.stateful import Stateful
+
+ROUNDING = 1e-9  # relative tolerance for floating-point error in the sizes of rungs
+
+
+@dataclass(frozen=True)
+class Job:
+    """A part of one trial's training.
+
+    Args:
+        trial: the number of the trial, from 0.
+        begin: the number of samples that the trial has been trained with before.
+        end: the number of samples that it will have been trained with.
+    """
+
+    trial: int
+    begin: int
+    end: int
+
+
+class Jobs(Stateful, ABC):
+    """The jobs of a search, each of which trains one trial further."""
+
+    @property
+    @abstractmethod
+    def over(self) -> bool:
+        """Whether there will be no more jobs, whatever is reported."""
+
+    @abstractmethod
+    def next(self) -> Job | None:
+        """Return the next job, or None if that depends on running jobs or there are no more."""
+
+    @abstractmethod
+    def report(self, job: Job, loss: float) -> None:
+        """Record the loss with which a job ended."""
+
+
+class Rungs(Jobs):
+    """Rungs with equal budgets, one after the other. All trials of a rung end before the next rung begins.
+
+    Args:
+        trials: n, the number of trials.
+        reduction: eta, >= 2; None for a single rung.
+        budget: the samples of all trials together.
+
+    Attributes:
+        sizes: the number of trials in each rung.
+    """
+
+    stateful = ("_budgets", "_reached", "_queue", "_losses", "_awaited")
+
+    def __init__(self, trials: int, reduction: int | None, budget: int) -> None:
+        self.sizes = [trials]
+        while reduction is not None and self.sizes[-1] > reduction:
+            self.sizes.append(-(-self.sizes[-1] // reduction))
+        self._budgets = _shares(budget, len(self.sizes))
+        self._reached = dict.fromkeys(range(trials), 0)
+        self._queue: list[tuple[int, int, int]] = []  # the fields of the jobs that wait, the next one last
+        self._losses: dict[int, float] = {}  # the losses in the current rung, by trial
+        self._awaited = 0
+        self._begin(range(trials))
+
+    @property
+    @override
+    def over(self) -> bool:
+        return not self._queue and not self._budgets
+
+    @override
+    def next(self) -> Job | None:
+        return Job(*self._queue.pop()) if self._queue else None
+
+    @override
+    def report(self, job: Job, loss: float) -> None:
+        self._losses[job.trial] = loss
+        if len(self._losses) == self._awaited and self._budgets:
+            self._begin(best(self._losses)[: self.sizes[len(self.sizes) - len(self._budgets)]])
+
+    def _begin(self, trials: Sequence[int]) -> None:
+        budget, self._awaited, self._losses = self._budgets.pop(0), len(trials), {}
+        if not trials:  # all have diverged
+            self._budgets.clear()
+        for trial, share in zip(trials, _shares(budget, len(trials)), strict=True):
+            self._queue.append((trial, self._reached[trial], self._reached[trial] + share))
+            self._reached[trial] += share
+        self._queue.reverse()
+
+
+class Asha(Jobs):
+    """Asynchronous successive halving.
+
+    Args:
+        least: r, the samples of a new trial, >= 1. The samples of every rung are rounded to an integer.
+        most: R, the samples of the longest trial, >= least.
+        reduction: eta, >= 2.
+        budget: the samples of all trials together. The last job may exceed it.
+    """
+
+    stateful = ("_losses", "_promoted", "_left", "_begun")
+
+    def __init__(self, least: float, most: float, reduction: int, budget: int) -> None:
+        self._ends, end = list[int](), least
+        while end <= most * (1 + ROUNDING):
+            self._ends.append(round(end))
+            end *= reduction
+        self._losses: list[dict[int, float]] = [{} for _ in self._ends]
+        self._promoted: list[set[int]] = [set() for _ in self._ends]
+        self._reduction, self._left, self._begun = reduction, budget, 0
+
+    @property
+    @override
+    def over(self) -> bool:
+        return self._left <= 0
+
+    @override
+    def next(self) -> Job | None:
+        if self.over:
+            return None
+        job = self._promotion() or self._new()
+        self._left -= job.end - job.begin
+        return job
+
+    @override
+    def report(self, job: Job, loss: float) -> None:
+        self._losses[self._ends.index(job.end)][job.trial] = loss
+
+    def _promotion(self) -> Job | None:
+        for rung in reversed(range(len(self._ends) - 1)):
+            for trial in best(self._losses[rung])[: len(self._losses[rung]) // self._reduction]:
+                if trial not in self._promoted[rung]:
+                    self._promoted[rung].add(trial)
+                    return Job(trial, self._ends[rung], self._ends[rung + 1])
+        return None
+
+    def _new(self) -> Job:
+        self._begun += 1
+        return Job(self._begun - 1, 0, self._ends[0])
+
+
+def best(losses: dict[int, float]) -> list[int]:
+    """Return the trials whose loss is finite, ordered by loss and then by number.
+
+    >>> best({0: 0.5, 1: float("nan"), 2: 0.1, 3: 0.5})
+    [2, 0, 3]
+    """
+    return sorted((trial for trial in losses if math.isfinite(losses[trial])), key=lambda trial: (losses[trial], trial))
+
+
+def _shares(amount: int, parts: int) -> list[int]:
+    return [amount * (part + 1) // parts - amount * part // parts for part in range(parts)]

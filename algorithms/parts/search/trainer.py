@@ -1,0 +1,76 @@
+"""One worker of a hyperparameter search: trains trials, and measures the validation loss that they are compared by."""
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import numpy as np
+import torch
+
+from algorithms.parts.optimizers.built_in import FlatOptimizer
+from algorithms.parts.servers.buffers import SentBuffers
+from algorithms.parts.step.flat_model import FlatModel
+from harness.core.worker import Worker
+from harness.problems.base import Problem
+from harness.state.random_streams import RandomStream
+
+if TYPE_CHECKING:
+    from algorithms.hyperparameter_search import HyperparameterSearch
+
+VALIDATED_AT_ONCE = 4096  # samples
+_ORDER, _HELD_OUT = 2_750_159, 6_291_469  # salts that separate these random streams from others of the same seed
+
+
+class Trainer:
+    """One worker's model, and the samples of all trials."""
+
+    def __init__(self, search: "HyperparameterSearch", worker: Worker, problem: Problem) -> None:
+        self._search, self._worker, self._problem = search, worker, problem
+        self._model = FlatModel(search, problem, problem.build_model(worker.device, worker.seed))
+        self.weights, self._buffers = self._model.weights, SentBuffers(self._model.module)
+        self._initial = self.state().clone()
+        samples = np.random.default_rng([worker.seed, _HELD_OUT]).permutation(problem.num_samples).astype(np.int32)
+        held_out = min(max(1, round(search.validation_fraction * len(samples))), len(samples) - 1)
+        self._validation, self._training = torch.from_numpy(samples[:held_out]), samples[held_out:]
+
+    def state(self) -> torch.Tensor:
+        """Return the weights and buffers as one message. Without buffers it is `weights` itself."""
+        return self._buffers.attach(self.weights)
+
+    def load(self, state: torch.Tensor) -> None:
+        """Continue from a `state`."""
+        if state is not self.weights:
+            self.weights.copy_(self._buffers.load(state, self.weights.dtype))
+
+    def run(self, trial: int, begin: int, end: int) -> tuple[float, int]:
+        """Train a trial from sample `begin` to `end`. Return the validation loss and the number of steps."""
+        if begin == 0:
+            self.load(self._initial)
+        optimizer, learning_rate, batch_size = self._search.of(self._search.settings(self._worker.seed, trial))
+        flat_optimizer, steps = FlatOptimizer(optimizer, self.weights, self._model.gradient, learning_rate), 0
+        with self._problem.traits.drawing_from(RandomStream(self._worker.seed, _ORDER, begin)):
+            for batch in self._batches(begin, end, batch_size):
+                self._model.backward(batch)
+                self._model.step(flat_optimizer)
+                steps += 1
+                self._worker.progress.advance(len(batch))
+            return self._loss(), steps
+
+    def _batches(self, begin: int, end: int, batch_size: int) -> Iterator[torch.Tensor]:
+        """Yield batches in a new order in every epoch, the same for all trials."""
+        size = len(self._training)
+        for epoch in range(begin // size, -(-end // size)):
+            order = np.random.default_rng([self._worker.seed, _ORDER, epoch]).permutation(self._training)
+            part = order[max(begin - epoch * size, 0) : end - epoch * size]
+            yield from self._worker.sampler.batches_of(torch.from_numpy(part), batch_size)
+
+    @torch.no_grad()
+    def _loss(self) -> float:
+        """Return the mean loss over the held-out samples, in eval mode."""
+        model, total = self._model.module, 0.0
+        modes = {module: module.training for module in model.modules()}
+        model.eval()
+        for batch in self._worker.sampler.batches_of(self._validation, VALIDATED_AT_ONCE):
+            total += float(self._problem.loss(model, batch)) * len(batch)
+        for module, training in modes.items():  # a model may keep some of its layers in eval mode
+            module.train(training)
+        return total / len(self._validation)

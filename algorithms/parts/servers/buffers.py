@@ -1,0 +1,70 @@
+"""Sends a model's buffers with its parameters, for algorithms whose server holds the model that is evaluated.
+
+A server runs no forward pass, so its BatchNorm statistics have to come from the workers. All buffers of the
+`state_dict` travel, uncompressed and in their own dtypes. Messages of a model without buffers are left as they are.
+"""
+
+import torch
+from torch import nn
+
+from algorithms.parts.compression.bits import split
+from harness.errors import UserError
+from harness.state.stateful import Stateful
+
+
+class SentBuffers(Stateful):
+    """Appends a model's buffers to messages, and loads or averages the buffers of received messages.
+
+    Attributes:
+        nbytes: the bytes that they add to a message.
+    """
+
+    stateful = ("_blended",)
+
+    def __init__(self, model: nn.Module) -> None:
+        saved = model.state_dict(keep_vars=True)
+        sent = {name: each for name, each in model.named_buffers() if name in saved and each.layout == torch.strided}
+        self._model, self._sizes = model if sent else nn.Module(), {name: each.nbytes for name, each in sent.items()}
+        self.nbytes = sum(self._sizes.values())
+        self._blended = [buffer.clone() for buffer in sent.values()]
+
+    def attach(self, message: torch.Tensor) -> torch.Tensor:
+        """Return the bytes of a vector followed by those of the model's buffers."""
+        if not self._sizes:
+            return message
+        return torch.cat([each.reshape(-1).view(torch.uint8) for each in (message, *self._buffers())])
+
+    def load(self, message: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
+        """Give the model the buffers of a message, and return the vector before them, which has this dtype."""
+        if not self._sizes:
+            return message
+        vector = self.blend(message, 1.0)
+        self.commit()
+        return vector.view(dtype)
+
+    def blend(self, message: torch.Tensor, weight: float) -> torch.Tensor:
+        """Move a running mean towards the buffers of a message by `weight`, and return the bytes before them.
+
+        Buffers of integers, such as counters, take the values of the message.
+        """
+        if not self._sizes:
+            return message
+        vector, attached = split(message, len(message) - self.nbytes)
+        for mean, data in zip(self._blended, attached.split([*self._sizes.values()]), strict=True):
+            values = data.clone().view(mean.dtype).view_as(mean)
+            if mean.is_floating_point() and weight < 1:
+                values = torch.where(mean.isfinite(), mean.lerp(values, weight), values)  # masks may hold -inf
+            mean.copy_(values)
+        return vector
+
+    def commit(self) -> None:
+        """Copy the running mean into the model's buffers."""
+        for buffer, mean in zip(self._buffers(), self._blended, strict=True):
+            buffer.copy_(mean)
+
+    def _buffers(self) -> list[torch.Tensor]:
+        buffers = [self._model.get_buffer(name).detach() for name in self._sizes]
+        for (name, size), buffer in zip(self._sizes.items(), buffers, strict=True):
+            if buffer.nbytes != size:
+                raise UserError(f"the buffer {name} has changed its size: register it with persistent=False")
+        return buffers

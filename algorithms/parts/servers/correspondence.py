@@ -1,0 +1,67 @@
+"""The messages of a server. It receives from any worker and answers without waiting, so that latencies overlap."""
+
+from collections import deque
+from collections.abc import Callable
+
+import torch
+import torch.distributed as dist
+
+from harness.core.worker import Worker
+
+
+class Correspondence:
+    """A server's non-blocking sends and receives, which are in flight to and from all workers at once.
+
+    Args:
+        like: a tensor like the messages of workers, which are all of one shape and dtype.
+    """
+
+    def __init__(self, worker: Worker, like: torch.Tensor) -> None:
+        self._worker, self._like = worker, like
+        self._spare: list[torch.Tensor] = []  # inboxes to be used again
+        self._last_inbox: torch.Tensor | None = None  # the inbox of the last message
+        self._coming: deque[tuple[torch.Tensor, Callable[[], int]]] = deque()
+        self._sent: dict[int, list[tuple[torch.Tensor, dist.Work | None]]] = {}  # perhaps in flight, by rank
+        self._arrived: list[tuple[torch.Tensor, dist.Work | None]] = []  # complete sends that still need `wait`
+
+    def expect(self) -> None:
+        """Begin to receive one more message, from any worker."""
+        self._settle()
+        inbox = self._spare.pop() if self._spare else torch.empty_like(self._like)
+        self._coming.append((inbox, self._worker.asynchronous.begin_receive(inbox)))
+
+    @property
+    def expected(self) -> int:
+        """The number of messages that are still to come."""
+        return len(self._coming)
+
+    def receive(self) -> tuple[int, torch.Tensor]:
+        """Wait for the next message from any worker. Earlier sends to that worker are complete by then.
+
+        Returns:
+            the rank of the sender, and the message. The next call overwrites the message.
+        """
+        if self._last_inbox is not None:
+            self._spare.append(self._last_inbox)
+        message, wait = self._coming.popleft()
+        self._last_inbox, source = message, wait()
+        self._arrived += self._sent.pop(source, [])
+        return source, message
+
+    def send(self, rank: int, message: torch.Tensor) -> None:
+        """Begin to send a message. The tensor must not change any more."""
+        self._sent.setdefault(rank, []).append((message, dist.isend(message, rank)))
+
+    def close(self) -> None:
+        """Wait until all messages have been sent."""
+        for sent in self._sent.values():
+            self._arrived += sent
+        self._sent = {}
+        self._settle()
+
+    def _settle(self) -> None:
+        """Free the messages that have arrived. It is called when no worker waits for an answer."""
+        for _, work in self._arrived:
+            assert work is not None  # None only for a rank outside the group
+            work.wait()
+        self._arrived = []

@@ -1,0 +1,286 @@
+"""How workers share a model: one for all, or replicas that are merged periodically.
+
+    shared              all workers on one model (Hogwild!, Niu et al., NIPS 2011)
+    replica_per_worker  every worker on its own: nothing is contended between two merges
+    replica_per_node    one for the workers of a socket: cache lines never cross sockets between two merges
+                        (DimmWitted, Zhang and Re, VLDB 2014, section 3.3: PerMachine, PerCore and PerNode)
+    hot_replica         every worker has its own replica of the hottest coordinates, the rest is shared
+
+A merge gives what the replica has learnt since its last one, its *delta*, to the common model, and takes the model:
+
+    delta_sum   w <- w + delta
+    average     w <- w + delta / replicas
+    ring        as delta_sum, but in turn: a token goes round the replicas, and a replica without it continues without
+                merging (HogWild++, Zhang, Hsieh, Akella, ICDM 2016, without its decay of old deltas)
+
+Samples count as processed once the common model has learnt of them, which is also the model that is observed.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Literal, get_args
+
+import torch
+from typing_extensions import override
+
+from algorithms.parts.shared_memory.precision import decode, encode
+from algorithms.parts.shared_memory.vector import SharedVector
+from harness.core.worker import Worker
+from harness.kernels.access import Access
+from harness.kernels.base import Model, SplitModel
+from harness.kernels.merge import merge
+from harness.state.stateful import Stateful
+
+Sharing = Literal["shared", "replica_per_worker", "replica_per_node", "hot_replica"]
+Merging = Literal["delta_sum", "average", "ring"]
+SHARING: tuple[str, ...] = get_args(Sharing)
+MERGES: tuple[str, ...] = get_args(Merging)
+
+
+def as_it_is(model: torch.Tensor) -> torch.Tensor:
+    """Return the model unchanged: the `restore` function of the default layout."""
+    return model
+
+
+class Replica(Stateful, ABC):
+    """The model that a worker works on.
+
+    Attributes:
+        model: the weights to which updates are applied.
+        access: how kernels apply them.
+        max_chunk: the most samples between two calls of `processed`; None for any number.
+        is_private: whether only this worker uses `model`, which is then on its device.
+    """
+
+    model: Model
+    access: Access
+    max_chunk: int | None = None
+    is_private = False
+
+    @abstractmethod
+    def processed(self, samples: int, updates: int = 1) -> None:
+        """Note that samples have been processed, and merge or observe the model if it is time."""
+
+    @abstractmethod
+    def whole(self) -> torch.Tensor:
+        """Return the common model, which is observed, shape (parameters,). It may share the model's memory."""
+
+    def merge(self) -> None:
+        """Merge now, whether or not it is this replica's turn."""
+
+    def finish(self) -> None:
+        """Merge a last time, whether or not it is this replica's turn."""
+
+    def vector(self, worker: Worker) -> SharedVector:
+        """Return the model for updates by torch, on a CPU or a GPU."""
+        assert isinstance(self.model, torch.Tensor)
+        return SharedVector(self.model, worker.device, None if self.is_private else worker.memory.host)
+
+    @contextmanager
+    def locked(self, worker: Worker) -> Iterator[None]:
+        """Hold the lock that the settings ask for while torch updates the model in this block."""
+        if self.access.locking == "none":
+            yield
+        else:
+            with worker.lock("model"):
+                yield
+
+
+class Alone(Replica):
+    """A model that a single worker uses, without sharing."""
+
+    is_private = True
+
+    def __init__(self, worker: Worker, weights: torch.Tensor) -> None:
+        self.model: torch.Tensor = weights
+        self.access = Access()
+        self._worker = worker
+
+    @override
+    def whole(self) -> torch.Tensor:
+        return self.model
+
+    @override
+    def processed(self, samples: int, updates: int = 1) -> None:
+        self._worker.observe(self.model, samples, updates)
+
+
+class Shared(Replica):
+    """One model for all workers.
+
+    Args:
+        weights: the initial weights in their memory layout, shape (parameters,).
+        precision: the dtype in which it is stored, one of `PRECISIONS`.
+        restore: gives the weights in the problem's order.
+    """
+
+    def __init__(
+        self,
+        worker: Worker,
+        weights: torch.Tensor,
+        access: Access,
+        precision: str,
+        restore: Callable[[torch.Tensor], torch.Tensor] = as_it_is,
+    ) -> None:
+        self.model: torch.Tensor = worker.memory.shared("model", encode(weights, precision, access.quantum))
+        self.access = access
+        self._worker, self._precision, self._restore = worker, precision, restore
+        self.stateful = ("model",) if worker.rank == 0 else ()
+
+    @override
+    def processed(self, samples: int, updates: int = 1) -> None:
+        self._worker.observe(self.whole, samples, updates)
+
+    @override
+    def whole(self) -> torch.Tensor:
+        return self._restore(decode(self.model, self._precision, self.access.quantum))
+
+
+class Merged(Replica):
+    """A replica that is merged into a common model.
+
+    Args:
+        weights: the initial weights in their memory layout, shape (parameters,).
+        member: the replica's number, 0 .. members - 1; the worker's own, or its node's.
+        rule: how replicas are merged, one of `MERGES`.
+        every: the samples of this worker between two merges.
+        part: the name of the part of the model that is replicated.
+        whole: returns the whole model; None if all of it is replicated.
+        restore: returns the whole model in the problem's order.
+    """
+
+    def __init__(
+        self,
+        worker: Worker,
+        weights: torch.Tensor,
+        access: Access,
+        member: int,
+        members: int,
+        rule: str,
+        every: int,
+        part: str = "model",
+        whole: Callable[[], torch.Tensor] | None = None,
+        restore: Callable[[torch.Tensor], torch.Tensor] = as_it_is,
+    ) -> None:
+        self.common = worker.memory.shared(part, weights)
+        self.model: torch.Tensor = _of_member(worker, f"{part} of replica", weights, member, members)
+        self.access, self.max_chunk, self.is_private = access, every, members == worker.num_workers
+        self._worker, self._member, self._members, self._rule, self._every = worker, member, members, rule, every
+        self._known = _of_member(worker, f"{part} known to replica", weights, member, members)
+        self._turn = worker.memory.shared("turn", torch.zeros((), dtype=torch.int64))
+        self._workers = worker.memory.shared("workers of replicas", torch.zeros(members, dtype=torch.int64))
+        with worker.lock("merge"):
+            self._workers[member] += 1
+        worker.barrier()
+        self._whole, self._restore = whole or (lambda: self.common), restore
+        self._samples = self._updates = 0
+        self.stateful = ("model", "_known", "_samples", "_updates", *(("common", "_turn") if worker.rank == 0 else ()))
+        with worker.clock.paused():
+            none = self.common[:0]
+            merge(none, none, none, 1.0)  # compile it now, because compiling is not timed
+
+    @override
+    def processed(self, samples: int, updates: int = 1) -> None:
+        self._samples, self._updates = self._samples + samples, self._updates + updates
+        if self._samples >= self._every:
+            with self._worker.lock("merge"):
+                if self._rule == "ring" and int(self._turn) != self._member:
+                    return
+                self._merge()
+            self._observe()
+
+    @override
+    def whole(self) -> torch.Tensor:
+        return self._restore(self._whole())
+
+    @override
+    def merge(self) -> None:
+        with self._worker.lock("merge"):
+            self._merge()
+        self._observe()
+
+    @override
+    def finish(self) -> None:
+        with self._worker.lock("merge"):
+            self._merge()
+            self._workers[self._member] -= 1
+            self._pass_on()
+        self._observe()
+
+    def _merge(self) -> None:
+        share = 1 / self._members if self._rule == "average" else 1.0
+        if self.is_private and (host := self._worker.memory.host) is not None:
+            host.add(self.common, self.model - self._known, share)
+            host.read(self._known, self.common)
+            self.model.copy_(self._known)
+        else:
+            self._worker.memory.merge(self.model, self._known, self.common, share)
+        self._pass_on()
+
+    def _pass_on(self) -> None:
+        """Give the token to the next replica that a worker still uses."""
+        if self._rule == "ring" and int(self._turn) == self._member:
+            round_trip = [(self._member + step) % self._members for step in range(1, self._members + 1)]
+            self._turn.fill_(next((member for member in round_trip if self._workers[member] > 0), self._member))
+
+    def _observe(self) -> None:
+        samples, updates, self._samples, self._updates = self._samples, self._updates, 0, 0
+        if samples:
+            self._worker.observe(self.whole, samples, updates)
+
+
+class HotReplica(Replica):
+    """A shared model whose most often updated coordinates are replicated on each worker.
+
+    Args:
+        weights: the initial weights in their memory layout, shape (parameters,).
+        hot: the offsets in memory of the parameters to replicate, int64, shape (K,).
+        restore: gives the weights in the problem's order.
+    """
+
+    def __init__(
+        self,
+        worker: Worker,
+        weights: torch.Tensor,
+        access: Access,
+        hot: torch.Tensor,
+        rule: str,
+        every: int,
+        restore: Callable[[torch.Tensor], torch.Tensor] = as_it_is,
+    ) -> None:
+        self._cold = worker.memory.shared("model", weights)
+        own = (worker, weights[hot], access, worker.rank, worker.num_workers, rule, every)
+        self._hot, self._places = Merged(*own, "hot coordinates", self._laid, restore), hot
+        self.max_chunk, self.stateful = every, ("_hot", "_cold") if worker.rank == 0 else ("_hot",)
+        slots = torch.full((len(weights),), -1, dtype=torch.int32)
+        slots[hot] = torch.arange(len(hot), dtype=torch.int32)
+        prefix = len(hot) if torch.equal(hot, torch.arange(len(hot))) else 0
+        self.model: SplitModel = SplitModel(self._cold, self._hot.model, slots, prefix)
+        self.access = access
+
+    @override
+    def processed(self, samples: int, updates: int = 1) -> None:
+        self._hot.processed(samples, updates)
+
+    @override
+    def merge(self) -> None:
+        self._hot.merge()
+
+    @override
+    def finish(self) -> None:
+        self._hot.finish()
+
+    @override
+    def whole(self) -> torch.Tensor:
+        return self._hot.whole()
+
+    def _laid(self) -> torch.Tensor:
+        return self._cold.index_copy(0, self._places, self._hot.common)
+
+
+def _of_member(worker: Worker, name: str, weights: torch.Tensor, member: int, members: int) -> torch.Tensor:
+    """Return a tensor for one replica: private to its worker, or shared by the workers of a node, in its memory."""
+    if members == worker.num_workers:
+        return weights.clone()
+    return [worker.memory.shared(f"{name} {node}", weights, node) for node in range(members)][member]

@@ -1,0 +1,70 @@
+"""Checks and warnings shared by all algorithms that shard or split a model."""
+
+import torch
+from torch import nn
+
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.split_models.trace import trace_of
+from harness.errors import UserError
+from harness.problems.base import Problem
+from harness.state.random_streams import forked_generators
+
+
+def check_splittable(problem: Problem) -> None:
+    """Refuse a model whose forward pass writes to a parameter, since the write would not reach all its copies."""
+    for name in (*problem.traits.rewritten, *trace_of(problem).changed_parameters):
+        fix = "make it a buffer, or use algorithm=ddp"
+        raise UserError(f"the forward pass changes the parameter {name}, which a split model would lose: {fix}")
+    problem.traits.refuse_constraints("a split model")
+
+
+def check_no_hooks(problem: Problem) -> None:
+    """Refuse a hook on a parameter's gradient, for algorithms that replace parameters by shards or copies."""
+    for name in problem.traits.hooked:
+        fix = "use algorithm=ddp, fsdp_plain or pipeline"
+        raise UserError(f"the parameter {name} has a hook on its gradient, which this algorithm would lose: {fix}")
+
+
+def check_param_dtype(problem: Problem, param_dtype: str | None) -> None:
+    """Refuse to gather the weights of a BatchNorm layer in another dtype than its statistics have."""
+    for name in trace_of(problem).changed_buffers:
+        if param_dtype not in (None, problem.dtype) and name.endswith("running_mean"):
+            fix = "set algorithm.param_dtype=null algorithm.autocast=bfloat16"
+            raise UserError(
+                f"algorithm.param_dtype={param_dtype} does not fit the {problem.dtype} buffer {name}: {fix}"
+            )
+
+
+def paths_differ(problem: Problem) -> bool:
+    """Return whether the parameters that get a gradient may depend on the batch, and so on the rank."""
+    return not problem.is_fake and bool(trace_of(problem).branches or problem.traits.unused)
+
+
+def notes_of_gathering(optimizer: Optimizer, num_shards: int) -> list[str]:
+    """Return a warning if the optimizer cannot update shards."""
+    cost = "each step gathers the gradients, and every worker keeps unsharded parameters and optimizer state"
+    return [f"algorithm/optimizer is not elementwise: {cost}"] * (num_shards > 1 and not optimizer.is_elementwise)
+
+
+def check_separable(optimizer: Optimizer, num_stages: int) -> None:
+    """Refuse, for a pipeline, an optimizer whose update of one parameter depends on the gradients of others."""
+    if (
+        num_stages > 1
+        and not optimizer.is_elementwise
+        and not torch.equal(*(_tried(optimizer, n) for n in (1e-3, 1e3)))
+    ):
+        raise UserError(
+            "algorithm/optimizer combines the gradients of several parameters, and a pipeline stage has only its own: "
+            "clip with algorithm.max_grad_norm, or use algorithm=fsdp"
+        )
+
+
+def _tried(optimizer: Optimizer, other_scale: float) -> torch.Tensor:
+    """Return a matrix after three steps together with another one, whose gradients have this scale."""
+    with forked_generators(0):
+        one, other = nn.Parameter(torch.randn(4, 4)), nn.Parameter(torch.randn(4, 4))
+        bound = optimizer.bind({"one": one, "other": other}, 0.1)
+        for _ in range(3):
+            one.grad, other.grad = torch.randn(4, 4), other_scale * torch.randn(4, 4)
+            bound.step(0.1)
+    return one.detach()

@@ -1,0 +1,136 @@
+"""The trainable parameters that a rank holds of a split model, and where they lie in the unsplit one."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+import torch
+import torch.distributed as dist
+from torch import nn
+
+from harness.core.worker import Worker
+from harness.state.parameters import trainable
+
+
+@dataclass(frozen=True)
+class DimShard:
+    """A rank's shard along one dimension, as `torch.chunk` cuts it: the last ranks may have less, or nothing.
+
+    Args:
+        length: the size of the unsharded dimension.
+        fused: the number of matrices that are concatenated along it, each of which is sharded by itself.
+    """
+
+    group: dist.ProcessGroup
+    dim: int
+    length: int
+    fused: int = 1
+
+    def take(self, full: torch.Tensor) -> torch.Tensor:
+        """Return this rank's shard of a tensor."""
+        return shard_along(full, self.dim, dist.get_rank(self.group), dist.get_world_size(self.group), self.fused)
+
+    def gather(self, shard: torch.Tensor) -> torch.Tensor:
+        """Return the unsharded tensor, by an all-gather."""
+        size, shard = dist.get_world_size(self.group), shard.movedim(self.dim, 0)
+        padded = shard.new_zeros(-(-self.length // size), *shard.shape[1:])
+        padded[: len(shard)] = shard
+        full = shard.new_empty(size * len(padded), *shard.shape[1:])
+        dist.all_gather_single(full, padded, self.group)
+        ordered = full.unflatten(0, (size, self.fused, -1)).transpose(0, 1).flatten(0, 2)
+        return ordered[: self.length].movedim(0, self.dim).contiguous()
+
+
+@dataclass(frozen=True)
+class FlatShard:
+    """A rank's range of the elements of a tensor with this shape."""
+
+    group: dist.ProcessGroup
+    shape: torch.Size
+    elements: slice
+
+    def take(self, full: torch.Tensor) -> torch.Tensor:
+        """Return this rank's elements of a tensor."""
+        return full.flatten()[self.elements]
+
+    def gather(self, shard: torch.Tensor) -> torch.Tensor:
+        """Return the unsharded tensor. This uses an all-reduce, because the shards differ in length."""
+        full = shard.new_full(self.shape, -0.0)  # keeps the mark of an unused parameter
+        self.take(full).copy_(shard)
+        dist.all_reduce(full, group=self.group)
+        return full
+
+
+@dataclass(eq=False)
+class LocalParameter:
+    """A trainable parameter, or a shard of it.
+
+    Args:
+        name: its name in the unsplit model.
+        shape: its shape there.
+        offset: the index of its first element in the unsplit flat model.
+        module: a module of this rank that has it as `attribute`. Sharding replaces the parameter, never the module.
+        shards: how it was sharded, in order.
+        tied_ranks: the global ranks of all pipeline stages that hold it, if there are several.
+    """
+
+    name: str
+    shape: torch.Size
+    offset: int
+    module: nn.Module
+    attribute: str
+    shards: list[DimShard | FlatShard] = field(default_factory=list)
+    tied_ranks: tuple[int, ...] = ()
+
+    @property
+    def tensor(self) -> nn.Parameter:
+        """The parameter that the module has now."""
+        return getattr(self.module, self.attribute)
+
+    def take(self, full: torch.Tensor) -> torch.Tensor:
+        """Return this rank's shard of a tensor in the parameter's unsplit shape."""
+        for shard in self.shards:
+            full = shard.take(full)
+        return full
+
+    def gather(self, local: torch.Tensor) -> torch.Tensor:
+        """Return a tensor in the parameter's unsplit shape, from the shards of all ranks."""
+        for shard in reversed(self.shards):
+            local = shard.gather(local)
+        return local
+
+
+def local_parameters(model: nn.Module, held: nn.Module | None = None) -> list[LocalParameter]:
+    """Return the trainable parameters of an unsplit model, or those in the modules of it that a rank holds."""
+    known, offset = {}, 0
+    for name, parameter in trainable(model).items():
+        known[parameter] = name, parameter.shape, offset
+        offset += parameter.numel()
+    return [
+        LocalParameter(*known.pop(parameter), module, attribute)
+        for module in (model if held is None else held).modules()
+        for attribute, parameter in module.named_parameters(recurse=False)
+        if parameter in known
+    ]
+
+
+def flat_indices(parameters: Sequence[LocalParameter]) -> torch.Tensor:
+    """Return the indices of a rank's elements in the unsplit flat model, int64."""
+    found = [each.take(torch.arange(each.shape.numel()).view(each.shape)) + each.offset for each in parameters]
+    return torch.cat([torch.arange(0), *(each.flatten() for each in found)])
+
+
+def observed_part(parameters: Sequence[LocalParameter], worker: Worker) -> torch.Tensor | None:
+    """Return the indices of a rank's shard for `worker.observe`; None with fake tensors. This is not timed."""
+    with worker.clock.paused():
+        return flat_indices(parameters) if worker.sees_values else None
+
+
+def shard_along(full: torch.Tensor, dim: int, rank: int, size: int, fused: int = 1) -> torch.Tensor:
+    """Return one of `size` shards along a dimension >= 0; see `DimShard`.
+
+    >>> shard_along(torch.arange(12), 0, rank=1, size=2, fused=3)
+    tensor([ 2,  3,  6,  7, 10, 11])
+    """
+    length = full.shape[dim] // fused
+    begin, end = (min(each * -(-length // size), length) for each in (rank, rank + 1))
+    return full.unflatten(dim, (fused, length)).narrow(dim + 1, begin, end - begin).flatten(dim, dim + 1)

@@ -1,0 +1,37 @@
+"""Batches and random streams of ranks that train on the same samples."""
+
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
+
+import torch
+
+from harness.core.worker import Worker
+from harness.problems.base import Problem
+from harness.problems.batch import Samples
+from harness.state.random_streams import RandomStream
+
+_AUGMENTATION = 5_551_212  # a salt that separates these random streams from others with the same seed
+
+
+class BatchReader:
+    """Reads batches so that all stages of a pipeline get the same augmented inputs and targets.
+
+    Args:
+        replica: the pipeline's coordinate on the data axis; None if one rank holds all stages.
+    """
+
+    def __init__(self, problem: Problem, worker: Worker, replica: int | None) -> None:
+        self._problem, self._device = problem, worker.device
+        self._stream = None if replica is None else RandomStream(worker.seed, _AUGMENTATION, replica)
+        if self._stream is not None:
+            worker.state.track(augmentation=self._stream)
+
+    def __call__(self, batch: Samples) -> Sequence[torch.Tensor]:
+        """Return the inputs and targets on the worker's device. Call it once for each batch."""
+        with self._problem.traits.drawing_from(self._stream) if self._stream else nullcontext():
+            return [rows.to(self._device) for rows in self._problem.rows_of(batch)]
+
+
+def stream_of_tensor_group(problem: Problem, worker: Worker, degree: int) -> AbstractContextManager[None]:
+    """Return a context in which a tensor-parallel group shares one random stream, so that replicas stay equal."""
+    return problem.traits.drawing_from(RandomStream.of_rank(worker.seed, worker.rank // degree))

@@ -1,0 +1,208 @@
+"""The optimizer step of a rank that holds a stage or shards of a model. All ranks together take the unsplit step.
+
+1. Stages that hold one tied parameter sum its gradient.
+2. Gradients are clipped by the norm over all ranks, in which a replicated element counts once.
+3. An elementwise optimizer updates the shards. Any other gets the unsharded parameters and their gathered gradients.
+
+The gradient of an unused parameter is -0.0 (`common/unused.py`), which survives all three.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from math import prod
+from typing import Any, NamedTuple, Protocol
+
+import torch
+import torch.distributed as dist
+from torch import nn
+
+from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.split_models.local_parameters import LocalParameter
+from algorithms.parts.step.gradient import clip_, squared_norm
+from harness.core.worker import Worker
+from harness.state.parameters import Slot
+from harness.state.stateful import load_
+
+_SMALL = 2**16  # tensors with fewer elements are concatenated, which is cheaper than a norm for each
+
+
+class Settings(Protocol):
+    """The settings of an algorithm that decide its optimizer step."""
+
+    @property
+    def learning_rate(self) -> float:
+        """The learning rate with which the optimizer is made."""
+
+    @property
+    def max_grad_norm(self) -> float | None:
+        """The norm to which gradients are clipped."""
+
+    @property
+    def optimizer(self) -> Optimizer:
+        """The optimizer."""
+
+
+class Groups(NamedTuple):
+    """The process groups across which one model is split; None where it is not."""
+
+    tensor: dist.ProcessGroup | None = None
+    shard: dist.ProcessGroup | None = None
+    pipeline: dist.ProcessGroup | None = None
+
+
+class SplitOptimizer:
+    """The optimizer of a rank's stages or shards, with tied parameters and clipping by the global norm.
+
+    Args:
+        weights: the local tensor of each parameter.
+        flat: if weights and gradients are views, their two flat vectors and the layout, for the fast path.
+
+    Attributes:
+        updated: the parameters that torch's optimizer has; none on the fast path.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        worker: Worker,
+        groups: Groups,
+        parameters: Sequence[LocalParameter],
+        weights: Sequence[torch.Tensor],
+        flat: tuple[torch.Tensor, torch.Tensor, Sequence[Slot]] | None = None,
+    ) -> None:
+        optimizer, self._max_norm = settings.optimizer, settings.max_grad_norm
+        self._worker, self._groups, self._parameters, self._weights = worker, groups, parameters, weights
+        self._tied = sorted((each.offset, index) for index, each in enumerate(parameters) if each.tied_ranks)
+        self._replicas = [_replicas(each, groups) for each in parameters]
+        self._gathers = not optimizer.is_elementwise and any(each.shards for each in parameters)
+        self._flat_gradient, self._flat_optimizer = flat[1] if flat else None, None
+        self.updated: dict[str, nn.Parameter] = {}
+        if flat and not self._gathers:
+            self._flat_optimizer = FlatOptimizer(optimizer, flat[0], flat[1], settings.learning_rate, flat[2])
+        else:
+            pairs = zip(parameters, self._gathered(weights), strict=True)
+            self.updated = {each.name: nn.Parameter(weight) for each, weight in pairs}
+        shapes = {each.name: each.shape for each in parameters}
+        self._bound = optimizer.bind(self.updated, settings.learning_rate, shapes)
+
+    @property
+    def state(self) -> Mapping[Any, Any]:
+        """The optimizer state, by parameter."""
+        return (self._flat_optimizer or self._bound).state
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return this rank's weights by name, and the optimizer state."""
+        optimizer = (self._flat_optimizer or self._bound).state_dict()
+        return {"weights": self._named_weights(), "optimizer": optimizer}
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        """Restore what `state_dict` has returned."""
+        if state["weights"].keys() != (weights := self._named_weights()).keys():
+            raise ValueError("this rank held other parameters")
+        for name, weight in weights.items():
+            load_(weight, state["weights"][name])
+        (self._flat_optimizer or self._bound).load_state_dict(state["optimizer"])
+
+    def step(self, learning_rate: float, gradients: Sequence[torch.Tensor], marked: Collection[str] = ()) -> None:
+        """Update the weights.
+
+        Args:
+            gradients: the gradient of each local tensor, averaged over data parallel ranks.
+            marked: the parameters that this rank has not used. They are skipped unless another rank has.
+        """
+        self.sum_tied_(gradients)
+        self.update(learning_rate, gradients, marked)
+
+    def sum_tied_(self, gradients: Sequence[torch.Tensor]) -> None:
+        """Do the first part of `step`: sum the gradients of parameters that several stages hold."""
+        for _, index in self._tied:
+            _sum_among_(gradients[index], self._parameters[index].tied_ranks)
+
+    def update(self, learning_rate: float, gradients: Sequence[torch.Tensor], marked: Collection[str]) -> None:
+        """Do the second part of `step`: clip the gradients, and update the weights."""
+        if self._max_norm is not None:
+            self._clip_(gradients, self._max_norm)
+        gradients = self._gathered(gradients)
+        if marked and self._worker.sees_values:
+            pairs = zip(self._parameters, gradients, strict=True)
+            marked = {each.name for each, gradient in pairs if each.name in marked and _is_marked(gradient)}
+        if self._flat_optimizer is not None:
+            self._flat_optimizer.step(learning_rate, marked)
+            return
+        for (name, parameter), gradient in zip(self.updated.items(), gradients, strict=True):
+            parameter.grad = None if name in marked else gradient
+        self._bound.step(learning_rate)
+        if self._gathers:
+            for each, weight in zip(self._parameters, self._weights, strict=True):
+                weight.copy_(each.take(self.updated[each.name].detach()))
+
+    def zero_grad(self) -> None:
+        """Free the gradients, and set a flat one to zero."""
+        self._bound.zero_grad()
+        if self._flat_gradient is not None:
+            self._flat_gradient.zero_()
+
+    def _named_weights(self) -> dict[str, torch.Tensor]:
+        gathered = {f"gathered {name}": each for name, each in self.updated.items() if self._gathers}
+        return {each.name: weight for each, weight in zip(self._parameters, self._weights, strict=True)} | gathered
+
+    def _gathered(self, tensors: Sequence[torch.Tensor]) -> Sequence[torch.Tensor]:
+        if not self._gathers:
+            return tensors
+        return [each.gather(tensor) for each, tensor in zip(self._parameters, tensors, strict=True)]
+
+    def _clip_(self, gradients: Sequence[torch.Tensor], max_norm: float) -> None:
+        merged = gradients if self._flat_gradient is None else [self._flat_gradient]
+        total = torch.zeros((), dtype=torch.float64, device=self._worker.device)
+        for gradient, weight in self._terms_of_norm(gradients):
+            total.add_(squared_norm(gradient), alpha=weight)
+        for group in self._groups:
+            if group is not None:
+                dist.all_reduce(total, group=group)
+        clip_(merged, max_norm, total.sqrt())
+
+    def _terms_of_norm(self, gradients: Sequence[torch.Tensor]) -> list[tuple[torch.Tensor, float]]:
+        """Return tensors, and the weights with which their squared norms count each element of the model once."""
+        terms = [(each, 1 / count) for each, count in zip(gradients, self._replicas, strict=True) if each.numel()]
+        if self._flat_gradient is None or not terms:
+            return terms
+        # Take the norm of the whole flat vector, and subtract what it overcounts of replicated parameters.
+        most, small = max(weight for _, weight in terms), defaultdict(list)
+        merged = [(self._flat_gradient, most)]
+        for gradient, weight in terms:
+            if weight < most and gradient.numel() < _SMALL:
+                small[weight - most].append(gradient.flatten())
+            elif weight < most:
+                merged.append((gradient, weight - most))
+        return merged + [(torch.cat(parts), weight) for weight, parts in small.items()]
+
+
+def world_group(worker: Worker) -> dist.ProcessGroup | None:
+    """Return the group of all workers; None for a single one."""
+    return dist.group.WORLD if worker.num_workers > 1 else None
+
+
+def _replicas(parameter: LocalParameter, groups: Groups) -> int:
+    """Return how many ranks of the groups hold each element of a parameter."""
+    in_stage = prod(dist.get_world_size(group) for group in (groups.tensor, groups.shard) if group is not None)
+    shards = prod(dist.get_world_size(shard.group) for shard in parameter.shards)
+    return in_stage // shards * max(1, len(parameter.tied_ranks))
+
+
+def _sum_among_(gradient: torch.Tensor, ranks: Sequence[int]) -> None:
+    """Sum a tensor over a few ranks that have no process group. All add in one order, so that their bits agree."""
+    if not gradient.numel():
+        return
+    terms = {rank: gradient if rank == dist.get_rank() else torch.empty_like(gradient) for rank in ranks}
+    peers = [rank for rank in ranks if rank != dist.get_rank()]
+    receives = [dist.P2POp(dist.irecv, terms[peer], peer) for peer in peers]
+    for work in dist.batch_isend_irecv(receives + [dist.P2POp(dist.isend, gradient, peer) for peer in peers]):
+        work.wait()
+    first, *others = terms.values()
+    for term in others:
+        first += term
+    gradient.copy_(first)
+
+
+def _is_marked(gradient: torch.Tensor) -> bool:
+    return bool(((gradient.real == 0) & gradient.real.signbit()).all())

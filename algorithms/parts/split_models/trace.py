@@ -1,0 +1,194 @@
+"""Records what a model's modules do in one forward pass, as far as it decides how the model can be split."""
+
+import copy
+import random
+from collections import Counter
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+import numpy as np
+import torch
+from torch import nn
+from torch.overrides import TorchFunctionMode
+from torch.utils.weak import WeakIdKeyDictionary
+from typing_extensions import override
+
+from harness.environment.torch_private import TorchDispatchMode, _disable_current_modes, tree_leaves
+from harness.problems.base import Problem
+from harness.problems.outline import shapes_of
+from harness.problems.trial_model import cached_on_problem, first_samples, trial_model
+from harness.state.buffers import ChangedBuffers
+
+Stack = tuple[str, ...]  # the names of the running modules, outermost first; empty in the problem's own code
+
+_READS = {"__array__", "__bool__", "__contains__", "__float__", "__index__", "__int__", "item", "numpy", "tolist"}
+_READS |= {"allclose", "equal", "is_nonzero"}
+
+
+@dataclass
+class Trace:
+    """The record of a forward pass. Modules, parameters and buffers have the names of the unsplit model.
+
+    Args:
+        called: the modules that ran, in order.
+        branches: where Python code read a tensor's values or drew a random number, so that ranks may take other paths.
+        readers: where each parameter was read.
+        layers: the children of the model that have each parameter.
+        uses: how many operators combined each parameter with activations.
+        leaky: the modules whose activations were used elsewhere without being returned, such as an auxiliary loss.
+        changed_buffers: the buffers that the pass changed.
+        changed_parameters: the parameters that it changed, as an embedding with `max_norm` does.
+        draws: the shapes of the random tensors that each module drew itself.
+    """
+
+    called: list[str] = field(default_factory=list)
+    branches: set[Stack] = field(default_factory=set)
+    readers: dict[str, set[Stack]] = field(default_factory=dict)
+    layers: dict[str, set[str]] = field(default_factory=dict)
+    uses: Counter[str] = field(default_factory=Counter)
+    leaky: set[str] = field(default_factory=set)
+    changed_buffers: list[str] = field(default_factory=list)
+    changed_parameters: list[str] = field(default_factory=list)
+    draws: dict[str, list[torch.Size]] = field(default_factory=dict)
+
+
+@cached_on_problem
+def trace_of(problem: Problem) -> Trace:
+    """Return the trace of a problem's loss. A fake `nn.Sequential` needs none: its layers cannot read values."""
+    if problem.is_fake and type(shapes_of(problem)) is nn.Sequential:
+        return Trace()
+    with trial_model(problem) as model:
+        assert problem.traits  # its pass loads the data, which must not count as branching here
+        return record(problem, model)
+
+
+def record(problem: Problem, model: nn.Module) -> Trace:
+    """Return the trace of the loss of a trial model."""
+    recorder, traced, samples = _Recorder(model), copy.copy(problem), first_samples(problem)
+    vars(traced)["gather"] = partial(recorder.gather, problem.gather)
+    buffers = None if problem.is_fake else ChangedBuffers(model, frozen_too=False)
+    versions = {name: each._version for name, each in model.named_parameters()}
+    with ExitStack() as hooks, _ValueReads(recorder.branch), recorder:
+        for name, module in model.named_modules():
+            hooks.enter_context(module.register_forward_pre_hook(partial(recorder.enter, name), prepend=True))
+            hooks.enter_context(module.register_forward_hook(recorder.leave))
+        traced.loss(model, samples)
+        recorder.check_generators()
+    trace = recorder.trace
+    trace.changed_buffers = list(buffers.copies()) if buffers else []
+    trace.changed_parameters = [name for name, each in model.named_parameters() if each._version != versions[name]]
+    return trace
+
+
+def tensors_in(tree: Any) -> list[torch.Tensor]:
+    """Return the tensors in nested tuples, lists and dicts."""
+    return [leaf for leaf in tree_leaves(tree) if isinstance(leaf, torch.Tensor)]
+
+
+class _ValueReads(TorchFunctionMode):
+    """Reports calls that read a tensor's values in Python, such as `item`."""
+
+    def __init__(self, report: Callable[[], None]) -> None:
+        super().__init__()
+        self._report = report
+
+    def __torch_function__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        if getattr(func, "__name__", "") in _READS:
+            self._report()
+        return func(*args, **(kwargs or {}))
+
+
+class _Recorder(TorchDispatchMode):
+    """Fills a trace from module hooks and operators."""
+
+    def __init__(self, model: nn.Module) -> None:
+        super().__init__()
+        self.trace, self._model, self._generators, self._gathering = Trace(), model, _python_states(), False
+        self._stack: Stack = ()
+        self._made_in = WeakIdKeyDictionary()  # the stack in which each activation may be used
+        self._sources = WeakIdKeyDictionary()  # for tensors computed from parameters alone: the names of these
+        self._names = {id(parameter): name for name, parameter in model.named_parameters()}
+        for name, parameter in model.named_parameters():
+            self._sources[parameter] = {name}
+        for name, parameter in model.named_parameters(remove_duplicate=False):
+            self.trace.layers.setdefault(self._names[id(parameter)], set()).add(name.partition(".")[0])
+
+    def enter(self, name: str, *_: Any) -> None:
+        self.check_generators()
+        self._stack += (name,)
+        self.trace.called.append(name)
+
+    def leave(self, module: nn.Module, inputs: Any, outputs: Any) -> None:
+        self.check_generators()
+        self._stack = self._stack[:-1]
+        for tensor in tensors_in(outputs):
+            self._made_in[tensor] = self._made_in.get(tensor, ())[: len(self._stack)]
+
+    def gather(self, gather: Callable[[torch.Tensor], Any], samples: torch.Tensor) -> Any:
+        self.check_generators()
+        self._gathering = True
+        rows = gather(samples)
+        self._gathering, self._generators = False, _python_states()
+        return rows
+
+    def check_generators(self) -> None:
+        before, self._generators = self._generators, _python_states()
+        if before != self._generators:
+            self.branch()
+
+    def branch(self) -> None:
+        if not self._gathering and not (self._stack and _only_builds_masks(self._model.get_submodule(self._stack[-1]))):
+            self.trace.branches.add(self._stack)
+
+    @classmethod
+    @override
+    def _should_skip_dynamo(cls) -> bool:
+        return False  # the inherited answer loads torch's compiler, which takes a second
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        state = _torch_state() if torch.Tag.nondeterministic_seeded in func.tags else None
+        result = func(*args, **(kwargs or {}))
+        inputs, outputs = tensors_in((args, kwargs)), tensors_in(result)
+        if self._gathering or not outputs:
+            return result
+        if state is not None and self._stack and state != _torch_state():
+            self.trace.draws.setdefault(self._stack[-1], []).append(outputs[0].shape)
+        by_integers = func is torch.ops.aten.index.Tensor and all(each.dtype != torch.bool for each in inputs[1:])
+        if torch.Tag.dynamic_output_shape in func.tags and not by_integers:
+            self.branch()  # the output's shape depends on values
+        self._follow(inputs, outputs)
+        return result
+
+    def _follow(self, inputs: list[torch.Tensor], outputs: list[torch.Tensor]) -> None:
+        for tensor in inputs:
+            if id(tensor) in self._names:
+                self.trace.readers.setdefault(self._names[id(tensor)], set()).add(self._stack)
+            elif tensor.requires_grad:
+                self.trace.leaky |= set(self._made_in.get(tensor, ())) - set(self._stack)
+        sources = {name for tensor in inputs for name in self._sources.get(tensor, ())}
+        has_activations = any(tensor not in self._sources for tensor in inputs)
+        if has_activations:
+            self.trace.uses.update(sources)
+        for tensor in outputs:
+            self._made_in.setdefault(tensor, self._stack)
+            if sources and not has_activations:
+                self._sources[tensor] = sources
+
+
+def _only_builds_masks(module: nn.Module) -> bool:
+    """Return whether this is code of transformers that reads values for masks and positions, and skips no block."""
+    around_blocks = hasattr(module, "base_model") or next(module.parameters(), None) is None
+    return type(module).__module__.startswith("transformers.") and around_blocks and not getattr(module, "layerdrop", 0)
+
+
+def _python_states() -> tuple[Any, ...]:
+    numpy: Any = np.random.get_state()
+    return random.getstate(), numpy[1].tobytes(), numpy[2:]
+
+
+def _torch_state() -> bytes:
+    with _disable_current_modes(), torch._C.DisableTorchFunction():
+        return torch.get_rng_state().numpy().tobytes()

@@ -1,0 +1,144 @@
+"""From a batch to its gradient: gradient accumulation, mixed precision and clipping, the same in every algorithm."""
+
+from abc import ABC
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import KW_ONLY, Field, dataclass
+from functools import partial
+from typing import Any, Literal
+
+import torch
+from torch import nn
+
+from algorithms.base import Algorithm
+from harness.core.contract.repeats import equal_passes
+from harness.problems.base import Problem
+from harness.problems.batch import Samples
+from harness.rules import Count, Positive, optional
+
+Block = Callable[[], AbstractContextManager[Any]]
+Loss = Callable[[Samples], torch.Tensor]
+
+
+@dataclass(frozen=True)
+class GradientAlgorithm(Algorithm, ABC):
+    """An algorithm whose workers compute gradients by autograd.
+
+    Args:
+        accumulate: the number of micro-batches that a worker's batch is split into, for gradient accumulation.
+        max_grad_norm: the global 2-norm to which the gradient of each optimizer step is clipped, as by
+            `torch.nn.utils.clip_grad_norm_`; None for no clipping.
+        autocast: the dtype of `torch.autocast` around forward passes and the loss; None for no mixed precision.
+    """
+
+    _: KW_ONLY
+    accumulate: Count = optional(1)
+    max_grad_norm: Positive | None = optional(None)
+    autocast: Literal["bfloat16"] | None = optional(None)
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        for name in {"accumulate", "max_grad_norm", "autocast"} & vars(cls).keys() & cls.__annotations__.keys():
+            if not isinstance(vars(cls)[name], Field):  # make it keyword-only, or it would precede required fields
+                setattr(cls, name, optional(vars(cls)[name]))
+
+    @property
+    def needs_autograd(self) -> bool:
+        """Whether a setting rules out native kernels, which neither clip nor mix precisions."""
+        return self.max_grad_norm is not None or self.autocast is not None
+
+    def autocasting(self, device: torch.device) -> AbstractContextManager[Any]:
+        """Return the autocast context for forward passes and the loss; without autocast, a null context."""
+        return nullcontext() if self.autocast is None else torch.autocast(device.type, getattr(torch, self.autocast))
+
+    def loss_of(self, problem: Problem, model: nn.Module) -> Loss:
+        """Return the function from a batch to the model's loss, under autocast if that is set."""
+        if self.autocast is None:
+            return partial(problem.loss, model)
+        device = next(model.parameters()).device
+
+        def loss(batch: Samples) -> torch.Tensor:
+            with self.autocasting(device):
+                return problem.loss(model, batch)
+
+        return loss
+
+    def micro_batches_of(self, problem: Problem, batch: Samples) -> int:
+        """Return the number of micro-batches of a batch. It is 0 for a last single sample that BatchNorm refuses."""
+        return min(self.accumulate, len(batch) // problem.traits.min_batch_size)
+
+
+def backward(
+    loss_of: Loss, batch: Samples, passes: int, before_last: Block = nullcontext, first_forward: Block = nullcontext
+) -> None:
+    """Run the forward and backward passes of a batch, and accumulate the gradient of its mean loss.
+
+    Args:
+        batch: sample indices, shape (samples,), or rows.
+        passes: the number of micro-batches, at most one for each sample. Only one at a time is held in memory.
+        before_last: returns a context manager for each micro-batch but the last, such as DDP's `no_sync`.
+        first_forward: returns a context manager for the first forward pass.
+    """
+    if passes == 1:
+        for whole in equal_passes([batch], loss_of):
+            with first_forward():
+                loss = loss_of(whole)
+            loss.backward()
+        return
+    micro_batches: Sequence[Samples] = batch.tensor_split(passes) if passes else ()
+    for micro_batch in equal_passes(micro_batches, loss_of, last_differs=before_last is not nullcontext):
+        with nullcontext() if micro_batch is micro_batches[-1] else before_last():
+            with first_forward() if micro_batch is micro_batches[0] else nullcontext():
+                loss = loss_of(micro_batch) * (len(micro_batch) / len(batch))
+            loss.backward()
+
+
+def add_gradient(
+    problem: Problem,
+    model: nn.Module,
+    batch: Samples,
+    passes: int = 1,
+    before_last: Block = nullcontext,
+    first_forward: Block = nullcontext,
+) -> None:
+    """Call `backward` with the problem's loss, for algorithms that do not derive from `GradientAlgorithm`."""
+    backward(partial(problem.loss, model), batch, min(passes, len(batch)), before_last, first_forward)
+
+
+def squared_norm(gradient: torch.Tensor) -> torch.Tensor:
+    """Return the square of a gradient's 2-norm, in float32 at least.
+
+    Torch's `norm` adds one element after the other on a CPU. For a flat float32 gradient of 80 million elements that is
+    off by a percent, so this takes the norms of rows first.
+    """
+    flat, dtype, row = gradient.reshape(-1), torch.promote_types(gradient.dtype, torch.float32), 2**16
+    rest = len(flat) % row
+    total = torch.linalg.vector_norm(flat[:rest], dtype=dtype).square()
+    if len(flat) > rest:
+        total += torch.linalg.vector_norm(flat[rest:].view(-1, row), dim=1, dtype=dtype).square().sum()
+    return total
+
+
+def clip_(gradients: Iterable[torch.Tensor], max_norm: float, total_norm: torch.Tensor) -> None:
+    """Scale gradients in place as `torch.nn.utils.clip_grad_norm_` does.
+
+    Args:
+        total_norm: the 2-norm of the whole model's gradient, of which these may be shards.
+    """
+    factor = (max_norm / (total_norm + 1e-6)).clamp(max=1.0)
+    for gradient in gradients:
+        gradient.mul_(factor)
+
+
+def clip_flat_(gradient: torch.Tensor, max_norm: float | None) -> None:
+    """Clip the flat gradient of a whole model in place, unless `max_norm` is None."""
+    if max_norm is not None:
+        clip_([gradient], max_norm, squared_norm(gradient).sqrt())
+
+
+def notes_of_passes(passes: int, batch_size: int) -> list[str]:
+    """Return a warning if a batch is cut into more micro-batches than it has samples."""
+    more = (
+        f"algorithm.accumulate={passes} is more than algorithm.batch_size={batch_size}: micro-batches have one sample"
+    )
+    return [more] if passes > batch_size else []

@@ -1,0 +1,79 @@
+"""Finds the parameters that a batch has given no gradient, such as those of an idle expert or a skipped layer.
+
+In plain PyTorch their `grad` is None, and optimizers skip them: no weight decay, no momentum, no step counted. In a
+flat gradient they are zeros like any others, so they have to be found in another way.
+
+Data parallel workers skip a parameter only if none of them has used it. They learn this without a message: a worker
+fills the gradients that it has not computed with -0.0. By IEEE 754 a sum is -0.0 only if all its terms are, and a
+gradient that was added to zeros never is. A worker that has used all parameters has nothing to write or to read.
+"""
+
+from collections.abc import Collection, Sequence
+
+import torch
+import torch.distributed as dist
+from torch import nn
+
+from harness.state.parameters import Slot, trainable
+from harness.state.stateful import Stateful
+
+
+class UnusedParameters:
+    """Detects which gradients of a flattened model are written, by their version counters."""
+
+    def __init__(self, model: nn.Module) -> None:
+        self._gradients = {name: each.grad for name, each in trainable(model).items() if each.grad is not None}
+        self.reset()
+
+    def reset(self) -> None:
+        """Count all parameters as unused. Call it before the backward passes of a batch."""
+        self._versions = [(name, gradient, gradient._version) for name, gradient in self._gradients.items()]
+
+    def names(self) -> list[str]:
+        """Return the parameters whose gradients have not been written since `reset`."""
+        return [name for name, gradient, version in self._versions if gradient._version == version]
+
+    def mark(self) -> list[str]:
+        """Fill the gradients of unused parameters with -0.0, and return their names. Call it before they are summed."""
+        names = self.names()
+        for name in names:
+            self._gradients[name].fill_(-0.0)
+        return names
+
+
+def still_marked(names: Collection[str], gradient: torch.Tensor, layout: Sequence[Slot]) -> list[str]:
+    """Return which of the parameters that this worker has marked no other worker has used either.
+
+    Args:
+        gradient: the sum or mean over all workers, or a shard of it.
+    """
+    if not names:
+        return []
+    if type(gradient) is not torch.Tensor:  # a fake tensor has no values, and all workers use the same parameters
+        return [*names]
+    marked = {slot.name: slot.view(gradient) for slot in layout if slot.name in names}
+    marked = {name: each.real if each.is_complex() else each for name, each in marked.items()}
+    return [name for name, each in marked.items() if ((each == 0) & each.signbit()).all()]
+
+
+class NeverUsed(Stateful):
+    """The parameters that no worker has used in any step so far, for workers that compress their gradients.
+
+    Compression loses the marks. It also delays parts of a gradient, so a parameter that was used once takes all steps.
+
+    Args:
+        candidates: the parameters that the trial pass has not used, the same on all workers.
+    """
+
+    stateful = ("_names",)
+
+    def __init__(self, candidates: Sequence[str], device: torch.device) -> None:
+        self._names, self._device = list(candidates), device
+
+    def after_step(self, unused: Collection[str]) -> list[str]:
+        """Return the parameters never used so far, given this worker's unused ones in this step. It is a collective."""
+        if self._names:
+            uses = torch.tensor([name not in unused for name in self._names], dtype=torch.int32, device=self._device)
+            dist.all_reduce(uses)
+            self._names = [name for name, count in zip(self._names, uses.tolist(), strict=True) if not count]
+        return self._names

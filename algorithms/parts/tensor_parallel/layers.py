@@ -1,0 +1,204 @@
+"""Splits the layers of a model among the ranks of a group (Shoeybi et al., arXiv:1909.08053, section 3).
+
+Operators between a column-parallel and a row-parallel module (parallel_linear.py) work on shards of the features. Each
+such pair takes an all-reduce of activations in each pass: four in a step for a block of a transformer. Columns with the
+same input, such as query, key and value, share one.
+
+With sequence parallelism (Korthikanti et al., arXiv:2205.05198, section 4.2.2) the activations between a row and the
+next column are sharded along the sequence dimension, in layers that have a "sequence" in the plan. Over a ring this
+sends as much as the all-reduces. Replicated weights there see only some positions, so their gradients are summed at the
+end of the step. For the backward pass we keep what a column has gathered; `overlap.py` gathers it again.
+
+If no row follows the last column, its outputs are gathered. An `nn.Sequential` whose problem has `objective_of_part`
+computes the loss from the shards instead. All ranks build the same weights, and shard them without communication.
+"""
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import nn
+from torch.distributed.tensor import DTensor, Shard
+
+from algorithms.parts.split_models.local_parameters import DimShard, LocalParameter, flat_indices, local_parameters
+from algorithms.parts.step.gradient import GradientAlgorithm, Loss
+from algorithms.parts.tensor_parallel.activations import Features, TensorGroup
+from algorithms.parts.tensor_parallel.overlap import OverlappingGroup
+from algorithms.parts.tensor_parallel.parallel_linear import (
+    column_parallel_linear,
+    row_parallel_linear,
+    vocab_parallel_embedding,
+)
+from algorithms.parts.tensor_parallel.plan import (
+    FUSED,
+    final_columns,
+    is_transposed,
+    module_placement,
+    partial_parameters,
+    plan_of,
+    resize_heads_,
+    sequence_parallel_layers,
+)
+from algorithms.parts.tensor_parallel.plan_trial import sharded_draws
+from algorithms.parts.tensor_parallel.randomness import ShardedRandomness
+from harness.problems.batch import Samples
+from harness.problems.layered import Layered
+from harness.problems.outline import shapes_of
+from harness.problems.tensor_styles import ROW
+
+
+class LayerSplit:
+    """Applies tensor parallelism, and optionally sequence parallelism, to a model.
+
+    Args:
+        problem: its `tensor_plan` says how to split layers.
+        group: the ranks that split each layer; None for a single rank, which splits nothing.
+        sequence_parallel: whether activations are sharded along the sequence dimension where the plan allows it.
+        device: the device of the models.
+        pieces: 0 if no collective overlaps a matmul; else the number of chunks of a sequence, see `overlap.py`.
+    """
+
+    def __init__(
+        self,
+        problem: Layered,
+        group: dist.ProcessGroup | None,
+        sequence_parallel: bool,
+        device: torch.device,
+        pieces: int = 0,
+    ) -> None:
+        self._problem, self._device, self._plan = problem, device, {} if group is None else plan_of(problem)
+        self._sequence_layers = sequence_parallel_layers(self._plan) if sequence_parallel else set()
+        self._partial: list[tuple[nn.Module, str]] = []  # replicated parameters whose gradients have to be summed
+        self._sharded_loss = False
+        if group is not None:
+            self._unsplit, given = shapes_of(problem), (group, sequence_parallel)
+            self._group = OverlappingGroup(*given, pieces) if pieces else TensorGroup(*given)
+            self._final = final_columns(problem, self._unsplit)
+            can = problem.has_objective_of_part and not problem.has_own_loss and type(self._unsplit) is nn.Sequential
+            self._sharded_loss = can and bool(self._final)
+
+    def indices(self, model: nn.Module) -> list[torch.Tensor]:
+        """Return the indices of this rank's shard of each trainable parameter in the unsplit flat model, int64."""
+        parameters = local_parameters(model)
+        self._shards(dict(model.named_modules()), parameters)
+        return [flat_indices([each]) for each in parameters]
+
+    def split_(
+        self, model: nn.Module, parameters: Sequence[LocalParameter] = (), held: nn.Module | None = None
+    ) -> None:
+        """Split a model in place, and note the shards in `parameters`.
+
+        Args:
+            held: the modules of the model that this rank runs; None for all.
+        """
+        if not self._plan:
+            return
+        group, kept = self._group, set((model if held is None else held).modules())
+        modules = {name: module for name, module in model.named_modules() if module in kept}
+        summed = [name.rpartition(".") for name in partial_parameters(model, self._plan, self._sequence_layers, True)]
+        slots = [(modules[owner], key) for owner, _, key in summed if owner in modules]
+        self._partial = list({getattr(*slot): slot for slot in slots}.values())
+        local = {
+            full: nn.Parameter(
+                shard.take(full.detach()).clone(memory_format=torch.contiguous_format), full.requires_grad
+            )
+            for full, shard in self._shards(modules, parameters).items()
+        }
+        for name, module in modules.items():
+            for key, full in list(module.named_parameters(recurse=False)):
+                setattr(module, key, local.get(full, full))
+            self._replace_forward_(module, self._plan.get(name, ""))
+        resize_heads_(model, self._plan, self._group.size)
+        self._separate_streams_(modules)
+        self._cut_and_join_(model)
+        for name in modules.keys() & self._final[:1]:  # no row follows it, which would free its input
+            modules[name].register_forward_hook(lambda *_: group.forget(), always_call=True)
+
+    def sum_gradients(self) -> None:
+        """Sum the gradients of replicated parameters that have seen sharded activations, after a batch's passes."""
+        if self._plan:
+            self._group.forget()  # tensors that checkpointing has computed again
+        given = [getattr(module, name).grad for module, name in self._partial]
+        gradients = [each.to_local() if isinstance(each, DTensor) else each for each in given if each is not None]
+        if gradients:
+            flat = torch.cat([gradient.flatten() for gradient in gradients])
+            dist.all_reduce(flat, group=self._group.group)
+            for gradient, summed in zip(gradients, flat.split([each.numel() for each in gradients]), strict=True):
+                gradient.copy_(summed.view_as(gradient))
+
+    def objective(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
+        """Return the problem's loss for the outputs of the last layer."""
+        if self._plan:
+            self._group.forget()
+        if self._sharded_loss:
+            return self._problem.objective_of_part(outputs, targets, Features(self._group, outputs.shape[-1]))
+        return self._problem.objective(outputs, targets)
+
+    def loss_of(self, algorithm: GradientAlgorithm, model: nn.Module) -> Loss:
+        """Return the function from a batch to the loss of the split model."""
+
+        def loss(batch: Samples) -> torch.Tensor:
+            inputs, targets = (rows.to(self._device) for rows in self._problem.rows_of(batch))
+            with algorithm.autocasting(self._device):
+                return self.objective(model(inputs), targets)
+
+        return loss if self._sharded_loss else algorithm.loss_of(self._problem, model)
+
+    def local_output(self, layer: int, output: torch.Tensor) -> torch.Tensor:
+        """Return a rank's shard of the output of a layer.
+
+        Args:
+            layer: the number of the layer in the chain.
+            output: the output of the unsplit layer, on the device "meta".
+        """
+        if not self._plan or not isinstance(self._unsplit, nn.Sequential):
+            return output
+        names = list(self._unsplit._modules)
+        is_last = layer == len(names) - 1
+        if is_last and not self._sharded_loss:
+            return output
+        if names[layer] in self._sequence_layers and not is_last:
+            return self._group.cut(output)
+        is_sharded = final_columns(self._problem, self._unsplit, names[layer + 1 :])
+        return self._group.cut(output, output.dim() - 1) if is_sharded else output
+
+    def _shards(self, modules: Mapping[str, nn.Module], noted: Sequence[LocalParameter]) -> dict[Any, DimShard]:
+        shards = {}
+        for name, module in modules.items():
+            for key, full in module.named_parameters(recurse=False):
+                if isinstance(where := module_placement(style := self._plan.get(name, ""), module, key), Shard):
+                    shards[full] = DimShard(self._group.group, where.dim, full.shape[where.dim], FUSED.get(style, 1))
+        for each in noted:
+            each.shards += [shards[each.tensor]] if each.tensor in shards else []
+        return shards
+
+    def _replace_forward_(self, module: Any, style: str) -> None:
+        if style not in (*FUSED, ROW) or isinstance(module, nn.Identity):
+            return
+        linear = row_parallel_linear if style == ROW else column_parallel_linear
+        module.forward = partial(linear, module, self._group, is_transposed(module))
+        if isinstance(module, nn.Embedding):
+            module.forward = partial(vocab_parallel_embedding, module, self._group)  # type: ignore[method-assign]
+
+    def _separate_streams_(self, modules: Mapping[str, nn.Module]) -> None:
+        if draws := sharded_draws(self._problem, self._group.size):
+            streams = ShardedRandomness(self._device, self._group.rank)
+            for name in draws.keys() & modules.keys():
+                sharded = draws[name] == {True} or name.partition(".")[0] in self._sequence_layers
+                modules[name].forward = partial(streams.call, sharded, modules[name].forward)
+
+    def _cut_and_join_(self, model: nn.Module) -> None:
+        """Shard the sequence before sequence-parallel layers, gather it after them, and gather sharded outputs."""
+        group, inside, before = self._group, self._sequence_layers, False
+        for name, layer in model.named_children():
+            if name in inside and not before and not isinstance(layer, nn.Embedding):
+                layer.register_forward_pre_hook(lambda _, given: group.cut_positions(*given))
+            elif before and name not in inside:
+                layer.register_forward_pre_hook(lambda _, given: group.join_positions(*given))
+            before = name in inside
+        if not self._sharded_loss and (self._final or before):
+            join = group.join_features if self._final else group.join_positions
+            for last in [model[-1]] if isinstance(model, nn.Sequential) else map(model.get_submodule, self._final):
+                last.register_forward_hook(lambda _, given, output: join(output))

@@ -1,0 +1,284 @@
+"""Tensor parallelism whose collectives run while matmuls compute, as in Megatron-LM.
+
+In the backward pass of column-parallel layers, the gradient of their input is summed while those of their weights are
+computed. With sequence parallelism they keep only this rank's positions of the input, and gather them again while the
+gradient of the input is computed (Korthikanti et al., arXiv:2205.05198, section 4.2.2).
+
+The other collectives of sequence parallelism have no independent work to overlap. They overlap if the sequence is cut
+into pieces: one piece travels while another is multiplied (Wang et al., ASPLOS 2023; Megatron-LM's `tp_comm_overlap`,
+torchtitan's async tensor parallelism). We deviate in that a piece is a collective, where these use copies between GPUs.
+
+Outside of split layers each position is treated by itself, so a rank may have any of them. Here it has a run of
+consecutive positions of each piece of the flattened batch, in a tensor of shape (samples, positions / ranks, features).
+No collective then needs a copy.
+"""
+
+# C: pieces, T: ranks, P: positions of one piece on one rank, F: features
+
+from math import gcd
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import Tensor
+from torch.nn.functional import linear
+from typing_extensions import override
+
+from algorithms.parts.tensor_parallel.activations import TensorGroup
+
+PIECES = (
+    4  # chunks of a sequence; more of them hide more communication, but make matmuls and collectives less efficient
+)
+
+
+class OverlappingGroup(TensorGroup):
+    """A tensor-parallel group whose linear layers overlap their collectives.
+
+    Args:
+        pieces: the most pieces into which a rank's positions are cut.
+    """
+
+    def __init__(self, group: dist.ProcessGroup, sequence_parallel: bool, pieces: int) -> None:
+        super().__init__(group, sequence_parallel)
+        self._pieces = pieces
+
+    @override
+    def column(self, x: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
+        inside, own, shared = self.once_for(x, self._enter_early)
+        weight, bias = _autocast(weight), None if bias is None else _autocast(bias)
+        later = None
+        if weight.requires_grad and torch.is_grad_enabled():
+            later = _WeightGradient.apply(weight, own, shared, (*inside.shape[:-1], len(weight)))
+            _run_after(later, inside, 1)
+        y = _Column.apply(inside, weight.detach(), bias, later, None if later is None else own, shared)
+        return y.view(len(x), -1, *y.shape[3:]) if self.sequence_parallel else y
+
+    @override
+    def row(self, x: Tensor, weight: Tensor) -> Tensor:
+        if not self.sequence_parallel:
+            return super().row(x, weight)
+        self.forget()
+        own = _Row.apply(self._whole_pieces(_autocast(x)), _autocast(weight), _InFlight(self))
+        return own.view(len(x), -1, *own.shape[2:])
+
+    @override
+    def all_positions(self, x: Tensor) -> Tensor:
+        shared = _InFlight(self)
+        whole = shared.gather(self._own_pieces(x))
+        _finish(shared.gathers)
+        return whole.view(len(x), -1, *x.shape[2:]).detach()
+
+    @override
+    def own_positions(self, x: Tensor) -> Tensor:
+        return self._whole_pieces(x)[:, self.rank].contiguous().view(len(x), -1, *x.shape[2:]).detach()
+
+    @override
+    def scatter(self, x: Tensor) -> Tensor:
+        shared, own = _InFlight(self), x.new_empty((len(x), x.shape[1] // self.size, *x.shape[2:]))
+        for part, terms in zip(self._own_pieces(own), self._whole_pieces(x), strict=True):
+            shared.scatter(part, terms)
+        _finish(shared.sums)
+        return own
+
+    def _own_pieces(self, x: Tensor) -> Tensor:
+        """Return this rank's positions in shape (C, P, F)."""
+        return x.contiguous().view(gcd(self._pieces, len(x) * x.shape[1]), -1, *x.shape[2:])
+
+    def _whole_pieces(self, x: Tensor) -> Tensor:
+        """Return all positions in shape (C, T, P, F)."""
+        return x.contiguous().view(gcd(self._pieces, len(x) * x.shape[1] // self.size), self.size, -1, *x.shape[2:])
+
+    def _enter_early(self, x: Tensor) -> tuple[Tensor, Tensor, "_InFlight"]:
+        """Return the input of column-parallel layers, which may still be arriving, and this rank's part of it."""
+        own, shared = _autocast(x), _InFlight(self)
+        if self.sequence_parallel:
+            own = self._own_pieces(own)
+        waited = _Wait.apply(own, shared)
+        inside = _Begin.apply(waited, shared)
+        _run_after(waited, inside, 2)
+        return inside, own.detach(), shared
+
+
+class _InFlight:
+    """The collectives of the layers that take one input.
+
+    Attributes:
+        gathers: the all-gathers of pieces that have not been waited for.
+        sums: the same for sums.
+        regathered: the whole input, from when the backward pass gathers it again until the last weight has used it.
+        weights: the number of weights whose gradients are still to come.
+    """
+
+    def __init__(self, group: TensorGroup) -> None:
+        self.group, self.weights = group, 0
+        self.gathers: list[Any] = []
+        self.sums: list[Any] = []
+        self.regathered: Tensor | None = None
+
+    def gather(self, own: Tensor) -> Tensor:
+        """Begin to gather shape (C, P, F) into (C, T, P, F)."""
+        whole = own.new_empty((len(own), self.group.size, *own.shape[1:]))
+        for piece, part in zip(whole, own, strict=True):
+            self.gathers.append(dist.all_gather_single(piece.flatten(0, 1), part, self.group.group, async_op=True))
+        return whole
+
+    def scatter(self, own: Tensor, terms: Tensor) -> None:
+        """Begin to sum shape (T, P, F) over ranks, into this rank's (P, F)."""
+        self.sums.append(dist.reduce_scatter_single(own, terms.flatten(0, 1), group=self.group.group, async_op=True))
+
+    def multiplied(self, whole: Tensor, weight: Tensor, bias: Tensor | None = None) -> Tensor:
+        """Return `linear` of a tensor that `gather` has returned, each piece as soon as it is there."""
+        if len(self.gathers) < 2:
+            _finish(self.gathers)
+            return linear(whole, weight, bias).detach()  # no view, so that it may be changed in place
+        outputs = []
+        for piece in whole:
+            self.gathers.pop(0).wait()
+            outputs.append(linear(piece, weight, bias))
+        return torch.stack(outputs)
+
+    def regather(self, own: Tensor) -> Tensor:
+        """Return the whole input in the backward pass, which may still be arriving."""
+        if self.regathered is None:
+            self.regathered = self.gather(own) if self.group.sequence_parallel else own
+        return self.regathered
+
+
+class _Wait(torch.autograd.Function):
+    """Waits for the sum that `_Begin` has begun in the backward pass."""
+
+    @staticmethod
+    @override
+    def forward(ctx: Any, own: Tensor, shared: _InFlight) -> Tensor:
+        ctx.shared = shared
+        ctx.set_materialize_grads(False)
+        return own.view_as(own)
+
+    @staticmethod
+    @override
+    def backward(ctx: Any, gradient: Tensor | None) -> tuple[Tensor | None, None]:
+        _finish(ctx.shared.sums)
+        return gradient, None
+
+
+class _Begin(torch.autograd.Function):
+    """Begins to gather the input of column-parallel layers and, in the backward pass, to sum its gradient."""
+
+    @staticmethod
+    @override
+    def forward(ctx: Any, own: Tensor, shared: _InFlight) -> Tensor:
+        ctx.shared = shared
+        ctx.set_materialize_grads(False)
+        return shared.gather(own) if shared.group.sequence_parallel else own.view_as(own)
+
+    @staticmethod
+    @override
+    def backward(ctx: Any, gradient: Tensor | None) -> tuple[Tensor | None, None]:
+        if gradient is None:
+            return None, None
+        shared, gradient = ctx.shared, gradient.contiguous()
+        if not shared.group.sequence_parallel:
+            shared.sums.append(dist.all_reduce(gradient, group=shared.group.group, async_op=True))
+            return gradient, None
+        own = gradient.new_empty((len(gradient), *gradient.shape[2:]))
+        for part, terms in zip(own, gradient, strict=True):
+            shared.scatter(part, terms)
+        return own, None
+
+
+class _Column(torch.autograd.Function):
+    """A linear layer that leaves the gradient of its weight to the `_WeightGradient` that has returned `later`."""
+
+    @staticmethod
+    @override
+    def forward(ctx: Any, inside: Tensor, weight: Tensor, bias: Any, later: Any, own: Any, shared: _InFlight) -> Tensor:
+        ctx.shared = shared
+        ctx.save_for_backward(weight, own)
+        ctx.set_materialize_grads(False)
+        return shared.multiplied(inside, weight, bias)
+
+    @staticmethod
+    @override
+    def backward(ctx: Any, gradient: Tensor | None) -> tuple[Tensor | None, ...]:
+        if gradient is None:
+            return (None,) * 6
+        (weight, own), gradient, needs = ctx.saved_tensors, gradient.contiguous(), ctx.needs_input_grad
+        if own is not None:
+            ctx.shared.regather(own)
+        grad_bias = gradient.reshape(-1, len(weight)).sum(0) if needs[2] else None
+        return gradient @ weight if needs[0] else None, None, grad_bias, None if own is None else gradient, None, None
+
+
+class _WeightGradient(torch.autograd.Function):
+    """Returns a placeholder in the shape of a layer's output, from whose gradient it computes that of the weight."""
+
+    @staticmethod
+    @override
+    def forward(ctx: Any, weight: Tensor, own: Tensor, shared: _InFlight, shape: tuple[int, ...]) -> Tensor:
+        ctx.shared = shared
+        ctx.save_for_backward(own)
+        ctx.set_materialize_grads(False)
+        shared.weights += 1
+        return weight.new_empty(()).expand(shape)
+
+    @staticmethod
+    @override
+    def backward(ctx: Any, gradient: Tensor | None) -> tuple[Tensor | None, ...]:
+        shared, grad_weight = ctx.shared, None
+        if gradient is not None:
+            whole = shared.regather(*ctx.saved_tensors)
+            _finish(shared.gathers)
+            grad_weight = _outer(gradient, whole)
+        shared.weights -= 1
+        if shared.weights <= 0:
+            shared.regathered = None
+        return grad_weight, None, None, None
+
+
+class _Row(torch.autograd.Function):
+    """A row-parallel layer with sequence parallelism, from shape (C, T, P, F) to (C, P, F)."""
+
+    @staticmethod
+    @override
+    def forward(ctx: Any, x: Tensor, weight: Tensor, shared: _InFlight) -> Tensor:
+        ctx.shared = shared
+        ctx.save_for_backward(x if weight.requires_grad else None, weight)
+        ctx.set_materialize_grads(False)
+        own = x.new_empty((len(x), *x.shape[2:-1], len(weight)))
+        for part, piece in zip(own, x, strict=True):
+            shared.scatter(part, linear(piece, weight))
+        _finish(shared.sums)
+        return own
+
+    @staticmethod
+    @override
+    def backward(ctx: Any, gradient: Tensor | None) -> tuple[Tensor | None, ...]:
+        if gradient is None:
+            return None, None, None
+        (x, weight), shared = ctx.saved_tensors, ctx.shared
+        whole = shared.gather(gradient.contiguous())
+        grad_input = shared.multiplied(whole, weight.T) if ctx.needs_input_grad[0] else None
+        _finish(shared.gathers)
+        return grad_input, None if x is None else _outer(whole, x), None
+
+
+def _finish(works: list[Any]) -> None:
+    while works:
+        works.pop(0).wait()
+
+
+def _outer(gradient: Tensor, inputs: Tensor) -> Tensor:
+    """Return the gradient of a linear layer's weight, shape (outputs, inputs)."""
+    return gradient.reshape(-1, gradient.shape[-1]).T @ inputs.reshape(-1, inputs.shape[-1])
+
+
+def _autocast(tensor: Tensor) -> Tensor:
+    """Return a tensor as autocast would give it to a matmul, so that a backward pass finds it in that dtype."""
+    is_cast = torch.is_autocast_enabled(tensor.device.type) and tensor.dtype != torch.float64
+    return tensor.to(torch.get_autocast_dtype(tensor.device.type)) if is_cast else tensor
+
+
+def _run_after(tensor: Tensor, first: Tensor, turns: int) -> None:
+    """Let a tensor's backward node run after that of `first`: autograd runs higher sequence numbers first."""
+    if hasattr(tensor.grad_fn, "_set_sequence_nr") and first.grad_fn is not None:  # private; only the overlap needs it
+        tensor.grad_fn._set_sequence_nr(max(0, first.grad_fn._sequence_nr() - turns))  # type: ignore[union-attr]

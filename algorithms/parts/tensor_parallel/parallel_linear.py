@@ -1,0 +1,36 @@
+"""The forward passes of split modules (Shoeybi et al., arXiv:1909.08053, section 3).
+
+    column  y_t = f(x) A_t         the weight's output features are sharded, and so is y
+    row     z = g(sum_t y_t B_t)   its input features are sharded, as y is; the results are summed
+
+f and g are `enter` and `leave` of activations.py. These functions replace a module's `forward`, so that the module
+keeps its name, hooks and ties. Torch's own styles compute on DTensors, which costs host time, and their collectives are
+never called for fake tensors. Ours compute on local tensors.
+"""
+
+import torch
+from torch import nn
+from torch.nn.functional import embedding
+
+from algorithms.parts.tensor_parallel.activations import TensorGroup
+
+
+def column_parallel_linear(module: nn.Linear, group: TensorGroup, transposed: bool, x: torch.Tensor) -> torch.Tensor:
+    """Return this rank's output features. `transposed` says that the weight has shape (inputs, outputs)."""
+    return group.column(x, module.weight.T if transposed else module.weight, module.bias)
+
+
+def row_parallel_linear(module: nn.Linear, group: TensorGroup, transposed: bool, x: torch.Tensor) -> torch.Tensor:
+    """Return all output features, given this rank's input features."""
+    y = group.row(x, module.weight.T if transposed else module.weight)
+    return y if module.bias is None else y + module.bias.to(y.dtype)  # autocast must not be undone by the bias
+
+
+def vocab_parallel_embedding(module: nn.Embedding, group: TensorGroup, tokens: torch.Tensor) -> torch.Tensor:
+    """Look up the tokens whose rows this rank has, take zeros for the others, and sum over ranks."""
+    rows, padding = len(module.weight), module.padding_idx
+    own = tokens - rows * group.rank
+    elsewhere = (own < 0) | (own >= rows)
+    padding = padding % rows if padding is not None and padding // rows == group.rank else None
+    found = embedding(own.masked_fill(elsewhere, 0), module.weight, padding)
+    return group.leave(found.masked_fill(elsewhere[..., None], 0))

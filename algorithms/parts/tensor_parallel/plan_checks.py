@@ -1,0 +1,67 @@
+"""Refuses tensor plans under which the split model would not compute what the unsplit one does."""
+
+from torch import nn
+
+from algorithms.parts.split_models.trace import trace_of
+from algorithms.parts.tensor_parallel.plan import (
+    FUSED,
+    check_degree,
+    check_plan,
+    partial_parameters,
+    placement,
+    plan_of,
+    sequence_parallel_layers,
+)
+from algorithms.parts.tensor_parallel.plan_trial import sharded_draws, why_plan_is_wrong
+from harness.errors import UserError
+from harness.problems.base import Problem
+from harness.problems.layered import Layered
+from harness.problems.trial_model import trial_model
+
+
+def check_tensor_parallel(problem: Problem, degree: int, field: str, sequence_parallel: bool) -> list[str]:
+    """Refuse what this many ranks cannot split, and return warnings.
+
+    Args:
+        field: the setting that gives the degree.
+    """
+    problem = check_plan(problem, sequence_parallel)
+    check_degree(problem, degree, field, sequence_parallel)
+    if degree == 1 or problem.is_fake:
+        return []
+    inside = sequence_parallel_layers(plan_of(problem)) if sequence_parallel else set()
+    with trial_model(problem) as model:
+        _check_parameters(problem, model, inside)
+    _check_sequence_parallel(problem, inside)
+    if reason := why_plan_is_wrong(problem, degree):
+        raise UserError(f"the problem's tensor_plan does not work with {field}={degree}: {reason}")
+    mixed = [name or "the model" for name, kinds in sharded_draws(problem, degree).items() if len(kinds) > 1]
+    note = "draws random numbers for sharded and replicated activations, so all shards get one mask: use nn.Dropout"
+    return [f"{name} {note}" for name in mixed[:1]]
+
+
+def _check_parameters(problem: Layered, model: nn.Module, inside: set[str]) -> None:
+    plan, summed = plan_of(problem), partial_parameters(model, plan_of(problem), inside, every_name=True)
+    aliases: dict[nn.Parameter, dict[str, str]] = {}  # the names of each parameter, and of its modules
+    for owner, module in model.named_modules():
+        for name, parameter in module.named_parameters(owner, recurse=False):
+            aliases.setdefault(parameter, {})[name] = owner
+    for owners in aliases.values():
+        ways = {(placement(model, plan, n), FUSED.get(plan.get(owners[n], ""), 1), n in summed) for n in owners}
+        if len(ways) > 1:
+            fix = "split them along the same dimension, or leave them out of the plan"
+            raise UserError(f"{' and '.join(owners)} are tied, and the tensor_plan splits them differently: {fix}")
+        name = next(iter(owners))
+        outside = any(set(stack).isdisjoint(owners.values()) for stack in trace_of(problem).readers.get(name, ()))
+        if outside and (name in summed or placement(model, plan, name).is_shard()):
+            fix = "leave the module out of the plan"
+            raise UserError(f"the tensor_plan splits {name}, which is read outside of its module's `forward`: {fix}")
+
+
+def _check_sequence_parallel(problem: Layered, inside: set[str]) -> None:
+    trace = trace_of(problem)
+    found = [(name, f"the buffer {name}") for name in trace.changed_buffers]
+    found += [(stack[-1], f"the control flow of {stack[-1]}") for stack in trace.branches if stack]
+    for name, what in found:
+        if name.partition(".")[0] in inside:
+            raise UserError(f"algorithm.sequence_parallel=true would make {what} differ between ranks: set it to false")

@@ -1,0 +1,139 @@
+"""Tries a tensor plan in one process, before the run.
+
+The unsplit model runs once, and its activations at split modules are recorded. It then runs as the last rank would:
+column-parallel modules return only that rank's features, and the recording stands in for the other ranks. A plan is
+right if that changes neither activations nor gradients. A softmax or a norm across sharded features fails this.
+"""
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from typing import Any
+
+import torch
+from torch import nn
+
+from algorithms.parts.split_models.local_parameters import shard_along
+from algorithms.parts.split_models.trace import record, trace_of
+from algorithms.parts.tensor_parallel.plan import FUSED, final_columns, plan_of, resize_heads_
+from harness.errors import UserError
+from harness.problems.layered import Layered
+from harness.problems.tensor_styles import PARTIAL, ROW
+from harness.problems.trial_model import cached_on_problem, first_samples, trial_model
+from harness.state.parameters import trainable
+from harness.state.random_streams import forked_generators
+
+Hook = Callable[[str, torch.Tensor], torch.Tensor]
+
+_RULE = (
+    "between a column and a row, use only operators on single features or heads, and take sizes from the activations"
+)
+
+
+@cached_on_problem
+def why_plan_is_wrong(problem: Layered, degree: int) -> str:
+    """Return what goes wrong if this many ranks follow the plan, and the fix; "" if nothing does."""
+    plan = plan_of(problem)
+    with trial_model(problem) as model:
+        rank = _LastRank(plan, degree)
+        with _hooked(problem, model.eval(), rank.record, rank.record):
+            expected = _gradients(problem, model)
+        resize_heads_(model, plan, degree)
+        try:
+            with _hooked(problem, model, rank.shard, rank.unshard):
+                found = _gradients(problem, model)
+        except (RuntimeError, ValueError, IndexError, AssertionError, UserError) as error:
+            cause = str(error).partition("\n")[0]
+            return f"the model fails once {rank.last}.weight is split ({cause}): {_RULE}"
+    floor = 1e-2 * max((each.norm() for each in expected.values()), default=0.0)  # some gradients are only rounding
+    for name, gradient in reversed(expected.items()):
+        is_partial = plan.get(name.rpartition(".")[0]) == PARTIAL
+        if is_partial and gradient.any() and torch.equal(found[name], gradient):
+            return f'every rank has the full gradient of {name}: take "partial" off its module'
+        if not is_partial and not _is_close(found[name], gradient, floor):
+            return f'each rank would get only one term of the gradient of {name}: give its module the style "partial"'
+    return ""
+
+
+@cached_on_problem
+def sharded_draws(problem: Layered, degree: int) -> dict[str, set[bool]]:
+    """Return for each module that draws random tensors whether those are sharded: {True}, {False} or both."""
+    if not trace_of(problem).draws:
+        return {}
+    plan = plan_of(problem)
+    with trial_model(problem) as model:
+        resize_heads_(model, plan, degree)
+        with _hooked(problem, model, _LastRank(plan, degree).take, lambda name, x: torch.cat([x] * degree, -1)):
+            draws = record(problem, model).draws
+    unsplit = trace_of(problem).draws
+    return {name: {a != b for a, b in zip(draws.get(name, ()), unsplit[name], strict=False)} for name in unsplit}
+
+
+class _LastRank:
+    """Hooks that record the unsplit pass, and hooks that repeat it as the last rank."""
+
+    def __init__(self, plan: dict[str, str], degree: int) -> None:
+        self._plan, self._degree, self.last = plan, degree, next(iter(plan))
+        self._recorded: dict[str, deque[torch.Tensor]] = defaultdict(deque)
+
+    def record(self, name: str, full: torch.Tensor) -> torch.Tensor:
+        self._recorded[name].append(kept := full.clone())
+        if kept.requires_grad:
+            kept.retain_grad()
+        return kept.clone()
+
+    def take(self, name: str, full: torch.Tensor) -> torch.Tensor:
+        fused = FUSED.get(self._plan.get(name, ""), 1)
+        return shard_along(full, full.dim() - 1, self._degree - 1, self._degree, fused).clone()
+
+    def shard(self, name: str, full: torch.Tensor) -> torch.Tensor:
+        self.last, recorded = name, self._recorded[name].popleft()
+        if full.requires_grad:
+            full.register_hook(lambda gradient: self._completed(name, self.take(name, gradient), recorded.grad))
+        return self.take(name, full)
+
+    def unshard(self, name: str, shard: torch.Tensor) -> torch.Tensor:
+        recorded = self._recorded[name].popleft().detach()
+        expected = self.take(name, recorded)
+        if shard.shape != expected.shape or not _is_close(shard, expected):
+            raise UserError(f"{f'the input of {name}' if name else 'its output'} is not a shard of the unsplit one")
+        return self._completed(name, shard, recorded)
+
+    def _completed(self, name: str, shard: torch.Tensor, full: Any) -> torch.Tensor:
+        return full.index_copy(-1, self.take(name, torch.arange(full.shape[-1])), shard)
+
+
+@contextmanager
+def _hooked(problem: Layered, model: nn.Module, shard: Hook, unshard: Hook) -> Iterator[None]:
+    """Apply `shard` where activations become sharded, and `unshard` where they cease to be."""
+
+    def after(hook: Hook, name: str, module: nn.Module, inputs: Any, output: torch.Tensor) -> torch.Tensor:
+        return hook(name, output)
+
+    def before(name: str, module: nn.Module, inputs: Any) -> torch.Tensor:
+        return unshard(name, inputs[0])
+
+    final, is_sequential = final_columns(problem, model), isinstance(model, nn.Sequential)
+    with ExitStack() as hooks:
+        for name, style in plan_of(problem).items():
+            module = model.get_submodule(name)
+            if style in FUSED and (is_sequential or name not in final):
+                hooks.enter_context(module.register_forward_hook(partial(after, shard, name)))
+            elif style == ROW and not isinstance(module, nn.Embedding):
+                hooks.enter_context(module.register_forward_pre_hook(partial(before, name)))
+        if final and isinstance(model, nn.Sequential):
+            hooks.enter_context(model[-1].register_forward_hook(partial(after, unshard, "")))
+        yield
+
+
+def _gradients(problem: Layered, model: nn.Module) -> dict[str, torch.Tensor]:
+    model.zero_grad()
+    with forked_generators(0):
+        problem.loss(model, first_samples(problem)).backward()
+    return {name: each.grad.to_dense() for name, each in trainable(model).items() if each.grad is not None}
+
+
+def _is_close(found: torch.Tensor, expected: torch.Tensor, floor: Any = 0.0) -> bool:
+    tolerance = max(1e-3, 8 * torch.finfo(expected.dtype).eps)
+    return bool((found - expected).norm() <= tolerance * (expected.norm() + floor))

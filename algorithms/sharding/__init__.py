@@ -1,1 +1,0 @@
-"""Sharded models: FSDP wrapping, activation checkpointing, optimizers for shards, and memory measurement."""

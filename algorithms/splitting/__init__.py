@@ -1,1 +1,0 @@
-"""Tensor and sequence parallelism, and the mesh of workers."""

@@ -1,0 +1,12 @@
+"""What real and simulated runs of a user's own script have in common.
+
+options.py       what to run, and how torchrun would
+script.py        runs the script in a rank, and explains how it ended
+steps.py         counts the steps of its optimizers
+wandb_calls.py   reads what it logs to W&B, and marks its W&B runs
+importing.py     changes a package once the script has imported it
+attempt.py       what the ranks have recorded between two restarts
+output.py        shows what ranks print
+guard.py         leaves no process behind
+memory_guard.py  ends ranks that outgrow this machine
+"""

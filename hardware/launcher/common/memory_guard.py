@@ -1,0 +1,53 @@
+"""End the ranks of a script before this machine swaps, or Linux's out-of-memory killer acts."""
+
+import mmap
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from hardware.launcher.common.guard import children
+from harness.environment.limits import free_bytes
+from harness.errors import UserError
+
+GIB = 2**30
+RESERVE_BYTES = GIB  # left for other programs, or a quarter of what was free at the start if that is less
+PREDICT = "predict the script with --fake, where large tensors take no memory, or run fewer ranks"
+PREDICT_SIMULATED = "predict the script with --fake on simulated hardware, such as sim_dgx, or run fewer ranks"
+
+
+class MemoryGuard:
+    """Watches the free memory of this machine, or of its container, while this process's children run.
+
+    Args:
+        remedy: what the user can do if they outgrow it.
+    """
+
+    def __init__(self, remedy: str) -> None:
+        self._remedy, self._free_bytes = remedy, free_bytes()
+        self._reserve_bytes = min(RESERVE_BYTES, self._free_bytes // 4)
+
+    def look(self) -> None:
+        """Compare the free memory with the reserve; call this several times a second.
+
+        Raises:
+            UserError: if the ranks would reach the reserve before the next check, at their current rate of growth.
+        """
+        before, self._free_bytes = self._free_bytes, free_bytes()
+        if self._free_bytes - max(0, before - self._free_bytes) >= self._reserve_bytes:
+            return
+        if (held_bytes := _held_bytes(os.getpid())) > self._reserve_bytes:  # otherwise ending them would not help
+            raise UserError(
+                f"the script outgrows this machine: its ranks hold {held_bytes / GIB:.3g} GiB, and only "
+                f"{self._free_bytes / GIB:.2g} GiB are left: {self._remedy}"
+            )
+
+
+def _held_bytes(pid: int) -> int:
+    """Return the resident memory of all processes below one, without the files that they have mapped."""
+    total = 0
+    for child in children(pid):
+        with suppress(OSError):  # it has ended
+            _, resident, shared, *_ = map(int, Path(f"/proc/{child}/statm").read_text().split())
+            total += (resident - shared) * mmap.PAGESIZE
+        total += _held_bytes(child)
+    return total

@@ -1,0 +1,140 @@
+"""Run the script of a rank, and convert its exception or exit status into a Twinclock error."""
+
+import os
+import random
+import runpy
+import sys
+import traceback
+from collections.abc import Callable, Sequence
+from itertools import dropwhile
+from pathlib import Path
+from types import ModuleType
+
+import numpy as np
+import torch
+
+from hardware.launcher.common.steps import Stopped
+from harness.errors import TwinclockError, UserError, WorkerFailed
+from twinclock_imports import ROOT
+from twinclock_imports.shared_names import claimed, release
+from twinclock_imports.users_modules import NameClash, refuse_clashes
+
+_OURS = str(Path(__file__).parents[2]) + os.sep
+_TOLD = 10_000  # characters sent to the launcher: the start of an error, and the end of its traceback
+
+Note = tuple[str, str, str, int]  # a failure: "user" or "failed", its message, its traceback, and an exit status
+
+
+class Exited(WorkerFailed):
+    """A rank has ended with an exit status other than 0.
+
+    Attributes:
+        status: the exit status.
+    """
+
+    def __init__(self, message: str, status: int) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class Script:
+    """A Python file that a rank runs as torchrun's `python FILE ARGUMENTS` would.
+
+    Args:
+        path: path of the file, or the name of a module.
+        arguments: arguments of the script.
+        is_module: whether to run it as `python -m` does.
+        advice: returns what to put behind the message of an exception that the script raises.
+    """
+
+    def __init__(
+        self,
+        path: Path,
+        arguments: Sequence[str],
+        is_module: bool = False,
+        advice: Callable[[Exception], str] = lambda error: "",
+    ) -> None:
+        self._path, self._folder = path.absolute(), Path.cwd().resolve() if is_module else path.resolve().parent
+        self._arguments, self._is_module, self._advice = [str(path), *arguments], is_module, advice
+
+    def run(self, rank: int) -> None:
+        """Run the script, as the module `__main__`.
+
+        Raises:
+            Exited: if it leaves with another status than 0.
+            WorkerFailed: if it raises an exception; the details are the script's part of the traceback.
+        """
+        main = ModuleType("__main__")
+        vars(main).update(__file__=str(self._path), __builtins__=__builtins__)
+        sys.modules["__main__"], sys.argv = main, self._arguments
+        sys.path[:] = [str(self._folder), *(each for each in sys.path if os.path.abspath(each) != ROOT)]
+        release("algorithms", "experiments")
+        try:
+            refuse_clashes(self._path, "", claimed)
+            if self._is_module:
+                runpy._run_module_as_main(self._arguments[0])  # type: ignore[attr-defined]  # what `python -m` calls
+            else:
+                exec(compile(self._path.read_bytes(), str(self._path), "exec"), vars(main))
+        except Stopped:
+            return
+        except SystemExit as request:
+            if request.code not in (None, 0):
+                status = request.code if isinstance(request.code, int) else 1
+                words = "" if isinstance(request.code, int) else f": {request.code}"
+                raise Exited(f"rank {rank} exited with status {status}{words}", status) from None
+        except WorkerFailed as error:
+            raise WorkerFailed(str(error), _details(error)) from error
+        except NameClash as error:
+            raise UserError(str(error)) from error
+        except UserError as error:
+            raise UserError(f"{error}{self._place(error)}") from error
+        except TwinclockError:
+            raise
+        except Exception as error:
+            words = f"rank {rank} failed: {type(error).__name__}: {error}{self._advice(error)}"
+            if "DefaultCPUAllocator: can't allocate memory" in words:
+                words += " (--fake predicts the script on simulated GPUs without this memory)"
+            raise WorkerFailed(words, _details(error)) from error
+
+    def _place(self, error: Exception) -> str:
+        """Return the line in the script's folder at which an error was raised, to put behind its message."""
+        frames = traceback.extract_tb(error.__traceback__)
+        own = [frame for frame in frames if Path(frame.filename).resolve().is_relative_to(self._folder)]
+        return f", at {os.path.relpath(own[-1].filename)}:{own[-1].lineno}" if own else ""
+
+
+def seed_rank(seed: int, rank: int) -> None:
+    """Seed the generators of Python, numpy and torch's CPU for a script that does not, each rank differently."""
+    own = int(np.random.SeedSequence((seed, rank)).generate_state(1)[0])
+    random.seed(own)
+    np.random.seed(own)
+    torch.default_generator.manual_seed(own)  # torch.manual_seed would also seed devices, which costs a megabyte
+
+
+def note_of(error: BaseException, rank: int) -> Note:
+    """Serialise a rank's failure into plain types, for the launcher."""
+    kind, words, status = "user" if isinstance(error, UserError) else "failed", str(error), 0
+    if isinstance(error, TwinclockError):
+        details = getattr(error, "details", "")
+        status = error.status if isinstance(error, Exited) else 0
+    else:
+        words = f"rank {rank} failed: {type(error).__name__}: {error}"
+        details = "".join(traceback.format_exception(error))
+    return kind, words[:_TOLD], details[-_TOLD:], status
+
+
+def failure_of(note: Note) -> TwinclockError:
+    """Rebuild the error from a rank's serialised failure."""
+    kind, message, details, status = note
+    if kind == "user":
+        return UserError(message)
+    return Exited(message, status) if status else WorkerFailed(message, details)
+
+
+def _details(error: Exception) -> str:
+    """Return the traceback below the line that runs the script, down to where our own code begins."""
+    report = traceback.TracebackException.from_exception(error)
+    frames = [*dropwhile(lambda frame: "runpy" in frame.filename, report.stack[1:])]
+    ours = (i for i, frame in enumerate(frames) if frame.filename.startswith(_OURS))
+    report.stack = traceback.StackSummary.from_list(frames[: next(ours, None)])
+    return "".join(report.format())

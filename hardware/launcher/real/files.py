@@ -1,0 +1,152 @@
+"""The files through which the launcher and torchrun's ranks talk, and the attempts that follow from them."""
+
+import json
+import pickle
+import re
+import signal
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from hardware.launcher.common.attempt import Attempt, Logged, last_of_all, measured
+from hardware.launcher.common.options import Options
+from hardware.launcher.common.script import Exited, failure_of
+from hardware.real.timing import timeline
+from hardware.real.timing.breakdown import Ledger, break_down
+from hardware.real.timing.disturbance import disturbance
+from hardware.real.timing.host_clock import RunClock
+from harness.errors import TwinclockError, WorkerFailed
+
+Events = dict[str, list[list[Any]]]  # by kind, the host time and the details of each event of a rank
+_FAILED = re.compile(r"failed \(exitcode: (-?\d+)\) local_rank: (\d+)")  # torchrun logs one for each attempt that fails
+
+
+@dataclass(frozen=True)
+class Job:
+    """The settings that the launcher gives to all ranks.
+
+    Args:
+        outputs: the files for the output and the errors of each rank that is shown.
+        cpus: the CPUs of each rank, which then runs like a worker of `hardware=cpu`; None to leave ranks, gloo's
+            threads and the memory allocator as they are under torchrun.
+        everywhere: the CPUs that the launcher may use.
+    """
+
+    options: Options
+    outputs: dict[int, tuple[str, str]]
+    cpus: Sequence[tuple[int, ...]] | None
+    everywhere: set[int]
+
+    @property
+    def shares_cores(self) -> bool:
+        """Whether ranks are pinned to the same CPUs."""
+        return self.cpus is not None and len(set(self.cpus)) < len(self.cpus)
+
+    def write(self, folder: Path) -> None:
+        """Write the job into the launcher's private folder."""
+        (folder / "job").write_bytes(pickle.dumps(self))
+
+    @staticmethod
+    def read(folder: Path) -> "Job":
+        """Return the job in a folder."""
+        return pickle.loads((folder / "job").read_bytes())
+
+
+class RankFiles:
+    """The files of one rank in one attempt.
+
+    Attributes:
+        journal: a line of JSON for each event, written as it happens.
+        ledger: the pickled `Ledger`, written when the script has ended well.
+    """
+
+    def __init__(self, folder: Path, attempt: int, rank: int) -> None:
+        self.journal, self.ledger = (folder / f"{attempt}.{rank}.{name}" for name in ("journal", "ledger"))
+
+    def events(self) -> Events:
+        """Return the events of the journal's whole lines."""
+        found: Events = defaultdict(list)
+        for line in self.journal.read_bytes().split(b"\n")[:-1] if self.journal.exists() else ():
+            kind, *details = json.loads(line)
+            found[kind].append(details)
+        return found
+
+
+def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
+    """Return the attempts in which a rank has started; the run's clock starts with the first script.
+
+    Args:
+        log: what torchrun has printed.
+    """
+    attempts: list[Attempt] = []
+    statuses, began_s = [(int(rank), int(status)) for status, rank in _FAILED.findall(log)], None
+    for number in count():
+        files = [RankFiles(folder, number, rank) for rank in range(num_ranks)]
+        events = [each.events() for each in files]
+        if not any(events):
+            break
+        start_s = min(time_s for each in events for (time_s,) in each["started"])
+        began_s = start_s if began_s is None else began_s
+        attempt = _from_journals(events, start_s)
+        attempt.start_s = start_s - began_s
+        if number < len(statuses):
+            attempt.failure = _failure(events, *statuses[number])
+        elif all(each["finished"] for each in events):
+            attempt.metrics["comm/bytes_total"] = sum(each["finished"][0][1] for each in events)
+            _add_ledgers(attempt, [pickle.loads(each.ledger.read_bytes()) for each in files], start_s)
+        attempts.append(attempt)
+    return attempts
+
+
+def _from_journals(events: Sequence[Events], start_s: float) -> Attempt:
+    logged = next((each["logged"] for each in events if each["logged"]), [])
+    return Attempt(
+        end_s=max(time_s for each in events for own in each.values() for time_s, *_ in own) - start_s,
+        steps_s=last_of_all([[time_s - start_s for (time_s,) in each["stepped"]] for each in events]),
+        logged=[Logged(time_s - start_s, step, values) for time_s, step, values in logged],
+    )
+
+
+def _failure(events: Sequence[Events], rank: int, status: int) -> TwinclockError:
+    """Return the cause of a failure, given the rank that torchrun names; the others then lose their connections."""
+    if not events[rank]["failed"]:
+        if status < 0:
+            return WorkerFailed(f"rank {rank} was killed by {signal.Signals(-status).name}")
+        return Exited(f"rank {rank} exited with status {status}", status)
+    return failure_of(min((each["failed"][0] for each in events if each["failed"]), key=lambda told: told[0])[1])
+
+
+def _add_ledgers(attempt: Attempt, ledgers: Sequence[Ledger], start_s: float) -> None:
+    """Add how the ranks have spent their time, and replace the host's times of steps by those of their devices."""
+    details = [ledger.details for ledger in ledgers if ledger.details is not None]
+    attempt.steps_s = last_of_all([(each.steps - start_s).tolist() for each in details])
+    attempt.end_s = max(ledger.finish_s for ledger in ledgers) - start_s
+    begin_s, end_s = (start_s + time_s for time_s in measured(attempt.steps_s, attempt.end_s))
+    nobody = [0.0] * len(ledgers)
+    breakdown = break_down([_between(ledger, begin_s, end_s) for ledger in ledgers], begin_s, nobody)
+    attempt.workers = breakdown.workers
+    attempt.metrics |= disturbance([ledger.cores for ledger in ledgers])
+    if breakdown.overlap_frac is not None and len(ledgers) > 1:
+        attempt.metrics["perf/overlap_frac"] = breakdown.overlap_frac
+    shown = [
+        replace(one, details=replace(own, steps=own.steps[: own.kept]))
+        for one, own in zip(ledgers, details, strict=True)
+    ]
+    names, clock = [f"rank {rank}" for rank in range(len(ledgers))], RunClock(start_s, [[]], [0.0])
+    attempt.timeline = partial(timeline.write, ledgers=shown, clock=clock, names=names)
+
+
+def _between(ledger: Ledger, begin_s: float, end_s: float) -> Ledger:
+    """Return a ledger in which operations outside a span of host time take no time."""
+    return replace(
+        ledger,
+        finish_s=min(max(ledger.finish_s, begin_s), end_s),
+        collectives={name: np.clip(table, begin_s, end_s) for name, table in ledger.collectives.items()},
+        messages=np.clip(ledger.messages, begin_s, end_s),
+    )

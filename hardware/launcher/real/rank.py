@@ -1,0 +1,177 @@
+"""Run the script in a process that torchrun has started, and record its steps, operations and logged numbers."""
+
+import json
+import math
+import os
+import pickle
+import resource
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+import torch.distributed as dist
+from typing_extensions import override
+
+from hardware.launcher.common import wandb_calls
+from hardware.launcher.common.guard import children
+from hardware.launcher.common.script import Script, note_of, seed_rank
+from hardware.launcher.common.steps import Steps
+from hardware.launcher.real.collectives import Collectives
+from hardware.launcher.real.files import Job, RankFiles
+from hardware.real.timing.breakdown import Details, Ledger
+from hardware.real.timing.disturbance import TICK_S, CoreWatch
+from hardware.real.timing.meter import Meter
+from hardware.real.timing.stopwatch import Stopwatch, stopwatch_of
+from hardware.real.workers import gloo_threads
+from hardware.real.workers.worker_process import keep_freed_memory
+from hardware.timeline import events_kept
+from harness.environment.system import pin
+from harness.errors import TwinclockError
+
+
+class ScriptStopwatch(Stopwatch):
+    """The host's clock until the script shows which GPU it uses, and events on that GPU's stream from then on.
+
+    Readings of the host's clock are negative, to tell them from the numbers of events.
+
+    Attributes:
+        device: the GPU, or None.
+    """
+
+    def __init__(self) -> None:
+        self.device: torch.device | None = None
+        self._events: Stopwatch | None = None
+
+    def see(self, tensors: Any) -> None:
+        """Use the GPU of a tensor, or of the first one in nested lists, unless one is in use."""
+        while isinstance(tensors, list) and tensors:
+            tensors = tensors[0]
+        if self.device is None and getattr(tensors, "is_cuda", False):
+            self.device, self._events = tensors.device, stopwatch_of(tensors.device, "nccl")
+
+    @override
+    def now(self) -> float:
+        return -time.perf_counter() if self._events is None else self._events.now()
+
+    @override
+    def seconds(self, notes: np.ndarray) -> np.ndarray:
+        of_events = notes if self._events is None else self._events.seconds(np.where(notes < 0, np.nan, notes))
+        return np.where(notes < 0, -notes, of_events)
+
+
+class _Cores(CoreWatch):
+    """Counts the processes that the script starts, such as a DataLoader's workers, as its own."""
+
+    @override
+    def _cpu_times(self) -> tuple[float, float]:
+        ended, ticks = os.times(), 0
+        for child in children(os.getpid()):
+            with suppress(OSError):  # it has ended
+                ticks += sum(map(int, Path(f"/proc/{child}/stat").read_text().rpartition(")")[2].split()[11:15]))
+        return time.process_time() + ended.children_user + ended.children_system + ticks * TICK_S, 0.0
+
+
+class Recorder:
+    """Records what the script of this process does from now on."""
+
+    def __init__(self, job: Job, rank: int, files: RankFiles) -> None:
+        self._job, self._files, self._pid = job, files, os.getpid()
+        self._journal = os.open(files.journal, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        self._stopwatch = ScriptStopwatch()
+        self._meter = Meter(self._stopwatch)
+        self._meter.calls_left = self._kept = events_kept(int(os.environ["WORLD_SIZE"]))
+        self._collectives = Collectives(self._meter, rank, self._stopwatch.see)
+        self._steps, self._ends = Steps(self._stepped, job.options.steps), list[float]()
+        self._first = self._last = self._start = time.thread_time(), 0  # CPU seconds, and bytes sent
+        self._cores = _Cores(os.sched_getaffinity(0))
+        self._peak_bytes = 0  # on the GPU, before the script last reset torch's counter
+        torch.cuda.reset_peak_memory_stats = torch.cuda.memory.reset_peak_memory_stats = self._keeping_the_peak()
+        wandb_calls.listen(lambda values: self.write("logged", self._steps.count, values))
+        self.write("started")
+
+    def write(self, event: str, *details: Any) -> None:
+        """Append an event to the journal, which the launcher can read even if this process is killed."""
+        if os.getpid() == self._pid:
+            os.write(self._journal, json.dumps([event, time.perf_counter(), *details]).encode() + b"\n")
+
+    def _keeping_the_peak(self) -> Callable[..., None]:
+        reset = torch.cuda.reset_peak_memory_stats
+
+        def keep_and_reset(device: Any = None) -> None:
+            self._peak_bytes = max(self._peak_bytes, torch.cuda.max_memory_allocated(device))
+            reset(device)
+
+        return keep_and_reset
+
+    def _stepped(self, optimizer: torch.optim.Optimizer) -> None:
+        if not self._ends:
+            self._stopwatch.see([group["params"] for group in optimizer.param_groups])
+            if self._job.cpus is not None:
+                gloo_threads.keep_quiet(self._job.everywhere, shared=self._job.shares_cores)
+            self._cores = _Cores(os.sched_getaffinity(0))
+            self._first = time.thread_time(), self._meter.sent_bytes
+        self._ends.append(self._stopwatch.now())
+        self._last = time.thread_time(), self._meter.sent_bytes
+        self._collectives.release()
+        os.write(self._journal, b'["stepped", %.9f]\n' % time.perf_counter())
+
+    def finish(self) -> None:
+        """Write the ledger, whose CPU time and bytes cover what `Attempt.workers` does."""
+        meter, seconds, device = self._meter, self._stopwatch.seconds, self._stopwatch.device
+        finish_s = float(seconds(np.array([self._stopwatch.now()]))[0])
+        whole = self._start, (time.thread_time(), meter.sent_bytes)
+        first, last = (self._first, self._last) if len(self._ends) > 1 else whole
+        logs = dict(meter.collectives)
+        calls = {name: log.calls for name, log in logs.items()}
+        ledger = Ledger(
+            finish_s=finish_s,
+            busy_s=last[0] - first[0] if device is None else math.inf,
+            pauses=[],
+            collectives={name: seconds(log.table()) for name, log in logs.items()},
+            messages=seconds(meter.messages.table()),
+            waits=np.zeros((0, 2)),
+            sent_bytes=last[1] - first[1],
+            peak_bytes=resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024,
+            device_peak_bytes=max(self._peak_bytes, torch.cuda.max_memory_allocated(device)) if device else None,
+            details=Details(self._kept, seconds(np.array(self._ends)), None, calls, meter.messages.calls, []),
+            cores=self._cores.usage(),
+        )
+        self._files.ledger.write_bytes(pickle.dumps(ledger))
+        self.write("finished", meter.sent_bytes)
+
+
+def main() -> None:
+    """Run the job in the folder that the command line names, as the rank that torchrun's environment names."""
+    folder, rank = Path(sys.argv[1]), int(os.environ["RANK"])
+    job, files = Job.read(folder), RankFiles(folder, int(os.environ["TORCHELASTIC_RESTART_COUNT"]), rank)
+    options = job.options
+    _redirect(job.outputs.get(rank))
+    if job.cpus is not None:
+        pin(job.cpus[rank])
+        keep_freed_memory()
+    seed_rank(options.seed, rank)
+    recorder = Recorder(job, rank, files)
+    try:
+        Script(options.script, options.arguments, options.is_module).run(rank)
+    except TwinclockError as error:
+        recorder.write("failed", note_of(error, rank))
+        sys.exit(getattr(error, "status", 1))
+    except KeyboardInterrupt:
+        sys.exit(130)  # the launcher says so, once for all ranks
+    recorder.finish()
+    gloo_threads.release()
+    if options.steps is not None and dist.is_initialized():  # a script that was stopped has not done it
+        dist.destroy_process_group()
+
+
+def _redirect(outputs: tuple[str, str] | None) -> None:
+    """Send this rank's output and errors to the launcher's files, or nowhere."""
+    for number, path in enumerate(outputs or (os.devnull, os.devnull), 1):
+        opened = os.open(path, os.O_WRONLY | os.O_APPEND)
+        os.dup2(opened, number)
+        os.close(opened)

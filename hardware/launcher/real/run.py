@@ -1,0 +1,133 @@
+"""Run a script under torchrun on this machine, show its output, and return what its ranks have recorded."""
+
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from contextlib import ExitStack, closing, suppress
+from dataclasses import asdict
+from pathlib import Path
+
+from hardware.base import Hardware
+from hardware.launcher.common.attempt import Attempt
+from hardware.launcher.common.guard import guarded
+from hardware.launcher.common.memory_guard import PREDICT_SIMULATED, MemoryGuard
+from hardware.launcher.common.options import Options
+from hardware.launcher.common.output import Output
+from hardware.launcher.real.files import Job, read_attempts
+from hardware.real.cores import cuda, simd
+from hardware.real.gpus import Gpus
+from hardware.real.machine import RealMachine
+from harness.environment import torch_private
+from harness.environment.limits import allow_files_for
+from harness.errors import TwinclockError, UserError, WorkerFailed, require
+from twinclock_imports.shared_names import BEGIN
+
+LOOK_S = 0.25  # between two looks at the output of the ranks and at the free memory
+_RANK = f"import sys; del sys.path[0]; {BEGIN}; from hardware.launcher.real.rank import main; main()"
+
+
+def check(hardware: Hardware, options: Options) -> list[str]:
+    """Refuse what cannot run under torchrun here, and return notes about the rest.
+
+    Raises:
+        UserError: naming the setting and what would work.
+    """
+    if type(hardware) not in (RealMachine, Gpus):
+        raise UserError(
+            f"--hardware {options.hardware} cannot run a script: choose cpu, gpus or simulated hardware such as sim_dgx"
+        )
+    if options.fake:
+        raise UserError(f"--fake predicts, and --hardware {options.hardware} is real: choose sim_dgx or sim_here")
+    rule = f"must be 1 with --hardware {options.hardware}, which is this machine (simulated hardware has more nodes)"
+    require((options.num_nodes or 1) == 1, "--nnodes", rule, options.num_nodes)
+    torch_private.require("a script under torchrun")
+    hardware.check_there()
+    if isinstance(hardware, RealMachine):
+        rule = "must be first_touch for a script, which allocates its memory itself"
+        require(hardware.memory_policy == "first_touch", "hardware.memory_policy", rule, hardware.memory_policy)
+        rule = "must be {} for a script on real hardware, whose ranks cannot be slowed down (simulated ones can)"
+        require(not hardware.stragglers, "hardware.stragglers", rule, hardware.stragglers)
+    return hardware.check()
+
+
+def execute(hardware: Hardware, options: Options) -> list[Attempt]:
+    """Run a script that `check` has accepted, and return its attempts; the last one has the failure of the run."""
+    assert isinstance(hardware, RealMachine | Gpus)
+    num_ranks = hardware.workers_offered
+    allow_files_for(num_ranks)
+    with tempfile.TemporaryDirectory(prefix="twinclock-") as name, ExitStack() as stack:
+        folder, streams = Path(name), (sys.stdout, sys.stderr)
+        outputs = {
+            rank: [stack.enter_context(closing(Output(rank, stream))) for stream in streams]
+            for rank in options.shown(num_ranks)
+        }
+        paths = {rank: (out.path, errors.path) for rank, (out, errors) in outputs.items()}
+        cpus = _cpus(hardware)
+        Job(options, paths, cpus, os.sched_getaffinity(0)).write(folder)
+        status, ending = _torchrun(hardware, options, folder, [each for pair in outputs.values() for each in pair])
+        log = (folder / "log").read_text("utf-8", "replace")
+        attempts = read_attempts(folder, num_ranks, log) or [Attempt()]
+    last = attempts[-1]
+    last.failure = ending or last.failure
+    if status and last.failure is None:
+        reason = next((line for line in reversed(log.splitlines()) if line.strip()), f"exit status {status}")
+        last.failure = WorkerFailed(f"torchrun failed: {reason}", log)
+    last.facts = {"pinning": cpus}
+    if isinstance(hardware, Gpus):
+        last.facts |= {"devices": [asdict(device) for device in cuda.devices()[:num_ranks]], **cuda.versions()}
+    return attempts
+
+
+def _cpus(hardware: RealMachine | Gpus) -> list[tuple[int, ...]] | None:
+    if not (isinstance(hardware, RealMachine) and hardware.pinning):
+        return None
+    seats = hardware.topology.seats(hardware.workers_offered, hardware.intra_op_threads, hardware.pin_policy)
+    return [seat.cpus for seat in seats]
+
+
+def _environment(hardware: RealMachine | Gpus) -> dict[str, str]:
+    threads = {"OMP_NUM_THREADS": str(hardware.intra_op_threads)}
+    found = threads | dict(os.environ) | (threads if hardware.intra_op_threads > 1 else {})
+    if isinstance(hardware, RealMachine):
+        found |= simd.environment(hardware.simd) | {"CUDA_VISIBLE_DEVICES": ""}  # or the run would not be one on CPUs
+    return found
+
+
+def _torchrun(
+    hardware: RealMachine | Gpus, options: Options, folder: Path, outputs: Sequence[Output]
+) -> tuple[int | None, BaseException | None]:
+    """Run torchrun to its end; return its exit status, and the reason why this process has ended it, if it has."""
+    flags = [*options.agent.flags, "--nnodes=1", f"--nproc-per-node={hardware.workers_offered}"]
+    rank = ["--no-python", sys.executable, "-u", "-c", _RANK, str(folder)]
+    memory = MemoryGuard(PREDICT_SIMULATED)
+    ending: BaseException | None = None
+    with guarded() as guard, (folder / "log").open("wb") as log:
+        command = [sys.executable, "-P", "-m", "torch.distributed.run", *flags, *rank]
+        agent = subprocess.Popen(command, stdout=log, stderr=log, env=_environment(hardware), process_group=0)
+        os.write(guard, b"%d " % agent.pid)
+        try:
+            while not _ends_within(agent, LOOK_S):
+                memory.look()
+                for output in outputs:
+                    output.show(last=False)
+        except KeyboardInterrupt as interrupt:
+            ending = interrupt
+            agent.send_signal(signal.SIGINT)  # torchrun passes it on to the ranks, which may save a checkpoint
+            with suppress(KeyboardInterrupt):
+                _ends_within(agent, options.agent.shutdown_timeout_s)
+        except TwinclockError as error:
+            ending = error
+        agent.kill()
+        agent.wait()
+    for output in outputs:
+        output.show(last=True)
+    return agent.returncode, ending
+
+
+def _ends_within(process: subprocess.Popen, seconds: float) -> bool:
+    with suppress(subprocess.TimeoutExpired):
+        process.wait(seconds)
+    return process.returncode is not None

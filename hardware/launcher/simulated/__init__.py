@@ -1,0 +1,8 @@
+"""Runs a user's training script on a simulated machine, as torchrun would start it.
+
+run.py, rank.py  run the script: in the launcher's process, and in that of each rank
+ranks/           connects the ranks' processes with the engine in the launcher's
+cuda/            simulated CUDA devices
+fake/            large tensors without values, for `--fake`
+timing/          the virtual time of data loaders, `torch.compile` and the profiler
+"""

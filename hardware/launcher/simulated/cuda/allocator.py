@@ -1,0 +1,141 @@
+"""Implements the memory functions of `torch.cuda`. Fragmentation is not simulated: each allocation is a segment."""
+
+import ctypes
+from collections.abc import Callable
+from enum import IntEnum
+from typing import Any
+
+import torch
+
+from hardware.launcher.simulated.cuda.driver import Driver, Pool, Stat, Usage
+from hardware.launcher.simulated.cuda.refusals import refused
+
+_POOLS = ("all", "small_pool", "large_pool")
+_SMALL_BYTES = 2**20
+_COUNTED_AS = {
+    **{kind: kind for kind, *_ in Pool._fields_},
+    **{"active": "allocation", "segment": "allocation", "active_bytes": "allocated_bytes"},
+    "reserved_bytes": "allocated_bytes",  # only of the pools: `all` has what is cached too
+}
+_ACCELERATOR = {  # functions of torch.accelerator -> those of torch.cuda
+    **{name: name for name in ("empty_cache", "memory_stats", "memory_allocated", "max_memory_allocated")},
+    **{name: name for name in ("memory_reserved", "max_memory_reserved", "reset_peak_memory_stats")},
+    **{"reset_accumulated_memory_stats": "reset_accumulated_memory_stats", "get_memory_info": "mem_get_info"},
+}
+
+
+class Runtime:
+    """A stand-in for CUDA's runtime library, which `torch.cuda.cudart` returns."""
+
+    cudaError = IntEnum("cudaError", {"success": 0})
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+
+    def cudaMemGetInfo(self, device: int) -> tuple[int, int]:
+        """Return the bytes that no process has reserved, and all bytes."""
+        return self._driver.memory_bytes - _usage(self._driver, device).taken_bytes[0], self._driver.memory_bytes
+
+    def cudaProfilerStart(self) -> int:
+        """Do nothing, as on a real GPU without Nsight."""
+        return self.cudaError.success
+
+    cudaProfilerStop = cudaProfilerStart
+
+    def __getattr__(self, name: str) -> Any:
+        refused(f"{name} of CUDA's runtime", "use the functions of torch.cuda, and pin_memory()")()
+
+
+def memory(driver: Driver, synchronize: Callable[[], None]) -> dict[str, Any]:
+    """Return the functions about memory, by their path in torch.
+
+    Args:
+        synchronize: lets the host wait for the GPU, as CUDA does when it frees memory.
+    """
+
+    def empty_cache() -> None:
+        if any(usage.reserved_bytes.current > usage.all.allocated_bytes.current for usage in driver.used()):
+            synchronize()
+        for device in range(len(driver.visible())):
+            driver.native.twinclock_empty_cache(device)
+
+    def reset_peaks(device: int) -> None:
+        for stat in _all_stats(_usage(driver, device)):
+            stat.peak = stat.current
+
+    def reset_totals(device: int) -> None:
+        usage = _usage(driver, device)
+        usage.num_ooms = 0
+        for stat in _all_stats(usage):
+            stat.allocated = stat.freed = 0
+
+    def limit(fraction: float, device: int) -> None:
+        _usage(driver, device).limit_bytes = min(int(fraction * driver.memory_bytes), driver.memory_bytes)
+
+    same = {name: getattr(torch.cuda, called) for name, called in _ACCELERATOR.items()}
+    same["empty_host_cache"] = lambda: None  # pinned memory is not cached
+    return {
+        "_C._cuda_memoryStats": lambda device: _stats(_usage(driver, device)),
+        "_C._cuda_resetPeakMemoryStats": reset_peaks,
+        "_C._cuda_resetAccumulatedMemoryStats": reset_totals,
+        "_C._cuda_emptyCache": empty_cache,
+        "_C._cuda_setMemoryFraction": limit,
+        "_C._cuda_getMemoryFraction": lambda device: _usage(driver, device).limit_bytes / driver.memory_bytes,
+        "_C._cuda_memorySnapshot": lambda pool: {"segments": _segments(driver), "device_traces": []},
+        "_C._cuda_getAllocatorBackend": lambda: "native",
+        "_C._cuda_cudaCachingAllocator_is_enabled": lambda: True,
+        "_C._cuda_cudaCachingAllocator_enable": lambda value: value or refused(*_UNCACHED)(),
+        "_C._cuda_ipc_collect": lambda: None,
+        "cuda._cudart": Runtime(driver),
+        "cuda.device_memory_used": lambda device=None: driver.memory_bytes - torch.cuda.mem_get_info(device)[0],
+        **{f"{module}.{name}": same[name] for name in same for module in ("accelerator", "accelerator.memory")},
+    }
+
+
+_UNCACHED = "allocating without the caching allocator", "leave it enabled"
+
+
+def _usage(driver: Driver, device: int) -> Usage:
+    torch.cuda.init()
+    if not 0 <= device < len(driver.visible()):
+        raise RuntimeError(f"Invalid device argument {device}: this rank sees {len(driver.visible())} GPUs")
+    return driver.usage(device)
+
+
+def _all_stats(usage: Usage) -> list[Stat]:
+    return [
+        usage.reserved_bytes,
+        *(getattr(getattr(usage, pool), kind) for pool in _POOLS for kind, *_ in Pool._fields_),
+    ]
+
+
+def _stats(usage: Usage) -> dict[str, Any]:
+    def entry(stat: Stat) -> dict[str, int]:
+        return {"current": stat.current, "peak": stat.peak, "allocated": stat.allocated, "freed": stat.freed}
+
+    stats: dict[str, Any] = {
+        kind: {pool: entry(getattr(getattr(usage, pool), counted)) for pool in _POOLS}
+        for kind, counted in _COUNTED_AS.items()
+    }
+    stats["reserved_bytes"]["all"] = entry(usage.reserved_bytes)
+    stats |= {kind: {pool: entry(Stat()) for pool in _POOLS} for kind in ("inactive_split", "inactive_split_bytes")}
+    stats |= {kind: entry(Stat()) for kind in ("oversize_allocations", "oversize_segments")}
+    stats |= dict.fromkeys(("num_alloc_retries", "num_sync_all_streams", "num_device_alloc", "num_device_free"), 0)
+    return stats | {"num_ooms": usage.num_ooms, "max_split_size": -1}
+
+
+def _segments(driver: Driver) -> list[dict[str, Any]]:
+    count = sum(usage.all.allocation.current for usage in driver.used())
+    rows = (ctypes.c_int64 * 4 * count)()
+    segments = []
+    for device, address, size, requested in sorted(
+        map(tuple, rows[: count and driver.native.twinclock_pieces(rows, count)])
+    ):
+        common = {"address": address, "requested_size": requested, "frames": []}
+        sizes = dict.fromkeys(("total_size", "allocated_size", "active_size"), size)
+        kind = {"segment_type": "small" if size <= _SMALL_BYTES else "large", "segment_pool_id": (0, 0)}
+        blocks = [common | {"size": size, "state": "active_allocated"}]
+        segments.append(
+            common | sizes | kind | {"device": device, "stream": 0, "is_expandable": False, "blocks": blocks}
+        )
+    return segments

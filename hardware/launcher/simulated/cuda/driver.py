@@ -1,0 +1,127 @@
+"""The GPUs of a host as one process sees them, which is what NVIDIA's driver decides on a real one."""
+
+import ctypes
+import mmap
+import os
+from itertools import takewhile
+from uuid import UUID
+
+from hardware.launcher.simulated.cuda.library import library
+from hardware.simulated.devices.gpu import Gpu
+
+VISIBLE = "CUDA_VISIBLE_DEVICES"
+_MOST_GPUS, _COUNTER_BYTES = 128, 8  # in a host; the first is kMaxDevices of native/memory.h
+
+
+class Stat(ctypes.Structure):
+    """One entry of `torch.cuda.memory_stats`; this and the next two classes are those of native/memory.h."""
+
+    _fields_ = tuple((name, ctypes.c_int64) for name in ("current", "peak", "allocated", "freed"))
+
+
+class Pool(ctypes.Structure):
+    """The statistics of all allocations, or of the small or the large ones."""
+
+    _fields_ = tuple((name, Stat) for name in ("allocation", "allocated_bytes", "requested_bytes"))
+
+
+class Usage(ctypes.Structure):
+    """The memory that this process has allocated and reserved on one GPU."""
+
+    _fields_ = (
+        *((name, Pool) for name in ("all", "small_pool", "large_pool")),
+        ("reserved_bytes", Stat),
+        *((name, ctypes.c_int64) for name in ("limit_bytes", "most_bytes", "num_ooms")),
+        ("taken_bytes", ctypes.POINTER(ctypes.c_int64)),
+    )
+
+
+def shared_counters(num_hosts: int) -> mmap.mmap:
+    """Return shared counters in which processes forked from now on record their memory use on each GPU."""
+    return mmap.mmap(-1, num_hosts * _MOST_GPUS * _COUNTER_BYTES)
+
+
+class Driver:
+    """The GPUs of one process. It reads CUDA_VISIBLE_DEVICES until it is started, and then never again.
+
+    Args:
+        memory_bytes: the memory of each GPU.
+        num_gpus: the GPUs of the host.
+        host: the number of the host.
+        counters: see `shared_counters`; None if the process shares its GPUs with no other.
+
+    Attributes:
+        native: the native half of the simulated GPU, once it is loaded.
+    """
+
+    native: ctypes.CDLL
+
+    def __init__(
+        self, gpu: Gpu, memory_bytes: int, num_gpus: int, host: int = 0, counters: mmap.mmap | None = None
+    ) -> None:
+        self.gpu, self.memory_bytes, self.num_gpus = gpu, memory_bytes, min(num_gpus, _MOST_GPUS - 1)
+        self._host, self._counters = host, counters
+        self._visible: list[int] | None = None
+
+    @property
+    def is_loaded(self) -> bool:
+        """Whether torch has the simulated GPU."""
+        return hasattr(self, "native")
+
+    @property
+    def capability(self) -> tuple[int, int]:
+        """The major and the minor compute capability."""
+        return divmod(round(10 * self.gpu.capability), 10)
+
+    def load(self) -> None:
+        """Give torch the simulated GPU.
+
+        Raises:
+            NoGpus: if it cannot be simulated here.
+        """
+        self.native = library()
+        self.native.twinclock_show(self.num_gpus, self.memory_bytes)
+        ctypes.c_int.in_dll(self.native, "twinclock_capability").value = round(10 * self.gpu.capability)
+
+    def flag(self, name: str) -> ctypes.c_bool:
+        """Return a flag of the native half: "is_used" or "is_forked"."""
+        return ctypes.c_bool.in_dll(self.native, f"twinclock_{name}")
+
+    def start(self) -> None:
+        """Fix which GPUs the process sees."""
+        if self._visible is None:
+            self._visible = self.visible()
+            self.native.twinclock_show(len(self._visible), self.memory_bytes)
+            if self._counters is None:
+                return
+            for device, gpu in enumerate(self._visible):
+                offset = (self._host * _MOST_GPUS + gpu) * _COUNTER_BYTES
+                self.usage(device).taken_bytes = ctypes.pointer(ctypes.c_int64.from_buffer(self._counters, offset))
+
+    def visible(self) -> list[int]:
+        """Return the host's number of each GPU that the process sees, by the rules of CUDA's documentation."""
+        if self._visible is not None:
+            return self._visible
+        if VISIBLE not in os.environ:
+            return list(range(self.num_gpus))
+        named = [self._named(word.strip()) for word in os.environ[VISIBLE].split(",")]
+        gpus = list(takewhile(lambda gpu: 0 <= gpu < self.num_gpus, named))
+        return gpus if len(set(gpus)) == len(gpus) else []
+
+    def uuid(self, gpu: int) -> UUID:
+        """Return the identifier of a GPU of the host."""
+        return UUID(fields=(self._host * _MOST_GPUS + gpu, 0, 0, 0, 0, 0))
+
+    def usage(self, device: int) -> Usage:
+        """Return the process's memory statistics on a visible GPU."""
+        return Usage.from_address(self.native.twinclock_usage(device))
+
+    def used(self) -> list[Usage]:
+        """Return the usage of each GPU on which the process has had tensors."""
+        return [usage for usage in map(self.usage, range(len(self._visible or ()))) if usage.most_bytes]
+
+    def _named(self, word: str) -> int:
+        if word.isdecimal():
+            return int(word)
+        gpus = [gpu for gpu in range(self.num_gpus) if word and f"GPU-{self.uuid(gpu)}".startswith(word)]
+        return gpus[0] if len(gpus) == 1 else -1

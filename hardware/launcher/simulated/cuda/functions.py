@@ -1,0 +1,129 @@
+"""Implements the low-level functions that `torch.cuda` calls, most of which a CUDA build has in `torch._C`.
+
+Torch's own Python code then checks arguments and initialises lazily, under whichever name a script has imported it.
+"""
+
+from collections.abc import Callable
+from itertools import count
+from operator import attrgetter
+from types import SimpleNamespace
+from typing import Any
+
+import torch
+
+from hardware.launcher.simulated.cuda.allocator import memory
+from hardware.launcher.simulated.cuda.driver import VISIBLE, Driver
+from hardware.launcher.simulated.cuda.refusals import Refused, refused
+from hardware.launcher.simulated.cuda.streams import streams
+
+__all__ = ["Functions", "Refused", "devices", "install", "memory", "random_numbers", "refused", "streams"]
+
+Functions = dict[str, Any]  # by their path in torch, such as "_C._cuda_init"
+_TORCHS = {name: getattr(torch.cuda, name) for name in ("is_available", "device_count", "set_device", "_lazy_init")}
+
+
+def install(functions: Functions) -> None:
+    """Put functions into torch, permanently."""
+    for path, function in functions.items():
+        module, _, name = path.rpartition(".")
+        setattr(attrgetter(module)(torch) if module else torch, name, function)
+
+
+class Properties(SimpleNamespace):
+    """The properties of a GPU; those that the hardware's file does not give are refused."""
+
+    def __getattr__(self, name: str) -> Any:
+        refused(f"the property {name}", f"it has {', '.join(vars(self))}")()
+
+
+def devices(driver: Driver, load: Callable[[], None]) -> Functions:
+    """Return the functions about devices, which find none until the driver is loaded.
+
+    Args:
+        load: loads the driver; it is called when the process begins to use a GPU.
+    """
+
+    def count_devices() -> int:
+        if not driver.is_loaded:
+            return 0
+        driver.start()
+        return len(driver.visible())
+
+    def initialise() -> None:
+        load()
+        if not count_devices():
+            raise RuntimeError(
+                f"No CUDA GPUs are available: {VISIBLE} names none of the simulated host's, which has one for each of "
+                f"its {driver.num_gpus} ranks, numbered from 0"
+            )
+
+    def set_device(device: int) -> None:
+        torch.cuda.init()
+        if device >= (num_devices := len(driver.visible())):
+            raise torch.AcceleratorError(
+                f"CUDA error: invalid device ordinal (cuda:{device}, and this rank sees {num_devices})"
+            )
+        driver.native.twinclock_set_device(device)
+
+    def exchange_device(device: int) -> int:
+        if device < 0:
+            return -1
+        if (before := torch.cuda.current_device()) != device:  # only a choice of a GPU counts as using it
+            set_device(device)
+        return before
+
+    def properties(device: int) -> Properties:
+        return Properties(
+            name=driver.gpu.name,
+            uuid=driver.uuid(driver.visible()[device]),
+            major=driver.capability[0],
+            minor=driver.capability[1],
+            total_memory=driver.memory_bytes,
+            multi_processor_count=driver.gpu.num_multiprocessors,
+            warp_size=32,
+            is_integrated=0,
+            is_multi_gpu_board=0,
+            gcnArchName="",
+        )
+
+    return {
+        **{f"cuda.{name}": function for name, function in _TORCHS.items()},  # the launcher has replaced them
+        "cuda._initialized": False,
+        "cuda._cached_device_count": None,
+        "cuda._is_in_bad_fork": lambda: driver.is_loaded and driver.flag("is_forked").value,
+        "cuda._device_count_nvml": lambda: len(driver.visible()) if driver.is_loaded else 0,
+        "cuda._get_device_properties": properties,
+        "cuda._exchange_device": exchange_device,
+        "cuda._maybe_exchange_device": exchange_device,
+        "cuda.nvtx._nvtx": _ranges(),
+        "_C._cuda_init": initialise,
+        "_C._cuda_getDeviceCount": count_devices,
+        "_C._cuda_getDevice": lambda: driver.native.twinclock_device(),
+        "_C._cuda_setDevice": set_device,
+        "_C._cuda_getCurrentRawStream": lambda device: torch.cuda.current_stream(device).cuda_stream,
+        "_C._cuda_getArchFlags": lambda: "sm_{}{}".format(*driver.capability),
+        "_C._cuda_canDeviceAccessPeer": lambda device, peer: device != peer,
+    }
+
+
+def random_numbers(driver: Driver, seed: int) -> Functions:
+    """Return the functions that create each GPU's generator when CUDA is initialised. Earlier seeds are dropped.
+
+    Args:
+        seed: seeds the generators that the script does not seed; a real process would take a random seed.
+    """
+
+    def make() -> None:
+        made = tuple(torch.Generator(torch.device("cuda", device)) for device in range(len(driver.visible())))
+        for device, generator in enumerate(made):
+            driver.native.twinclock_adopt(generator.manual_seed((seed + device) % 2**64)._cdata)  # type: ignore[attr-defined]
+        torch.cuda.default_generators = made  # type: ignore[assignment]
+
+    return {"cuda._queued_calls": [(make, [])], "cuda._lazy_seed_tracker": type(torch.cuda._lazy_seed_tracker)()}
+
+
+def _ranges() -> SimpleNamespace:
+    """Return NVTX's functions, which only count as long as Nsight is not there."""
+    numbers = count(1)
+    nothing = dict.fromkeys(("rangePushA", "rangePop", "rangeEnd", "markA"), lambda *_: 0)
+    return SimpleNamespace(rangeStartA=lambda _: next(numbers), **nothing)

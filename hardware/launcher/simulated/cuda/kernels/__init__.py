@@ -1,0 +1,77 @@
+"""Operators that torch has for CUDA alone, computed by formulas from other operators.
+
+A script sees each as one operator, which has one price. Its intermediate results take none of the GPU's memory.
+"""
+
+import ctypes
+import warnings
+from collections.abc import Callable
+from typing import Any, NoReturn
+
+import torch
+
+from hardware.launcher.simulated.cuda.kernels import attention, flex, others
+from hardware.launcher.simulated.cuda.kernels.cells import gru_cell, gru_cell_backward, lstm_cell, lstm_cell_backward
+from hardware.launcher.simulated.cuda.kernels.norms import (
+    batch_norm_apply,
+    batch_norm_backward,
+    batch_norm_backward_reduce,
+    batch_norm_gather_stats,
+    batch_norm_stats,
+    rms_norm,
+    rms_norm_backward,
+)
+from hardware.launcher.simulated.cuda.refusals import Refused
+
+_KERNELS: dict[str, Callable[..., Any]] = {
+    "batch_norm_stats": batch_norm_stats,
+    "batch_norm_gather_stats_with_counts": batch_norm_gather_stats,
+    "batch_norm_elemt": batch_norm_apply,
+    "batch_norm_backward_reduce": batch_norm_backward_reduce,
+    "batch_norm_backward_elemt": batch_norm_backward,
+    "_fused_rms_norm": rms_norm,
+    "_fused_rms_norm_backward": rms_norm_backward,
+    "_thnn_fused_lstm_cell": lstm_cell,
+    "_thnn_fused_lstm_cell_backward_impl": lstm_cell_backward,
+    "_thnn_fused_gru_cell": gru_cell,
+    "_thnn_fused_gru_cell_backward": gru_cell_backward,
+    **attention.KERNELS,
+    **others.KERNELS,
+}
+_kept = list[torch.library.Library]()  # kernels stay registered while this object lives
+
+
+def register(native: ctypes.CDLL) -> None:
+    """Register the kernels for CUDA's dispatch key."""
+    aten, own = torch.library.Library("aten", "IMPL"), torch.library.Library("twinclock", "IMPL")
+    with warnings.catch_warnings(action="ignore"):  # about kernels that are replaced
+        for library, kernels in ((aten, _KERNELS), (own, flex.KERNELS)):
+            for name, kernel in kernels.items():
+                library.impl(name, _fused(kernel, native), "CUDA")
+        for name in ("_sparse_coo_tensor_with_dims", "_sparse_coo_tensor_with_dims_and_tensors"):
+            aten.impl(name, _refuse_sparse, "SparseCUDA")
+    _kept.extend((aten, own))
+
+
+def _fused(kernel: Callable[..., Any], native: ctypes.CDLL) -> Callable[..., Any]:
+    """Return a kernel of which only the results count as the GPU's memory."""
+
+    def call(*arguments: Any, **options: Any) -> Any:
+        native.twinclock_fuse(1)
+        try:
+            results = kernel(*arguments, **options)
+        finally:
+            native.twinclock_fuse(-1)
+        return _copied(results)
+
+    return call
+
+
+def _refuse_sparse(*arguments: Any, **options: Any) -> NoReturn:
+    raise Refused("sparse tensors cannot lie on a simulated GPU: keep them dense, or on the CPU")
+
+
+def _copied(results: Any) -> Any:
+    if isinstance(results, tuple | list):
+        return type(results)(map(_copied, results))
+    return results.clone() if isinstance(results, torch.Tensor) else results

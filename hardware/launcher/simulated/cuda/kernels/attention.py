@@ -1,0 +1,110 @@
+"""CUDA's three kernels of `scaled_dot_product_attention`, and that of `varlen_attn`.
+
+Their arguments and results are those of the operators' schemas, which also give the types.
+"""
+# mypy: allow-untyped-defs
+
+from collections.abc import Callable, Iterator
+from itertools import pairwise
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from hardware.launcher.simulated.cuda.kernels.formula import Attention
+
+_ALIGNED = 32  # the memory-efficient kernel pads its log-sum-exp to a multiple of so many queries
+
+
+def _drawn(query: Tensor, dropout: float) -> Tensor:
+    """Return the seed of a dropout mask. It comes from the GPU's generator, and is saved for the backward pass."""
+    return torch.randint(2**62, (), device=query.device) if dropout else query.new_zeros((), dtype=torch.int64)
+
+
+def _flash(query, key, value, dropout=0.0, is_causal=False, debug=False, *, scale=None):
+    seed = _drawn(query, dropout)
+    call = Attention(query, key, value, None, dropout, False, scale, int(seed)).within(-1, 0 if is_causal else -1)
+    return *call.forward(), None, None, query.size(2), key.size(2), seed.repeat(2), seed, query.new_empty(0)
+
+
+def _flash_backward(grad, query, key, value, output, sums, *rest, scale=None):
+    dropout, is_causal, seeds, _ = rest[4:]
+    call = Attention(query, key, value, None, dropout, False, scale, int(seeds[0]) if dropout else 0)
+    return call.within(-1, 0 if is_causal else -1).backward(grad, output, sums)
+
+
+def _efficient(query, key, value, bias, keeps_sums, dropout=0.0, is_causal=False, *, scale=None):
+    seed = _drawn(query, dropout)
+    output, sums = Attention(query, key, value, bias, dropout, is_causal, scale, int(seed)).forward()
+    sums = torch.nn.functional.pad(sums, (0, -query.size(2) % _ALIGNED)) if keeps_sums else sums[..., :0]
+    return output.transpose(1, 2).contiguous().transpose(1, 2), sums, seed, seed
+
+
+def _efficient_backward(
+    grad, query, key, value, bias, output, sums, seed, _, dropout, wanted, is_causal=False, *, scale=None
+):
+    call = Attention(query, key, value, bias, dropout, is_causal, scale, int(seed) if dropout else 0)
+    return (*call.backward(grad, output, sums, wanted[3]), None)[:4]
+
+
+def _cudnn(query, key, value, bias, _, dropout=0.0, is_causal=False, debug=False, *, scale=None):
+    seed = _drawn(query, dropout)
+    output, sums = Attention(query, key, value, bias, dropout, is_causal, scale, int(seed)).forward()
+    return output, sums[..., None], None, None, query.size(2), key.size(2), seed, seed, None
+
+
+def _cudnn_backward(grad, query, key, value, output, sums, seed, _, bias, *rest, scale=None):
+    dropout, is_causal = rest[4:]
+    call = Attention(query, key, value, bias, dropout, is_causal, scale, int(seed) if dropout else 0)
+    return call.backward(grad, output, sums)
+
+
+def _sequences(tensors: tuple, starts: tuple, dropout: float, is_causal: bool, seed: int, options: dict) -> Iterator:
+    """Yield the rows and the call of each sequence in packed tensors of the shape (tokens, heads, features)."""
+    unknown = [name for name in ("seqused_k", "alibi_slopes", "block_table") if options.get(name) is not None]
+    if unknown or starts[0] is None:
+        raise NotImplementedError(
+            f"_flash_attention_forward with {unknown[0] if unknown else 'no cum_seq_q'} cannot run on a simulated GPU: "
+            "use scaled_dot_product_attention"
+        )
+    before, after = (-1 if (size := options.get(f"window_size_{side}")) is None else size for side in ("left", "right"))
+    for number, ends in enumerate(zip(*(pairwise(each.tolist()) for each in starts), strict=True)):
+        rows, columns = (slice(*pair) for pair in ends)
+        if rows.start < rows.stop:
+            query, key, value = (_batch(it[part]) for it, part in zip(tensors, (rows, columns, columns), strict=True))
+            call = Attention(query, key, value, None, dropout, False, options.get("scale"), seed + number)
+            yield rows, columns, call.within(before, 0 if is_causal else after)
+
+
+def _batch(packed: Tensor) -> Tensor:
+    return packed.transpose(0, 1)[None]
+
+
+def _packed(query, key, value, starts, key_starts, _, __, dropout, is_causal, debug, **options):
+    seed, output = _drawn(query, dropout), torch.zeros_like(query)
+    sums = query.new_zeros(query.size(1), len(query), dtype=torch.float32)
+    for rows, _, call in _sequences((query, key, value), (starts, key_starts), dropout, is_causal, int(seed), options):
+        _batch(output[rows])[:], sums[None, :, rows] = call.forward()
+    return output, sums, seed.repeat(2), seed, query.new_empty(0)
+
+
+def _packed_backward(grad, query, key, value, output, sums, *rest, **options):
+    starts, (dropout, is_causal, seeds, _) = rest[:2], rest[4:]
+    grads, seed = tuple(map(torch.zeros_like, (query, key, value))), int(seeds[0]) if dropout else 0
+    for rows, columns, call in _sequences((query, key, value), starts, dropout, is_causal, seed, options):
+        found = call.backward(_batch(grad[rows]), _batch(output[rows]), sums[None, :, rows])
+        for whole, part, values in zip(grads, (rows, columns, columns), found, strict=True):
+            _batch(whole[part])[:] = values
+    return grads
+
+
+KERNELS: dict[str, Callable[..., Any]] = {
+    "_scaled_dot_product_flash_attention": _flash,
+    "_scaled_dot_product_flash_attention_backward": _flash_backward,
+    "_scaled_dot_product_efficient_attention": _efficient,
+    "_scaled_dot_product_efficient_attention_backward": _efficient_backward,
+    "_scaled_dot_product_cudnn_attention": _cudnn,
+    "_scaled_dot_product_cudnn_attention_backward": _cudnn_backward,
+    "_flash_attention_forward": _packed,
+    "_flash_attention_backward": _packed_backward,
+}

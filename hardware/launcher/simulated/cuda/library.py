@@ -1,0 +1,114 @@
+"""Compile and load the native half, which depends on the version of torch.
+
+It is compiled when it is first needed, in about a quarter of a minute, and kept in the folder of compiled kernels.
+"""
+
+import ctypes
+import fcntl
+import hashlib
+import os
+import shutil
+import subprocess
+from contextlib import suppress
+from ctypes import c_char_p, c_int, c_int64, c_void_p
+from functools import cache
+from pathlib import Path
+from unittest.mock import patch
+
+import torch
+
+from hardware.launcher.simulated.cuda import kernels
+from harness.environment.torch_versions import REMEDY, is_tried
+from harness.errors import UserError
+from harness.kernels.cache import cache_folder
+
+_SOURCES = sorted(Path(__file__).with_name("native").iterdir())
+_SIGNATURES: dict[str, tuple] = {  # the result and the arguments of the functions that do not only take and return int
+    "show": (None, c_int, c_int64),
+    "usage": (c_void_p, c_int),
+    "adopt": (None, c_void_p),
+    "pieces": (c_int64, c_void_p, c_int64),
+    "out_of_memory": (c_char_p, c_int64, c_int),
+    "resize": (c_char_p, c_void_p, c_int64),
+}
+
+
+class NoGpus(UserError, AssertionError, RuntimeError):
+    """GPUs cannot be simulated here; code that can do without them catches this as one of torch's own errors."""
+
+
+def library() -> ctypes.CDLL:
+    """Load the library and return it. From then on torch has a backend for CUDA, which shows no devices yet.
+
+    Raises:
+        NoGpus: if there is no compiler, or it cannot build the library for this version of torch.
+    """
+    found = _loaded()
+    if isinstance(found, NoGpus):
+        raise found
+    return found
+
+
+@cache
+def _loaded() -> ctypes.CDLL | NoGpus:
+    try:
+        native = ctypes.CDLL(str(_compiled()))
+    except OSError as error:
+        return NoGpus(f"the simulated GPU cannot be loaded into torch {torch.__version__} ({error}): {REMEDY}")
+    except NoGpus as error:
+        return error  # remembered, since a compiler takes long to fail
+    for name, (returned, *given) in _SIGNATURES.items():
+        function = getattr(native, f"twinclock_{name}")
+        function.restype, function.argtypes = returned, given
+    _hide_real_gpus()
+    native.twinclock_load()
+    kernels.register(native)
+    return native
+
+
+def _hide_real_gpus() -> None:
+    """Start NVIDIA's driver, if there is one, without devices. A call that still reaches it then fails."""
+    with patch.dict(os.environ, CUDA_VISIBLE_DEVICES=""), suppress(OSError):
+        ctypes.CDLL("libcuda.so.1").cuInit(0)
+
+
+def _compiled() -> Path:
+    """Return the compiled file; if several processes need it at the same time, one of them compiles it."""
+    version = torch.__version__
+    digest = hashlib.sha256(b"".join(path.read_bytes() for path in _SOURCES)).hexdigest()[:16]
+    folder = cache_folder()
+    file = folder / f"cuda-{version}-{digest}.so"
+    if not file.exists():
+        folder.mkdir(parents=True, exist_ok=True)
+        with open(folder / "cuda.lock", "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not file.exists():
+                _compile(file)
+    return file
+
+
+def _compile(file: Path) -> None:
+    compiler = shutil.which(os.environ.get("CXX", "g++"))
+    if compiler is None:
+        raise NoGpus(
+            "scripts for GPUs need a C++ compiler, once, and there is no g++: install it, name another in CXX, or set "
+            "hardware.compute.gpu=null for a script that computes on cpu"
+        )
+    torch_folder = Path(torch.__file__).parent
+    include, libraries = torch_folder / "include", torch_folder / "lib"
+    unfinished = file.with_suffix(f".{os.getpid()}")
+    command = [
+        *(compiler, "-std=c++20", "-O1", "-fPIC", "-shared", "-w"),
+        *(f"-I{include}", f"-I{include / 'torch/csrc/api/include'}"),
+        f"-D_GLIBCXX_USE_CXX11_ABI={int(torch.compiled_with_cxx11_abi())}",
+        *(str(path) for path in _SOURCES if path.suffix == ".cpp"),
+        *("-o", str(unfinished)),
+        *(f"-L{libraries}", "-ltorch_cpu", "-lc10", f"-Wl,-rpath,{libraries}"),
+    ]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    if done.returncode:
+        unfinished.unlink(missing_ok=True)
+        reason = next((line for line in done.stderr.splitlines() if "error" in line), f"status {done.returncode}")
+        fix = "name another compiler in CXX" if is_tried() else REMEDY
+        raise NoGpus(f"{compiler} cannot compile the simulated GPU for torch {torch.__version__} ({reason}): {fix}")
+    unfinished.rename(file)

@@ -1,0 +1,224 @@
+"""Times the operators of a script that has tensors both on a GPU and on the CPU."""
+
+import warnings
+from collections import Counter
+from collections.abc import Callable, Mapping
+from typing import Any, Protocol, cast
+
+import torch
+
+from hardware.launcher.simulated.cuda.kernels import flex
+from hardware.launcher.simulated.ranks.device import RankAccelerator
+from hardware.launcher.simulated.timing.compiling import Regions
+from hardware.launcher.simulated.timing.notes import note
+from hardware.simulated.costs.compute import Roofline
+from hardware.simulated.costs.gpu.meter import GpuMeter
+from hardware.simulated.devices.gpu import Gpu
+from hardware.simulated.torch_backend.operators import Operators, wraps_others
+from harness.environment.torch_private import HigherOrderOperator
+
+_aten = torch.ops.aten
+_COPY, _CONVERT, _LIFT = _aten.copy_.default, _aten._to_copy.default, _aten.lift_fresh.default
+_FLASH = {
+    flex.FORWARD: _aten._scaled_dot_product_flash_attention.default,
+    flex.BACKWARD: _aten._scaled_dot_product_flash_attention_backward.default,
+}
+_TORCHS = {"aten", "c10d", "_c10d_functional", "_dtensor", "fsdp", "prim", "profiler"}  # namespaces of operators
+_CONTROL_FLOW = ("cond", "while_loop", "map_impl", "scan")  # all that they compute is in the functions that they take
+_STAGED_BYTES = 2**16  # copies to the GPU up to this size do not block, even from pageable memory (CUDA's guide)
+
+
+class Use(Protocol):
+    """Tells whether the script has used a GPU.
+
+    Attributes:
+        value: whether it has.
+    """
+
+    value: bool
+
+
+class Costs(Operators):
+    """Charges every operator to the GPU, to its host, or to the link between them.
+
+    Until a rank uses a GPU, tensors of the CPU are timed as if they were on the accelerator, for CPU-only scripts.
+
+    Args:
+        device: the device of the rank.
+        roofline: the costs of the GPU.
+        gpu: the link between host and GPU, and the host.
+        use: whether the rank has used a GPU, read at each operator.
+
+    Attributes:
+        meter: charges the operators of the GPU.
+        regions: the functions that the script has compiled.
+        sync_debug_mode: 1 to warn when an operator makes the host wait, 2 to raise an error, as in `torch.cuda`.
+        explain: returns CUDA's exception for one that an operator on the GPU has raised.
+    """
+
+    supports_higher_order_operators = True
+
+    def __init__(self, device: RankAccelerator, roofline: Roofline, gpu: Gpu, use: Use) -> None:
+        super().__init__()
+        self.use, self.sync_debug_mode = use, 0
+        self.explain: Callable[[Any, Exception], Exception] = lambda operator, error: error
+        self._device, self._roofline, self._gpu = device, roofline, gpu
+        self._launch_s, self._latency_s = roofline.operator_overhead_s, roofline.kernel_latency_s
+        self.meter = cast(GpuMeter, roofline.watch(device.charge, self.wait, _never))
+        self.regions = Regions(self.meter)
+        self._on_host: Any = host(roofline, gpu).watch(self._compute_on_host, _nothing, _never)
+
+    @property
+    def unpriced(self) -> Counter[str]:
+        """The calls of operators without a price of their own, by torch's name."""
+        return self.meter.unpriced + self._on_host.unpriced
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        if isinstance(func, HigherOrderOperator):
+            return self._higher_order(func, args, kwargs or {})
+        if self.regions.edges:
+            self.regions.update()
+        if self.use.value and not _is_on_gpu(args, kwargs):
+            return self._on_host.__torch_dispatch__(func, types, args, kwargs)
+        if types and any(map(wraps_others, types)):
+            return NotImplemented  # a DTensor then calls operators on its parts
+        try:
+            if self.use.value and (func is _COPY or func is _CONVERT) and _crosses(func, args, kwargs or {}):
+                return self._copy(func, args, kwargs or {})
+            if func is _LIFT and args[0].is_cuda:  # torch.tensor has just copied it, outside of dispatch modes
+                self._transfer(args[0].nbytes, to_host=False, is_pinned=False)
+                self.wait()
+            elif func in _FLASH:
+                return self._flex_attention(func, args)
+            elif self.use.value and not types and func.namespace not in _TORCHS:
+                return self._custom(func, args, kwargs or {})
+            return self.meter.__torch_dispatch__(func, types, args, kwargs)
+        except (IndexError, RuntimeError) as error:
+            if self.use.value and (cudas := self.explain(func, error)) is not error:
+                raise cudas from None
+            raise
+
+    def wait(self) -> None:
+        """Let the host wait for the current stream, because it needs a value."""
+        if self.sync_debug_mode == 2:
+            raise RuntimeError("called a synchronizing CUDA operation")
+        if self.sync_debug_mode == 1:
+            warnings.warn("called a synchronizing CUDA operation", stacklevel=4)
+        self._device.wait_for_stream()
+
+    def _higher_order(self, func: Any, args: tuple, kwargs: dict) -> Any:
+        """Call an operator that takes functions, such as `torch.cond`, and charge the operators of these."""
+
+        def charged(function: Callable) -> Callable:
+            def call(*given: Any, **named: Any) -> Any:
+                with self:
+                    return function(*given, **named)
+
+            return call
+
+        if func.name() != "run_dtensor_rng_op":
+            if func.name() not in _CONTROL_FLOW:
+                self.meter.unpriced[func.name()] += 1
+            return func(*[charged(each) if callable(each) else each for each in args], **kwargs)
+        shard_offset, whole_offset, operator, tensor, *others = args  # modes below this one may not know the operator
+        generator = torch.cuda.default_generators[tensor.device.index]
+        offset = generator.get_offset()
+        generator.set_offset(offset + shard_offset)
+        try:
+            return charged(operator)(tensor, *others, **kwargs)
+        finally:
+            generator.set_offset(offset + whole_offset)
+
+    def _custom(self, func: Any, args: tuple, kwargs: dict) -> Any:
+        """Charge an operator that a package has defined with `torch.library` for the operators that it calls."""
+        issued_s = self._device.issued_s
+        with self:
+            output = func.redispatch(torch.DispatchKeySet(torch.DispatchKey.CUDA), *args, **kwargs)
+        if self._device.issued_s == issued_s and not self.meter.is_fusing:
+            self.meter.unpriced[func.name()] += 1
+        return output
+
+    def _flex_attention(self, func: Any, args: tuple) -> Any:
+        """Charge `flex_attention` as flash attention over the blocks that its mask leaves."""
+        output, (query, key, value, _, blocks, call) = func(*args), args[:6]
+        self.meter.end_kernel(query, key, value)
+        given: tuple = query, key, value
+        if func is flex.BACKWARD:
+            given = args[6], *given, args[6], args[7], None, None, query.size(2), key.size(2), 0.0, False, None, None
+        whole_s = self._roofline.operator_s(_FLASH[func], given, {}, tuple(output[:3]))
+        density = flex.density(key, blocks, call) or 1.0  # a mask of fake tensors lists no blocks
+        self._device.charge(self._launch_s, self._latency_s + density * (whole_s - self._latency_s))
+        note("flex_attention is timed as torch.compile fuses it: as flash attention over the blocks of its mask")
+        return output
+
+    def _copy(self, func: Any, args: tuple, kwargs: dict) -> torch.Tensor:
+        """Copy between host and GPU. The host waits, unless the copy is non-blocking and the memory is pinned."""
+        output = func(*args, **kwargs)
+        source = args[1] if func is _COPY else args[0]
+        may_go_on = kwargs.get("non_blocking") or (func is _COPY and len(args) > 2 and args[2])
+        if func is _CONVERT and source.is_cuda:
+            is_pinned = bool(may_go_on)  # torch pins what it makes for such a copy
+        else:
+            is_pinned = (output if source.is_cuda else source).is_pinned()
+        self.meter.end_kernel(source)
+        self._transfer(source.nbytes, source.is_cuda, is_pinned)
+        if not may_go_on:
+            self.wait()
+        elif not is_pinned and (source.is_cuda or source.nbytes > _STAGED_BYTES):
+            self._device.wait_for_stream()  # the driver synchronizes, without torch knowing
+        return output
+
+    def _transfer(self, size_bytes: int, to_host: bool, is_pinned: bool) -> None:
+        rate = self._gpu.pinned_bytes_per_s if is_pinned else self._gpu.pageable_bytes_per_s
+        self._device.transfer(self._launch_s, self._latency_s + size_bytes / rate, to_host)
+
+    def _compute_on_host(self, launch_s: float, run_s: float) -> None:
+        self._device.charge(launch_s + run_s, 0.0)
+
+
+def host(roofline: Roofline, gpu: Gpu) -> Roofline:
+    """Return the costs of one core of the host, which takes as long to call an operator as to launch one."""
+    single = dict.fromkeys(("float8", "float16", "bfloat16", "float32"), gpu.host_flops_per_s)
+    return Roofline(
+        jitter="none",
+        streams=False,
+        flops_per_s={**single, "float64": gpu.host_flops_per_s / 2},
+        memory_bytes_per_s=gpu.host_memory_bytes_per_s,
+        operator_overhead_s=roofline.operator_overhead_s,
+        nonzero_s=None,
+    )
+
+
+def _is_on_gpu(args: tuple, kwargs: Mapping[str, Any] | None) -> bool:
+    """Return whether an operator runs on a GPU; one without tensors and device, such as a label of a trace, does."""
+    of_host = False
+    for each in args:
+        one = each[0] if isinstance(each, list | tuple) and each else each
+        if isinstance(one, torch.Tensor):
+            if one.is_cuda:
+                return True
+            of_host = True
+    if kwargs:
+        device = kwargs.get("device")
+        if device is not None:
+            return device.type == "cuda"
+        if isinstance(out := kwargs.get("out"), torch.Tensor):
+            return out.is_cuda
+        of_host = of_host or "dtype" in kwargs or "pin_memory" in kwargs  # makes a tensor
+    return not of_host
+
+
+def _crosses(func: Any, args: tuple, kwargs: Mapping[str, Any]) -> bool:
+    """Return whether a copy goes from host to GPU or back."""
+    if func is _COPY:
+        return args[0].is_cuda != args[1].is_cuda and (args[0].is_cpu or args[1].is_cpu)
+    device = kwargs.get("device")
+    return device is not None and {device.type, args[0].device.type} == {"cpu", "cuda"}
+
+
+def _never() -> bool:
+    return False
+
+
+def _nothing() -> None:
+    """Do nothing: reading a CPU tensor needs no synchronization."""

@@ -1,0 +1,168 @@
+"""Give a rank its GPUs as soon as its script asks `torch.cuda` or `torch.accelerator` for them.
+
+Until then torch finds none, as in a script that was written for CPUs. If the text of a script names GPUs, the native
+half is loaded before ranks are forked, so that they share its memory.
+"""
+
+import ctypes
+import mmap
+import os
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import torch
+import torch.accelerator
+
+from hardware.launcher.simulated.cuda import functions, patches, refusals, streams
+from hardware.launcher.simulated.cuda.driver import VISIBLE, Driver, shared_counters
+from hardware.launcher.simulated.cuda.library import NoGpus, library
+from hardware.launcher.simulated.cuda.metering import Costs
+from hardware.launcher.simulated.ranks.device import RankAccelerator, RankHost
+from hardware.launcher.simulated.ranks.engine import in_main_thread
+from hardware.launcher.simulated.timing import compiling
+from hardware.launcher.simulated.timing.notes import note
+from hardware.simulated.costs.compute import Compute, Roofline
+from hardware.simulated.costs.gpu.cuda_operators import REPLACEMENTS
+from harness.environment.torch_private import require
+
+_NAMES = ("cuda", "torch.accelerator")
+_QUESTIONS = ("is_available", "device_count")  # torch itself calls them too
+_TORCH = os.path.join(os.path.dirname(torch.__file__), "")
+_counters = list[mmap.mmap]()  # the memory counters of the ranks that are being forked
+
+
+def names_gpus(script: Path, arguments: Sequence[str]) -> bool:
+    """Return whether the text of a script or its arguments name GPUs."""
+    text = script.read_text("utf-8", "replace")
+    return any(name in words for words in (text, *arguments) for name in _NAMES)
+
+
+def has_gpus(compute: Compute) -> bool:
+    """Return whether the simulated device is a GPU that `torch.cuda` can describe."""
+    return isinstance(compute, Roofline) and compute.streams and compute.gpu is not None
+
+
+def prepare() -> None:
+    """Load the native half for all ranks. If that fails, a rank that asks for a GPU gets the error."""
+    with suppress(NoGpus):
+        library()
+
+
+@contextmanager
+def shared_by(num_ranks: int) -> Iterator[None]:
+    """Let the ranks that are forked in this block see what the others take of a GPU's memory."""
+    _counters.append(shared_counters(num_ranks))
+    try:
+        yield
+    finally:
+        _counters.pop()
+
+
+class Opening:
+    """The GPUs of a rank's process, which `torch.cuda` shows once they are open.
+
+    Args:
+        device: the device of the rank.
+        compute: the costs of a GPU.
+    """
+
+    def __init__(self, device: RankHost, compute: Compute) -> None:
+        assert isinstance(device, RankAccelerator) and isinstance(compute, Roofline) and compute.gpu is not None
+        self._device, self._costs = device, Costs(device, compute, compute.gpu, ctypes.c_bool(False))
+        self._until_open = ExitStack()
+        num_gpus, host = int(os.environ["LOCAL_WORLD_SIZE"]), int(os.environ["GROUP_RANK"])
+        memory_bytes = int(compute.memory_bytes or sys.maxsize)
+        self._driver = Driver(compute.gpu, memory_bytes, num_gpus, host, _counters[-1] if _counters else None)
+
+    def watch(self) -> AbstractContextManager[object]:
+        """Return a context whose operators cost virtual time."""
+        return self._costs
+
+    def peak_bytes(self) -> int | None:
+        """Return the most memory that the rank's tensors have taken on a GPU; None if it has used none."""
+        return max((usage.most_bytes for usage in self._driver.used()), default=None)
+
+    def note_sharing(self) -> None:
+        """Add a note if ranks and GPUs were not one to one, which the predicted times assume."""
+        used = self._driver.used()
+        if any(usage.taken_bytes[0] > usage.reserved_bytes.current for usage in used):
+            note(
+                "several ranks had tensors on one GPU: they shared its memory, but each was timed as if it computed "
+                "there alone; call torch.cuda.set_device first, and give torch.load a map_location"
+            )
+        elif len(used) > 1:
+            note("a rank had tensors on several GPUs, and all its operators were timed as if they ran on one")
+
+    def offer(self) -> None:
+        """Prepare `torch.cuda`, and let the functions by which scripts begin to use GPUs open them."""
+        driver, costs = self._driver, self._costs
+        functions.install(
+            functions.devices(driver, self.open)
+            | functions.random_numbers(driver, torch.initial_seed())
+            | functions.memory(driver, self._device.synchronize)
+            | functions.streams(self._device)
+            | {"_C._cuda_set_sync_debug_mode": partial(setattr, costs, "sync_debug_mode")}
+            | {"_C._cuda_get_sync_debug_mode": lambda: costs.sync_debug_mode}
+        )
+        refusals.refuse_all()
+        compiling.regions = costs.regions
+        REPLACEMENTS.thread.meter = costs.meter  # collectives end its fused kernel
+        self._until_open.enter_context(REPLACEMENTS.charged_to(costs.meter))  # the CPU stands for the accelerator
+        patches.tensor_types()
+        for module, names in ((torch.cuda, _QUESTIONS), (torch.accelerator, (*_QUESTIONS, "current_accelerator"))):
+            for name in names:
+                setattr(module, name, self._answering(getattr(module, name)))
+        os.register_at_fork(after_in_child=self._leave)
+
+    def open(self) -> None:
+        """Give `torch.cuda` its GPUs.
+
+        Raises:
+            NoGpus: if they cannot be simulated here.
+        """
+        driver, costs = self._driver, self._costs
+        if driver.is_loaded:
+            return
+        require("a script on simulated GPUs")
+        driver.load()
+        if in_main_thread():
+            self._until_open.close()
+        use = costs.use = driver.flag("is_used")
+        costs.explain = partial(patches.cudas_error, driver.native, driver.memory_bytes)
+        self._device.is_apart = lambda: use.value
+        functions.install(streams.of_the_accelerator())
+        patches.apply(driver.native, driver.capability)
+        self._wait_to_print()
+
+    def _wait_to_print(self) -> None:
+        """Let the host wait for a tensor that it prints, since torch hides the operators of that from modes."""
+        text = torch.Tensor.__repr__
+
+        def waiting(tensor: torch.Tensor, **options: Any) -> str:
+            if tensor.is_cuda:
+                self._costs.wait()
+            return text(tensor, **options)
+
+        torch.Tensor.__repr__ = waiting  # type: ignore[method-assign, assignment]
+
+    def _leave(self) -> None:
+        """Make the GPUs unusable in a process that the rank has forked, as CUDA does."""
+        if self._driver.is_loaded:
+            self._driver.flag("is_forked").value = True
+
+    def _answering(self, answer: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a function that opens the GPUs if the script or a package calls it; if torch does, it finds none."""
+
+        def ask(*arguments: Any, **options: Any) -> Any:
+            if not self._driver.is_loaded and not sys._getframe(1).f_code.co_filename.startswith(_TORCH):
+                self.open()  # may raise: if the answer were "none", the script would report times of another program
+            if self._driver.is_loaded and not self._driver.visible():
+                self._costs.use.value = True  # its tensors are the host's, and not taken for the accelerator's
+                note(f"{VISIBLE} hid all GPUs from a rank, whose host has {self._driver.num_gpus}, numbered from 0")
+            return answer(*arguments, **options)
+
+        return ask

@@ -1,0 +1,141 @@
+"""Patches the parts of torch outside `torch.cuda` that must know of simulated GPUs, in a rank's process."""
+# mypy: disable-error-code="attr-defined, method-assign, assignment, call-arg"
+
+import ctypes
+import re
+from collections.abc import Callable
+from typing import Any
+
+import torch
+import torch.backends.cuda
+import torch.distributed as dist
+from torch.nn.attention import SDPBackend
+
+from hardware.launcher.simulated.cuda.refusals import Refused, refused
+
+_CUDNN_FIRST = ((9, 0), (10, 0), (10, 3))  # the capabilities at which torch prefers cuDNN's attention
+_INDEXING = re.compile(r"_?(embedding|index|gather|scatter|take|put|nll_loss|binary_cross_entropy|multinomial|assert)")
+_ASSERTED = re.compile(
+    r"out of (bounds|range)|INDICES element|should be between 0 and 1|probability tensor|invalid multinomial"
+    r"|single nonzero value"
+)
+_TOO_LARGE = re.compile(r"can't allocate memory: you tried to allocate (\d+) bytes")
+_TYPES = ("BFloat16", "Bool", "Byte", "Char", "Double", "Float", "Half", "Int", "Long", "Short")
+
+
+def apply(native: ctypes.CDLL, capability: tuple[int, int] = (9, 0)) -> None:
+    """Apply all patches, permanently."""
+    _allocate_storages(native)
+    _share_with_nobody()
+    torch.Tensor.record_stream = lambda tensor, stream: None  # memory is free when the host has dropped it
+    torch.backends.cuda.is_built = dist.is_nccl_available = lambda: True
+    torch.backends.cuda.is_flash_attention_available = lambda: True
+    torch.backends.cudnn.is_acceptable = torch.backends.cudnn.is_available = lambda *tensor: False  # in all builds
+    torch.backends.mha.set_fastpath_enabled(False)  # it makes nested tensors, and its kernels have no price
+    torch.backends.cudnn.version = lambda: None
+    for name in ("flash", "efficient", "cudnn"):
+        setattr(
+            torch.backends.cuda, f"can_use_{name}_attention", _can_use(getattr(SDPBackend, f"{name}_attention".upper()))
+        )
+    if capability in _CUDNN_FIRST:
+        order, first = torch._C._get_sdp_priority_order(), SDPBackend.CUDNN_ATTENTION.value
+        torch._C._set_sdp_priority_order([first, *(each for each in order if each != first)])
+
+
+def cudas_error(native: ctypes.CDLL, memory_bytes: int, operator: Any, error: Exception) -> Exception:
+    """Return the exception that CUDA raises where the CPU's kernel has raised `error`; often it is the same one."""
+    name, words = operator.overloadpacket.__name__, str(error)
+    if (found := _TOO_LARGE.search(words)) and int(found[1]) > memory_bytes - torch.cuda.memory_allocated():
+        return torch.OutOfMemoryError(native.twinclock_out_of_memory(int(found[1]), native.twinclock_device()).decode())
+    if "NestedTensorImpl doesn't support" in words:
+        return Refused("a strided nested tensor cannot lie on a simulated GPU: pass layout=torch.jagged, or pad")
+    if "from the 'SparseC" in words:
+        return Refused(f"{name}: sparse tensors cannot lie on a simulated GPU: keep them dense, or on the CPU")
+    if _INDEXING.match(name) and _ASSERTED.search(words) and not words.startswith("Dimension"):
+        return torch.AcceleratorError(f"CUDA error: device-side assert triggered (in {name}: {words})")
+    return error
+
+
+def _can_use(backend: SDPBackend) -> Callable[..., bool]:
+    """Return a function that tells whether a kernel of attention is enabled, and takes some arguments."""
+
+    def can_use(given: Any, debug: bool = False) -> bool:
+        order = torch._C._get_sdp_priority_order()
+        torch._C._set_sdp_priority_order([backend.value, *(each for each in order if each != backend.value)])
+        arguments = given.query, given.key, given.value, given.attn_mask, given.dropout, given.is_causal
+        try:
+            return given.query.is_cuda and _choice(*arguments, enable_gqa=given.enable_gqa) == backend.value
+        finally:
+            torch._C._set_sdp_priority_order(order)
+
+    return can_use
+
+
+def _choice(*arguments: Any, enable_gqa: bool) -> int | None:
+    try:
+        return torch._fused_sdp_choice(*arguments, enable_gqa=enable_gqa)
+    except RuntimeError:  # no kernel is available
+        return None
+
+
+def tensor_types() -> None:
+    """Let the old types such as `torch.cuda.FloatTensor` make tensors, which a CPU build refuses in C++."""
+    set_default = torch.set_default_tensor_type
+
+    class Type(type):
+        """Makes the CPU's tensor of the same arguments, and moves it."""
+
+        def __call__(cls, *arguments: Any, device: Any = "cuda") -> torch.Tensor:
+            if len(arguments) == 1 and isinstance(arguments[0], torch.Tensor):
+                return arguments[0].to(device, cls.dtype)
+            if all(isinstance(each, int | torch.Size) for each in arguments):
+                return torch.empty(*arguments or (0,), dtype=cls.dtype, device=device)
+            return torch.tensor(arguments[0], dtype=cls.dtype, device=device)
+
+        def __instancecheck__(cls, thing: object) -> bool:
+            return isinstance(thing, torch.Tensor) and thing.is_cuda and thing.dtype == cls.dtype
+
+    def set_default_type(kind: Any) -> None:
+        name = kind.__name__ if isinstance(kind, Type) else kind
+        is_cuda = isinstance(name, str) and name.startswith("torch.cuda.")
+        set_default(name.replace(".cuda", "") if is_cuda else kind)
+        torch.set_default_device("cuda" if is_cuda else None)
+
+    for name in _TYPES:
+        known = {"dtype": getattr(torch, f"{name}Tensor").dtype, "is_cuda": True, "layout": torch.strided}
+        setattr(torch.cuda, f"{name}Tensor", Type(f"torch.cuda.{name}Tensor", (), known))  # Tensor.type reads the name
+    torch.set_default_tensor_type = set_default_type
+
+
+def _allocate_storages(native: ctypes.CDLL) -> None:
+    """Let storages be made on GPUs, which torch refuses in C++ where it was built without CUDA."""
+    storage_of_cpu, resize_of_cpu = torch.UntypedStorage.__new__, torch.UntypedStorage.resize_
+
+    def new(cls: type, *arguments: Any, device: Any = None, **options: Any) -> torch.UntypedStorage:
+        if device is None or torch.device(device).type != "cuda":
+            return storage_of_cpu(cls, *arguments, device=device, **options)
+        given = arguments[0] if arguments else 0
+        make = torch.empty if isinstance(given, int) else torch.tensor
+        return make(given, dtype=torch.uint8, device=device).untyped_storage()
+
+    def resize(storage: torch.UntypedStorage, size_bytes: int) -> torch.UntypedStorage:
+        if storage.device.type != "cuda":
+            return resize_of_cpu(storage, size_bytes)
+        if failure := native.twinclock_resize(storage._cdata, size_bytes):
+            raise torch.OutOfMemoryError(failure.decode())
+        return storage
+
+    torch.UntypedStorage.__new__, torch.UntypedStorage.resize_ = staticmethod(new), resize
+
+
+def _share_with_nobody() -> None:
+    """Refuse to give addresses to other libraries, which would take them for those of a real GPU, and crash."""
+    instead = "copy the tensor to the CPU first, with .cpu()"
+
+    def unless_on_gpu(method: Callable[..., Any], what: str) -> Callable[..., Any]:
+        refuse = refused(what, instead)
+        return lambda tensor, *given, **named: (refuse if tensor.is_cuda else method)(tensor, *given, **named)
+
+    torch.Tensor.__dlpack__ = unless_on_gpu(torch.Tensor.__dlpack__, "dlpack")
+    interface = torch.Tensor.__cuda_array_interface__.fget
+    torch.Tensor.__cuda_array_interface__ = property(unless_on_gpu(interface, "the CUDA array interface"))

@@ -1,0 +1,35 @@
+"""Halve the time that DTensor takes to propagate shardings through an optimizer's operators. No result changes.
+
+For each tensor of a `foreach` operator, torch 2.13 goes through all tensors of the call again. For the 291 parameters
+of Llama 3 8B that takes seconds, and every rank does it on the same few cores.
+"""
+
+from types import ModuleType
+from typing import Any
+
+from hardware.launcher.common.importing import after_import
+
+_FLAG = "_propagate_use_strided_shard_flag"
+
+
+def speed_up() -> None:
+    """Change DTensor in this process once it is imported, if this version of torch has these functions."""
+    after_import("torch.distributed.tensor._sharding_prop", _remember)
+
+
+def _remember(module: ModuleType) -> None:
+    names = vars(module)
+    if not {_FLAG, "_StridedShard"} <= names.keys():
+        return
+    propagate, strided = names[_FLAG], names["_StridedShard"]
+    plain: list[Any] = [None]  # the latest arguments without a strided shard, for which the function does nothing
+
+    def unless_plain(strategy: Any, schema: Any) -> None:
+        if schema.args_schema is plain[0]:
+            return
+        if any(isinstance(each, strided) for spec in schema.args_spec for each in spec.placements):
+            propagate(strategy, schema)
+        else:
+            plain[0] = schema.args_schema
+
+    names[_FLAG] = unless_plain

@@ -1,0 +1,48 @@
+"""Build the environment variables that torchrun sets for each rank."""
+
+import os
+from collections.abc import Sequence
+
+import numpy as np
+
+from hardware.launcher.common.options import Agent
+
+_USUAL = Agent()
+
+
+def environments(hosts: np.ndarray, agent: Agent = _USUAL, restarts: Sequence[int] = (0,)) -> list[dict[str, str]]:
+    """Return what is added to the environment of each rank.
+
+    Args:
+        hosts: the host of each rank.
+        agent: the settings of torchrun.
+        restarts: the restarts that the agent of each host has counted, or those of one agent for all hosts.
+    """
+    names = {host: index for index, host in enumerate(dict.fromkeys(hosts.tolist()))}
+    unless_set = {"OMP_NUM_THREADS": "1", "TORCH_NCCL_ASYNC_ERROR_HANDLING": "1"}
+    defaults = {name: value for name, value in unless_set.items() if name not in os.environ}
+    found, seen = [], dict.fromkeys(names, 0)
+    for rank, host in enumerate(hosts.tolist()):
+        values = {
+            "RANK": rank,
+            "LOCAL_RANK": seen[host],
+            "WORLD_SIZE": len(hosts),
+            "LOCAL_WORLD_SIZE": int((hosts == host).sum()),
+            "GROUP_RANK": names[host],
+            "NODE_RANK": names[host],
+            "GROUP_WORLD_SIZE": len(names),
+            "ROLE_NAME": agent.role,
+            "ROLE_RANK": rank,
+            "ROLE_WORLD_SIZE": len(hosts),
+            "MASTER_ADDR": agent.master_addr,
+            "MASTER_PORT": agent.master_port,
+            "TORCHELASTIC_RESTART_COUNT": restarts[names[host] % len(restarts)],
+            "TORCHELASTIC_MAX_RESTARTS": agent.max_restarts,
+            "TORCHELASTIC_RUN_ID": agent.run_id,
+            "TORCHELASTIC_USE_AGENT_STORE": True,
+        }
+        if agent.virtual_local_rank:
+            values |= {"LOCAL_RANK": 0, "CUDA_VISIBLE_DEVICES": seen[host]}
+        found.append(defaults | {name: str(value) for name, value in values.items()})
+        seen[host] += 1
+    return found

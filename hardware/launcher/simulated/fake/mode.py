@@ -1,0 +1,170 @@
+"""Compute the operators whose results are small, and skip the others, whose results are allocated but not written."""
+
+import os
+from functools import cache
+from typing import Any
+
+import torch
+
+from hardware.launcher.simulated.fake import values
+from hardware.launcher.simulated.fake.reads import Reads
+from hardware.launcher.simulated.fake.shapes import Effect, Given, Shape, describe, effect_of
+from hardware.launcher.simulated.fake.values import STAND_IN, TRUE, UNWRITTEN
+from hardware.simulated.torch_backend.operators import Operators, effects
+from harness.environment.torch_private import tree_leaves
+
+_aten = torch.ops.aten
+_CPU, _FAKE = torch.device("cpu"), torch._C._TorchDispatchModeKey.FAKE
+_COMPOSED = ("c10d", "_c10d_functional", "_c10d_functional_autograd", "_dtensor", "fsdp")  # their kernels call aten's
+_UNSEEN: Any = object()
+
+
+class SkipsLargeOperators(Operators):
+    """The mode of a rank under `--fake`. It lies below the mode that charges operators, which sees no difference.
+
+    Args:
+        reads: hears where values are read that are not there.
+    """
+
+    def __init__(self, reads: Reads) -> None:
+        super().__init__()
+        self._reads, self._is_rank = reads, True
+        self._effects: dict[tuple, Effect | None] = {}
+        os.register_at_fork(after_in_child=lambda: setattr(self, "_is_rank", False))  # a DataLoader's worker computes
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        kwargs = kwargs or {}
+        if types or _needs_no_values(func) or not self._is_rank or torch._C._get_dispatch_mode(_FAKE) is not None:
+            return func(*args, **kwargs)
+        key: list[Any] = [func, torch.get_default_dtype(), *kwargs]
+        tensors: list[torch.Tensor] = []
+        describe((*args, *kwargs.values()), key, tensors)
+        device = kwargs.get("device") or next((each.device for each in tensors if not each.is_cpu), _CPU)
+        if func is _aten.copy_.default:
+            device = args[0].device
+        if device.type == "meta" or (tensors and tensors[0].is_meta and "_like" not in func.__name__):
+            return func(*args, **kwargs)
+        if func.namespace in _COMPOSED:
+            with self:
+                return func.redispatch(backend_of(device), *args, **kwargs)
+        worst = max(map(values.state, tensors), default=TRUE)
+        if torch.Tag.data_dependent_output in func.tags:
+            return self._read(func, args, kwargs, worst)
+        if func.__name__.startswith(("_foreach", "_fused")):  # optimizers' factors change with every step, and no shape
+            key = [each for each in key if type(each) is not float]
+        effect = self._effects.get(known := tuple(key), _UNSEEN)
+        if effect is _UNSEEN:
+            effect = self._effects[known] = effect_of(func, args, kwargs)
+        if effect is None:
+            return self._by_values(func, args, kwargs, tensors, worst)
+        if effect.is_view:
+            return func(*args, **kwargs)
+        if worst != UNWRITTEN and effect.is_small:
+            return _computed(func, args, kwargs, worst)
+        return self._skip(
+            func, effect, tensors, device, bool(kwargs.get("pin_memory")) or func is _aten._pin_memory.default
+        )
+
+    def _skip(self, func: Any, effect: Effect, tensors: list[torch.Tensor], device: torch.device, pins: bool) -> Any:
+        if func is _aten._amp_foreach_non_finite_check_and_unscale_.default:
+            self._reads.note("gradients without an overflow")  # its flag keeps its value
+            return None
+        for position, shape in effect.written.items():
+            if tensors[position].shape != shape.size:  # an argument `out`
+                tensors[position].resize_(shape.size)
+            values.skipped(tensors[position])
+        result = _allocated(effect.result, tensors, device, pins)
+        if func is _aten.topk.default and values.is_computed(result[1]):
+            self._spread(result[1], tensors[0])
+        value = True if func.overloadpacket is _aten.all else None
+        for tensor in (result,) if isinstance(result, torch.Tensor) else tree_leaves(result):
+            if isinstance(tensor, torch.Tensor):
+                values.skipped(tensor, value)
+        return result
+
+    def _spread(self, indices: torch.Tensor, scores: torch.Tensor) -> None:
+        """Let `topk` choose all positions equally often, so that all experts of a model get equally many tokens."""
+        self._reads.note("indices from topk that are evenly spread")
+        count = next((size for size, k in zip(scores.shape, indices.shape, strict=True) if size != k), scores.size(-1))
+        indices.copy_(torch.arange(indices.numel()).remainder_(count).view(indices.shape))
+        values.mark(indices, STAND_IN)
+
+    def _read(self, func: Any, args: tuple, kwargs: dict, worst: int) -> Any:
+        """Run an operator that returns a number to Python, such as `item` or `equal`."""
+        if worst != UNWRITTEN:
+            found = func(*args, **kwargs)
+        else:
+            found = values.stand_in(args[0].dtype) if func is _aten._local_scalar_dense.default else True
+        if worst != TRUE:
+            self._reads.note(repr(found))
+        return found
+
+    def _by_values(self, func: Any, args: tuple, kwargs: dict, tensors: list[torch.Tensor], worst: int) -> Any:
+        """Run an operator whose shapes only values can tell, or that has no meta kernel, on stand-ins if need be."""
+        if func is _aten.index.Tensor and any(map(_is_mask, args[1])):  # only the masks need values
+            indices = [part for each in args[1] for part in (self._positions(each) if _is_mask(each) else [each])]
+            return self.__torch_dispatch__(func, (), (args[0], indices))
+        if worst == UNWRITTEN:
+            for tensor in tensors:
+                if values.state(tensor) == UNWRITTEN:
+                    _written_out(tensor)
+        result = _computed(func, args, kwargs, worst)
+        if worst != TRUE and torch.Tag.dynamic_output_shape in func.tags:
+            first = next(each for each in tree_leaves(result) if isinstance(each, torch.Tensor))
+            self._reads.note(f"shape {list(first.shape)} from {func.overloadpacket.__name__}")
+        return result
+
+    def _positions(self, mask: torch.Tensor) -> tuple[torch.Tensor, ...]:
+        return self._by_values(_aten.nonzero.default, (mask,), {}, [mask], values.state(mask)).unbind(1)
+
+
+def backend_of(device: torch.device) -> Any:
+    """Return the dispatch keys that lead straight to the kernel of an operator on a device."""
+    return torch._C.DispatchKeySet(torch._C.DispatchKey.CUDA if device.type == "cuda" else torch._C.DispatchKey.CPU)
+
+
+def _allocated(result: Any, tensors: list[torch.Tensor], device: torch.device, pins: bool) -> Any:
+    """Return the result that an `Effect` describes, with new tensors that are not written."""
+    if type(result) is Shape:
+        return torch.empty_strided(result.size, result.stride, dtype=result.dtype, device=device, pin_memory=pins)
+    if type(result) is Given:
+        return tensors[result.position]
+    if isinstance(result, list | tuple):
+        return type(result)([_allocated(each, tensors, device, pins) for each in result])
+    return result
+
+
+def _computed(func: Any, args: tuple, kwargs: dict, worst: int) -> Any:
+    """Run an operator; what it makes or writes from stand-ins is a stand-in too."""
+    if worst != TRUE and func.__name__.startswith("_assert"):
+        return None
+    result = func(*args, **kwargs)
+    if worst != TRUE:
+        writes = effects(func)[0]
+        written = [value for name, value in (*enumerate(args), *kwargs.items()) if name in writes]
+        for each in tree_leaves((result, written)):
+            if isinstance(each, torch.Tensor):
+                values.mark(each, STAND_IN)
+    return result
+
+
+def _written_out(tensor: torch.Tensor) -> None:
+    """Fill a tensor with its stand-in; a mask selects everything, which gives the largest shapes."""
+    distinct = tensor.data[tuple(slice(None) if stride else slice(1) for stride in tensor.stride())]  # if expanded
+    distinct.fill_(True if tensor.dtype is torch.bool else values.stand_in(tensor.dtype))
+
+
+def _is_mask(index: torch.Tensor | None) -> bool:
+    return index is not None and index.dtype in (torch.bool, torch.uint8)
+
+
+@cache
+def _needs_no_values(func: Any) -> bool:
+    """Return whether an operator only makes views, changes a layout, or answers a question about one."""
+    if func.namespace in _COMPOSED or not hasattr(func, "_schema"):
+        return not hasattr(func, "_schema")
+    if func.is_view or torch.Tag.inplace_view in func.tags or func.overloadpacket in (_aten.set_, _aten.record_stream):
+        return True
+    returns = [str(each.type) for each in func._schema.returns]
+    is_question = bool(returns) and not any("Tensor" in each for each in returns) and not effects(func)[0]
+    return func.namespace == "profiler" or (is_question and torch.Tag.data_dependent_output not in func.tags)

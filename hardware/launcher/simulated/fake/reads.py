@@ -1,0 +1,132 @@
+"""Report where a script reads values that are not there, and refuse to save such values to files."""
+# mypy: disable-error-code="method-assign, assignment"
+
+import io
+import os
+import pickle
+import sys
+import sysconfig
+from collections.abc import Callable
+from functools import partial, wraps
+from pathlib import Path
+from types import FrameType, ModuleType
+from typing import Any
+
+import torch
+
+from hardware.launcher.common.importing import after_import
+from hardware.launcher.common.steps import Stopped
+from hardware.launcher.simulated.fake import values
+from harness.environment.torch_private import _disable_current_modes
+from harness.errors import UserError
+
+_PACKAGES = os.path.join(sysconfig.get_path("purelib"), "")
+_UNNAMED = (*(os.path.join(each, "") for each in (Path(torch.__file__).parent, Path(__file__).parents[3])), "<")
+_SAVING = {  # module -> the functions in it that write tensors to files
+    "safetensors.torch": ("save_file",),
+    "torch.distributed.checkpoint": ("save", "async_save", "save_state_dict"),
+}
+
+
+class Reads:
+    """The places at which one rank has read values that are not there.
+
+    Attributes:
+        found: by place, what it was given first, and how often it has read.
+    """
+
+    def __init__(self) -> None:
+        self.found: dict[str, tuple[str, int]] = {}
+
+    def note(self, given: str) -> None:
+        """Note that the calling code was given something made up."""
+        place = _place(sys._getframe())
+        first, count = self.found.get(place, (given, 0))
+        self.found[place] = first, count + 1
+
+    def watch(self) -> None:
+        """Replace, for good, the functions that read the memory of tensors without an operator."""
+        tolist = torch.Tensor.tolist
+        from_host = self._reading(tolist)
+        torch.Tensor.tolist = lambda tensor: from_host(tensor.cpu()) if _is_made_up(tensor) else tolist(tensor)
+        torch.Tensor.numpy = self._reading(torch.Tensor.numpy)
+        torch.save = torch.serialization.save = _refusing(torch.save)
+        for module, names in _SAVING.items():
+            after_import(module, partial(_refuse_saving, names=names))
+
+    def _reading(self, method: Callable[..., Any]) -> Callable[..., Any]:
+        def read(tensor: torch.Tensor, **options: Any) -> Any:
+            if not _is_made_up(tensor) or (tensor.is_cuda and not options.get("force")):
+                return method(tensor, **options)
+            tensor = tensor.cpu()
+            with _disable_current_modes():
+                if values.state(tensor) == values.UNWRITTEN:
+                    filled = torch.full(tensor.shape, values.stand_in(tensor.dtype), dtype=tensor.dtype)
+                    tensor = filled.requires_grad_(tensor.requires_grad)
+                first = tensor.detach().flatten()[:1]
+                self.note(f"{tensor.numel():,} value{'s' * (tensor.numel() != 1)} such as {first.sum().item()!r}")
+                return method(tensor, **options)
+
+        return read
+
+
+def _place(frame: FrameType | None) -> str:
+    """Return the innermost line of the user's code, and that of the library other than torch that it has called."""
+    library = ""
+    while frame is not None:
+        path = frame.f_code.co_filename
+        if path.startswith(_PACKAGES) and not path.startswith(_UNNAMED):
+            library = library or f"{path.removeprefix(_PACKAGES)}:{frame.f_lineno}"
+        elif not path.startswith((*_UNNAMED, sysconfig.get_path("stdlib"))):
+            own = f"{os.path.relpath(path)}:{frame.f_lineno}"
+            return f"{library}, called at {own}," if library else own
+        if frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") == "__main__":
+            break  # the frames further out are the launcher's
+        frame = frame.f_back
+    return library or "torch"
+
+
+def _is_made_up(tensor: Any) -> bool:
+    return type(tensor) in (torch.Tensor, torch.nn.Parameter) and values.state(tensor) != values.TRUE
+
+
+class _Finder(pickle.Pickler):
+    """Looks through an object for tensors without true values."""
+
+    has_found = False
+
+    def persistent_id(self, thing: Any) -> int | None:
+        if not isinstance(thing, torch.Tensor):
+            return 0 if torch.is_storage(thing) or (callable(thing) and not hasattr(thing, "state_dict")) else None
+        self.has_found |= _is_made_up(getattr(thing, "_local_tensor", thing))  # that of a DTensor
+        return 0
+
+
+def _refuse_saving(module: ModuleType, names: tuple[str, ...]) -> None:
+    for name in vars(module).keys() & names:
+        setattr(module, name, _refusing(getattr(module, name), always="checkpoint" in module.__name__))
+
+
+def _refusing(save: Callable[..., Any], always: bool = False) -> Callable[..., Any]:
+    """Return a function that saves only true values: made-up ones could replace a real checkpoint."""
+
+    @wraps(save)
+    def guarded(*arguments: Any, **options: Any) -> Any:
+        given = (*arguments, *options.values())
+        if any(isinstance(each, io.BytesIO) for each in given) or not (always or _holds_made_up(given)):
+            return save(*arguments, **options)  # pickle, too, saves tensors into memory
+        if isinstance(sys.exception(), Stopped):
+            raise Stopped
+        raise UserError(
+            "--fake has no values to save, and a checkpoint of made-up ones could replace a real one: turn the "
+            "script's checkpoints off, or stop it earlier with --steps"
+        )
+
+    return guarded
+
+
+def _holds_made_up(things: tuple[Any, ...]) -> bool:
+    with open(os.devnull, "wb") as nowhere:
+        finder = _Finder(nowhere)
+        finder.dump([each for each in things if not isinstance(each, io.IOBase | ModuleType)])
+    return finder.has_found

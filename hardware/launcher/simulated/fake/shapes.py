@@ -1,0 +1,119 @@
+"""Find out what an operator returns and writes without computing it, from torch's meta kernels."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import torch
+
+from hardware.launcher.simulated.fake import values
+from hardware.simulated.torch_backend.operators import effects
+from harness.environment.torch_private import tree_leaves, tree_map
+
+_PLAIN = {int, float, bool, complex, str, type(None), torch.dtype, torch.device, torch.layout, torch.memory_format}
+_META = torch.device("meta")
+
+
+class Shape(NamedTuple):
+    """The layout of a tensor that an operator makes."""
+
+    size: tuple[int, ...]
+    stride: tuple[int, ...]
+    dtype: torch.dtype
+
+
+class Given(NamedTuple):
+    """One of the tensors of a call, by its position among them."""
+
+    position: int
+
+
+@dataclass(frozen=True)
+class Effect:
+    """The results and the writes of one call of an operator.
+
+    Args:
+        result: what it returns, with a `Shape` or a `Given` in place of each tensor.
+        written: the tensors that it writes, by position, each with its layout afterwards.
+        is_small: whether all that it makes and writes is small enough to be computed.
+        is_view: whether it only makes views, though its schema does not say so.
+    """
+
+    result: Any
+    written: Mapping[int, Shape]
+    is_small: bool
+    is_view: bool
+
+
+def describe(arguments: Iterable[Any], key: list[Any], tensors: list[torch.Tensor]) -> None:
+    """Append all that decides the shapes of an operator's results to a key, and the tensors among its arguments."""
+    for each in arguments:
+        kind = type(each)
+        if kind in _PLAIN:
+            key += (kind, each)
+        elif kind is list or kind is tuple:
+            key.append(len(each))
+            describe(each, key, tensors)
+        elif isinstance(each, torch.Tensor):
+            tensors.append(each)
+            key += (each.dtype, each.shape, each.stride() if each.layout is torch.strided else each.layout)
+        else:
+            key.append(kind)
+
+
+def effect_of(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Effect | None:
+    """Return the effect of a call; None if only values can tell, or the operator has no meta kernel.
+
+    Raises:
+        RuntimeError: if the arguments do not fit, as the operator itself would.
+    """
+    if any(isinstance(each, torch.Tensor) and each.layout is not torch.strided for each in tree_leaves((args, kwargs))):
+        return None
+    on_meta, named = tree_map(_on_meta, (tuple(args), dict(kwargs)))
+    named.pop("pin_memory", None)
+    if "device" not in named and any(one.name == "device" and one.kwarg_only for one in operator._schema.arguments):
+        named["device"] = _META
+    given: list[torch.Tensor] = []
+    describe((*on_meta, *named.values()), [], given)
+    try:
+        result = operator(*on_meta, **named)
+    except NotImplementedError:
+        return None
+    except RuntimeError as error:
+        if "meta" in str(error).lower():  # it reads a value
+            return None
+        raise
+    positions = {id(tensor): position for position, tensor in enumerate(given)}
+    made = [each for each in tree_leaves(result) if isinstance(each, torch.Tensor) and id(each) not in positions]
+    if any(each.layout is not torch.strided for each in made):
+        return None
+    writes = effects(operator)[0]
+    chosen = [value for name, value in (*enumerate(on_meta), *named.items()) if name in writes]
+    written = [each for each in tree_leaves(chosen) if isinstance(each, torch.Tensor)]
+    storages = {tensor.untyped_storage()._cdata for tensor in given}
+
+    def described(each: Any) -> Any:
+        if isinstance(each, list | tuple):
+            return (list if isinstance(each, list) else tuple)(map(described, each))
+        if not isinstance(each, torch.Tensor):
+            return each
+        return Given(positions[id(each)]) if id(each) in positions else _shape(each)
+
+    return Effect(
+        described(result),
+        {positions[id(each)]: _shape(each) for each in written},
+        is_small=all(map(values.is_computed, (*made, *written))),
+        is_view=bool(made) and not written and all(each.untyped_storage()._cdata in storages for each in made),
+    )
+
+
+def _on_meta(argument: Any) -> Any:
+    if isinstance(argument, torch.Tensor):
+        return torch.empty_strided(argument.shape, argument.stride(), dtype=argument.dtype, device=_META)
+    if isinstance(argument, torch.device):
+        return _META
+    return None if isinstance(argument, torch.Generator) else argument
+
+
+def _shape(tensor: torch.Tensor) -> Shape:
+    return Shape(tuple(tensor.shape), tensor.stride(), tensor.dtype)

@@ -1,0 +1,241 @@
+"""Patches, in the ranks' processes, the calls that read the time, create process groups, or are not supported."""
+# mypy: disable-error-code="attr-defined"
+
+import os
+import sys
+import warnings
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, NoReturn
+
+import torch.cuda.nccl
+import torch.distributed.rpc
+import torch.multiprocessing
+from torch import distributed as dist
+from torch.distributed import distributed_c10d as c10d
+
+from hardware.launcher.simulated import nccl
+from hardware.launcher.simulated.cuda.opening import shared_by
+from hardware.launcher.simulated.ranks.store import FileStore, RankStore, TCPStore, passed_on
+from hardware.launcher.simulated.timing import compiling, loading
+from hardware.launcher.simulated.virtual_time import Clock, RankClock, virtual_time
+from hardware.simulated.torch_backend.process_group import BACKEND
+from hardware.simulated.torch_backend.replaced import replaced
+from hardware.simulated.torch_backend.torch_world import current_world
+from harness.errors import UserError
+
+
+class NoCuda(UserError, AssertionError, RuntimeError):
+    """The simulated machine has no GPUs; code that can do without them catches this as one of torch's own errors."""
+
+
+@dataclass
+class _Here:
+    """Describes this process. The process of a rank has a rank, a clock and a store."""
+
+    rank: int | None = None
+    clock: RankClock | None = None
+    store: RankStore | None = None
+    child: bool = False  # whether a rank has forked this process
+
+
+_here = _Here()
+
+
+def become(rank: int, clock: RankClock, store: RankStore) -> None:
+    """Turn this process, which was forked within `patched`, into a rank."""
+    _here.rank, _here.clock, _here.store = rank, clock, store
+
+
+def _leave() -> None:
+    """Reset the state in a process that a rank has forked, such as a DataLoader worker: it is not a rank."""
+    if _in_rank():
+        vars(_here).update(vars(_Here(child=True)))
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_leave)
+
+
+def _in_rank() -> bool:
+    return _here.rank is not None
+
+
+def _clock() -> Clock | None:
+    return _here.clock or loading.worker_clock
+
+
+@contextmanager
+def patched(num_ranks: int, compiles: bool) -> Iterator[None]:
+    """Replace calls in this block, for the ranks that are forked in it; the launcher itself keeps torch's own.
+
+    Args:
+        compiles: whether `torch.compile` compiles.
+    """
+    with (
+        virtual_time(_clock),
+        _simulated_groups(num_ranks),
+        _simulated_stores(),
+        _refused(compiles),
+        _saved_at_once(),
+        shared_by(num_ranks),
+    ):
+        yield
+
+
+@contextmanager
+def _refused(compiles: bool) -> Iterator[None]:
+    def cuda(*arguments: Any, **options: Any) -> NoReturn:
+        raise NoCuda(
+            "there is no torch.cuda on a simulated machine without GPUs: choose --hardware sim_dgx, or write "
+            "device = 'cuda' if torch.cuda.is_available() else 'cpu'"
+        )
+
+    def started(function: Callable, args: tuple = (), nprocs: int = 1, *arguments: Any, **options: Any) -> None:
+        """Call the function once: the other ranks of the host call it too."""
+        if nprocs != int(os.environ["LOCAL_WORLD_SIZE"]):
+            raise UserError(
+                f"nprocs of torch.multiprocessing.spawn must be {os.environ['LOCAL_WORLD_SIZE']}, the number of ranks "
+                f"that the launcher has started on this host, got {nprocs}"
+            )
+        function(int(os.environ["LOCAL_RANK"]), *args)
+
+    def remote(*arguments: Any, **options: Any) -> NoReturn:
+        raise UserError(
+            "torch.distributed.rpc cannot be simulated: it opens its own sockets, which ignore virtual time; "
+            "use send and recv, or collectives"
+        )
+
+    def uncompiled(*arguments: Any, **options: Any) -> Any:
+        if compiling.regions is None:
+            warnings.warn(
+                "torch.compile compiles nothing here, and each operator costs time of its own "
+                "(hardware/compute=measured compiles)",
+                stacklevel=3,
+            )
+        return compiling.compiled(*arguments, **options)
+
+    meanings: dict[str, Callable] = {"is_available": lambda: False, "device_count": lambda: 0}
+    meanings |= {"set_device": cuda, "_lazy_init": cuda}  # torch calls the latter before it puts anything on a GPU
+    with (
+        replaced(torch.cuda, meanings, _in_rank),
+        replaced(torch.distributed.rpc, {"init_rpc": remote}, _in_rank),
+        replaced(torch.multiprocessing, {"start_processes": started}, _in_rank),
+        replaced(sys.modules["torch.multiprocessing.spawn"], {"start_processes": started}, _in_rank),
+        replaced(torch, {"compile": uncompiled}, lambda: _in_rank() and not compiles),
+    ):
+        yield
+
+
+@contextmanager
+def _saved_at_once() -> Iterator[None]:
+    """Let `checkpoint.async_save` save before it returns; its future then has a value.
+
+    A thread of its own would communicate concurrently with the rank, in a different order on each rank.
+    """
+    submit = ThreadPoolExecutor.submit
+
+    def at_once(pool: ThreadPoolExecutor, function: Callable, /, *arguments: Any, **options: Any) -> Future:
+        if pool._thread_name_prefix != "AsyncCheckpointExecutor":
+            return submit(pool, function, *arguments, **options)
+        future: Future = Future()
+        try:
+            future.set_result(function(*arguments, **options))
+        except Exception as error:
+            future.set_exception(error)
+        return future
+
+    with replaced(ThreadPoolExecutor, {"submit": at_once}, _in_rank):
+        yield
+
+
+@contextmanager
+def _simulated_groups(num_ranks: int) -> Iterator[None]:
+    new_group = c10d._new_process_group_helper
+
+    def check(rank: int, size: int) -> None:
+        if _here.child:
+            raise UserError(
+                "init_process_group in a process that a rank has started: the launcher has started the ranks already, "
+                "and only they are simulated"
+            )
+        if rank not in (-1, _here.rank) or size not in (-1, num_ranks):
+            raise UserError(
+                f"init_process_group(rank={rank}, world_size={size}) must agree with the launcher: this is "
+                f"rank {_here.rank} of {num_ranks}: leave both out, or read RANK and WORLD_SIZE"
+            )
+
+    def rendezvous(
+        url: str, rank: int = -1, world_size: int = -1, **options: Any
+    ) -> Iterator[tuple[RankStore | None, int | None, int]]:
+        check(rank, world_size)
+        yield _here.store, _here.rank, num_ranks
+
+    def simulated(size: int, rank: int, ranks: Any, backend: Any, store: Any, *arguments: Any, **options: Any) -> Any:
+        options.pop("backend_options", None)
+        is_bound = options.pop("device_id", None) is not None
+        if not ranks:  # the default group
+            check(rank, size)
+        if size < 0:  # torch leaves it to MPI
+            size, rank, store = num_ranks, _here.rank or 0, _here.store
+        group, store = new_group(size, rank, ranks, dist.Backend(BACKEND), store, *arguments, **options)
+        if group is not dist.GroupMember.NON_GROUP_MEMBER:
+            c10d._world.pg_map[group] = backend, c10d._world.pg_map[group][1]  # `get_backend` returns it
+            if group.rules is None and _here.rank is not None and _here.store is not None:
+                group.rules = nccl.rules(
+                    group.getGroupName(), str(backend), _here.rank, current_world().device, _here.store, is_bound
+                )
+        return group, store
+
+    meanings: dict[str, Callable] = {
+        "rendezvous": rendezvous,
+        "_new_process_group_helper": simulated,
+        "_get_default_timeout": _default_timeout,  # torch's own function refuses nccl where torch was built without it
+    }
+    if not hasattr(dist, "set_timeout"):  # torch 2.13 sets the timeout only of backends in C++
+        meanings["_set_pg_timeout"] = _set_timeout
+    version = {"version": lambda: (0, 0, 0)}  # torch asks for NCCL's version when it reports an error
+    with (
+        replaced(c10d, meanings, lambda: _in_rank() or _here.child),
+        replaced(dist, {"split_group": _split_group}, _in_rank),
+        replaced(torch.cuda.nccl, version, _in_rank),
+        nccl.with_options(),
+    ):
+        yield
+
+
+def _split_group(parent_pg: Any = None, split_ranks: Any = (), timeout: Any = None, *_: Any, **options: Any) -> Any:
+    """Make only this rank's group of a split, as NCCL does."""
+    parent: Any = parent_pg or dist.group.WORLD
+    own = next((ranks for ranks in split_ranks if parent.rank() in ranks), None)
+    if own is None:
+        return None
+    ranks, backend = [dist.get_global_rank(parent, rank) for rank in own], dist.get_backend(parent)
+    return dist.new_group(ranks, timeout, backend, use_local_synchronization=True, sort_ranks=False)
+
+
+def _default_timeout(backend: Any) -> timedelta:
+    return timedelta(minutes=10) if backend == dist.Backend.NCCL else dist.default_pg_timeout
+
+
+def _set_timeout(timeout: timedelta, group: Any = None) -> None:
+    (group or c10d._get_default_group()).set_timeout(timeout)
+
+
+@contextmanager
+def _simulated_stores() -> Iterator[None]:
+    classes = {"TCPStore": TCPStore, "FileStore": FileStore}
+
+    def making(cls: type) -> Callable:
+        return lambda *arguments, **options: cls(_here.store, *arguments, **options)
+
+    stores = {name: making(cls) for name, cls in classes.items()}
+    with (
+        replaced(dist, stores, _in_rank, classes),
+        replaced(sys.modules["torch.distributed.rendezvous"], stores, _in_rank, classes),
+        replaced(dist.PrefixStore, passed_on(), _in_rank),
+    ):
+        yield

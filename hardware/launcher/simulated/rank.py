@@ -1,0 +1,180 @@
+"""Run the script in the process of a rank, which looks as if torchrun had started it."""
+# mypy: disable-error-code="attr-defined"
+
+import atexit
+import gc
+import io
+import logging
+import mmap
+import multiprocessing.process
+import multiprocessing.util
+import os
+import resource
+import sys
+import threading
+import weakref
+from collections.abc import Mapping
+from contextlib import AbstractContextManager, nullcontext, suppress
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+from typing import Any, NoReturn
+
+from hardware.launcher.common import wandb_calls
+from hardware.launcher.common.options import Options
+from hardware.launcher.common.script import Script, note_of, seed_rank
+from hardware.launcher.common.steps import Steps
+from hardware.launcher.simulated import debugger, dtensor_speed, patches
+from hardware.launcher.simulated.cuda.advice import advice
+from hardware.launcher.simulated.cuda.driver import VISIBLE
+from hardware.launcher.simulated.cuda.opening import has_gpus
+from hardware.launcher.simulated.fake import torch_mode
+from hardware.launcher.simulated.fake.mode import SkipsLargeOperators
+from hardware.launcher.simulated.fake.reads import Reads
+from hardware.launcher.simulated.ranks.arena import Arena, leave_note
+from hardware.launcher.simulated.ranks.channel import RankFabric
+from hardware.launcher.simulated.ranks.device import RankAccelerator, RankHost
+from hardware.launcher.simulated.ranks.engine import RankEngine
+from hardware.launcher.simulated.ranks.store import RankStore
+from hardware.launcher.simulated.ranks.wire import Wire
+from hardware.launcher.simulated.timing.script_costs import ScriptCosts
+from hardware.launcher.simulated.virtual_time import RankClock
+from hardware.simulated.costs.gpu.meter import end_kernel
+from hardware.simulated.devices.shared_core import SharedCore
+from hardware.simulated.engine.activity import Died
+from hardware.simulated.machine import Simulation
+from hardware.simulated.torch_backend import torch_world
+
+_FILES = io.TextIOWrapper.__mro__[1], io.BufferedWriter.__mro__[1]  # io.TextIOBase takes 100 times as long to ask
+_left_alone = list[object]()  # objects of the launcher; to free them would copy 4 MB of its memory
+
+
+@dataclass(frozen=True)
+class Life:
+    """Runs the script in the process of each rank.
+
+    Args:
+        simulation: the launcher's simulation, of which a rank's process has a copy.
+        options: the script that each rank runs, and how.
+        environments: what is added to the environment of each rank.
+        identity: describes the run to readers of the script's own W&B runs.
+        debugged: the rank in which pdb stops.
+        terminal: the launcher's standard output.
+        began_s: what `time.time` says at virtual time 0.
+        start_s: the time of the run at which this attempt starts.
+        names_gpus: whether the text of the script names GPUs.
+    """
+
+    simulation: Simulation
+    options: Options
+    environments: list[dict[str, str]]
+    identity: Mapping[str, Any]
+    debugged: int
+    terminal: int
+    began_s: float
+    start_s: float
+    names_gpus: bool
+
+    def __call__(self, rank: int, wire: Wire, memory: mmap.mmap) -> NoReturn:
+        """Run the script as a rank, and end the process."""
+        machine = self.simulation.machine
+        engine = RankEngine(rank, machine.engine.named(rank), machine.engine.deaths.get(rank, inf), wire)
+        device = self._device(rank, engine)
+        library = machine.fabric.protocol.library
+        torch_world.belong_to(
+            torch_world.RankWorld(RankFabric(engine, Arena(memory, self.options.fake), library), device)
+        )
+        patches.become(rank, RankClock(engine, self.began_s), RankStore(engine))
+        _forget_the_launcher()
+        _begin_anew(self.environments[rank], has_gpus(self.simulation.machine.compute))
+        seed_rank(self.options.seed, rank)
+        debugger.prepare(engine, self.terminal if rank == self.debugged else None)
+        costs, reads = ScriptCosts(device, machine.compute, self.names_gpus), Reads()
+        try:
+            with self._faking(reads):
+                self._compute(engine, device, costs, rank)
+        except Died:
+            engine.current.dies_s = inf  # the launcher knows that the rank has died
+        except BaseException as error:
+            leave_note(memory, (note_of(error, rank), engine.current.local_s))
+        threading._shutdown()
+        atexit._run_exitfuncs()
+        _close_files()
+        engine.tell("told", _told(costs) | {"reads": reads.found})
+        engine.ask("finish")
+        os._exit(0)
+
+    def _device(self, rank: int, engine: RankEngine) -> RankHost:
+        machine, pace = self.simulation.machine, self.simulation.paces[rank]
+        if machine.compute.streams:
+            return RankAccelerator(engine, pace, machine.compute.launch_s)
+        return RankHost(engine, pace, SharedCore.of(machine.fabric.protocol, machine.num_ranks))
+
+    def _faking(self, reads: Reads) -> AbstractContextManager[object]:
+        """Return a context in which large tensors are fake tensors, if `--fake` is set."""
+        torch_mode.watch()
+        if not self.options.fake:
+            return nullcontext()
+        if has_gpus(self.simulation.machine.compute):
+            torch_mode.reserve_nothing()
+        reads.watch()
+        return SkipsLargeOperators(reads)
+
+    def _compute(self, engine: RankEngine, device: RankHost, costs: ScriptCosts, rank: int) -> None:
+        """Run the script; its operators cost virtual time."""
+        options, activity = self.options, engine.current
+        activity.pay, activity.measure = partial(device.charge, 0.0), self.simulation.machine.compute.meter()
+        dtensor_speed.speed_up()
+        Steps(partial(_end_step, engine), options.steps)
+        marks = wandb_calls.Marks(
+            ["simulated", *["fake"] * options.fake], self.identity, lambda: self.start_s + engine.now_s()
+        )
+        wandb_calls.listen(lambda values: engine.tell("logged", engine.now_s(), values), marks)
+        with costs.watch():
+            Script(options.script, options.arguments, options.is_module, advice).run(rank)
+            device.futures.settle()
+
+
+def _end_step(engine: RankEngine, optimizer: object) -> None:
+    end_kernel()  # a compiled optimizer's last kernel belongs to its step
+    engine.ask("step")
+
+
+def _told(costs: ScriptCosts) -> dict[str, Any]:
+    """Return the results that only the rank's own process has, for the launcher."""
+    return {
+        "peak_bytes": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024,
+        "device_peak_bytes": costs.peak_bytes(),
+        "unpriced": costs.unpriced(),
+        "notes": costs.notes(),
+    }
+
+
+def _forget_the_launcher() -> None:
+    """Drop the launcher's exit handlers and its children, which are not this process's."""
+    atexit._clear()
+    atexit.register(logging.shutdown)
+    atexit.register(multiprocessing.util._exit_function)
+    multiprocessing.process._children.clear()
+    _left_alone.append(weakref.finalize._registry)
+    weakref.finalize._registry, weakref.finalize._registered_with_atexit = {}, False
+
+
+def _begin_anew(environment: Mapping[str, str], with_gpus: bool) -> None:
+    """Complete the environment, and set up the standard streams in a process that has just begun."""
+    if with_gpus and VISIBLE in os.environ:  # the launcher's own value names GPUs of this machine
+        os.environ[VISIBLE] = ",".join(map(str, range(int(environment["LOCAL_WORLD_SIZE"]))))
+    os.environ.update(environment)
+    for number, name in enumerate(("stdout", "stderr"), 1):
+        file = io.BufferedWriter(io.FileIO(number, "w", closefd=False))
+        stream = io.TextIOWrapper(file, "utf-8", "replace", line_buffering=True)
+        setattr(sys, name, stream)
+        setattr(sys, f"__{name}__", stream)
+
+
+def _close_files() -> None:
+    """Close the files that the script has left open, as Python does when it ends, and text before the file below it."""
+    files = [it for it in gc.get_objects() if issubclass(type(it), _FILES)]
+    for file in sorted(files, key=lambda it: not isinstance(it, _FILES[0])):
+        with suppress(Exception):
+            file.close()

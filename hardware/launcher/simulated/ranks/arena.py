@@ -1,0 +1,204 @@
+"""The shared memory through which a rank exchanges tensors with the launcher.
+
+A tensor is copied into the arena when its operation begins, and out of it as soon as the rank learns that the result is
+ready. In between the launcher works on it in place.
+"""
+
+import ctypes
+import marshal
+import mmap
+import pickle
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+import torch
+
+from hardware.launcher.simulated.fake import values
+from hardware.simulated.torch_backend.values import is_fake
+from harness.environment.torch_private import FakeTensorMode, _disable_current_modes
+from harness.errors import UserError
+
+SIZE_BYTES = 2**34  # address space of each rank; memory is taken as it is touched
+_NORESERVE = 0x4000  # Linux: memory that is never touched is not counted
+_NOTE_BYTES = 2**16  # at the beginning of the arena, for a note on how the rank ended
+_LENGTH_BYTES = 8
+_SMALLEST_BYTES = 64
+_KEPT = 10_000  # views of a rank's tensors that the launcher remembers
+_DTYPES = [*dict.fromkeys(it for it in vars(torch).values() if isinstance(it, torch.dtype))]
+_NUMBERS = {dtype: number for number, dtype in enumerate(_DTYPES)}
+
+Spec = tuple[int, int, tuple[int, ...]] | bytes  # offset (-1: no values), dtype, shape; or a pickled sparse tensor
+
+
+def shared_memory() -> mmap.mmap:
+    """Return new memory that processes forked from now on share."""
+    try:
+        return mmap.mmap(-1, SIZE_BYTES, flags=mmap.MAP_SHARED | mmap.MAP_ANONYMOUS | _NORESERVE)
+    except OSError as error:
+        raise UserError(
+            f"the launcher cannot reserve {SIZE_BYTES >> 30} GiB of address space for each rank ({error.strerror}): "
+            "run it with `ulimit -v unlimited`, on a system whose vm.overcommit_memory is not 2"
+        ) from error
+
+
+def leave_note(memory: mmap.mmap, note: Any) -> None:
+    """Write how a rank ended to the beginning of its arena, where the launcher finds it after the rank has gone."""
+    data = marshal.dumps(note)
+    memory[_LENGTH_BYTES : _LENGTH_BYTES + len(data)] = data
+    memory[:_LENGTH_BYTES] = len(data).to_bytes(_LENGTH_BYTES, "little")
+
+
+def read_note(memory: mmap.mmap) -> Any:
+    """Return the note that a rank has left in its arena, or None."""
+    size_bytes = int.from_bytes(memory[:_LENGTH_BYTES], "little")
+    return marshal.loads(memory[_LENGTH_BYTES : _LENGTH_BYTES + size_bytes]) if size_bytes else None
+
+
+class Arena:
+    """The rank's allocator for the arena, whose blocks have sizes that are powers of 2.
+
+    Args:
+        is_fake: whether tensors may lack values, as under `--fake`.
+    """
+
+    def __init__(self, memory: mmap.mmap, is_fake: bool = False) -> None:
+        self.is_fake = is_fake
+        self.memory, self._address = memory, ctypes.addressof(ctypes.c_char.from_buffer(memory))
+        self._end = _NOTE_BYTES
+        self._free: dict[int, list[int]] = defaultdict(list)
+
+    def take(self, size_bytes: int) -> int:
+        """Return the offset of a free piece."""
+        piece_bytes = _piece_bytes(size_bytes)
+        if free := self._free[piece_bytes]:
+            return free.pop()
+        offset, self._end = self._end, self._end + piece_bytes
+        if self._end > SIZE_BYTES:
+            raise MemoryError(
+                f"a rank has more than {SIZE_BYTES >> 30} GiB of communication in flight: wait for some of it"
+            )
+        return offset
+
+    def give_back(self, offset: int, size_bytes: int) -> None:
+        """Free a piece."""
+        self._free[_piece_bytes(size_bytes)].append(offset)
+
+    def copy(self, tensor: torch.Tensor, offset: int, into: bool) -> None:
+        """Copy a tensor into the arena, or out of it, at no virtual time."""
+        if tensor.is_contiguous() and not (tensor.is_conj() or tensor.is_neg()):
+            here, there = tensor.data_ptr(), self._address + offset
+            ctypes.memmove(*((there, here) if into else (here, there)), tensor.nbytes)
+            return
+        with _disable_current_modes(), torch.no_grad():
+            view = _view(self.memory, offset, tensor.dtype, tensor.shape)
+            view.copy_(tensor) if into else tensor.data.copy_(view)
+
+
+class Parcel:
+    """The tensors of one operation of a rank, in its arena.
+
+    Args:
+        given: tensors whose values the operation reads.
+        got: tensors that it writes.
+        shown: tensors of which it needs dtype and shape alone.
+
+    Attributes:
+        specs: place, dtype and shape of each tensor.
+    """
+
+    def __init__(
+        self, arena: Arena, given: Sequence[torch.Tensor], got: Sequence[torch.Tensor], shown: Sequence[torch.Tensor]
+    ) -> None:
+        self._arena = arena
+        self._tensors: list[torch.Tensor] = []
+        self._places: dict[int, int] = {}
+        self._got = {id(tensor) for tensor in got}
+        self.specs: list[Spec] = []
+        self._has_values = not arena.is_fake or not (
+            any(map(values.state, given)) or values.UNWRITTEN in map(values.state, got)
+        )
+        for tensors in (given, got, shown):
+            for tensor in tensors:
+                if id(tensor) not in self._places:
+                    self._places[id(tensor)] = len(self._tensors)
+                    self._tensors.append(tensor)
+                    self.specs.append(spec := self._spec(tensor))
+                    if tensors is given and isinstance(spec, tuple) and spec[0] >= 0 and tensor.nbytes:
+                        arena.copy(tensor, spec[0], into=True)
+
+    def places(self, tensors: Iterable[torch.Tensor]) -> list[int]:
+        """Return the positions of these tensors in `specs`."""
+        return [self._places[id(tensor)] for tensor in tensors]
+
+    def unpack(self, sparse: dict[int, bytes] | None) -> None:
+        """Copy out what the operation has written, and free the memory.
+
+        Args:
+            sparse: pickled sparse tensors that the operation has written, by their position in `specs`; None if it has
+                written nothing, because the tensors of one of its ranks have no values.
+        """
+        for place, (spec, tensor) in enumerate(zip(self.specs, self._tensors, strict=True)):
+            if sparse is None and self._arena.is_fake and id(tensor) in self._got:
+                with _disable_current_modes():
+                    values.skipped(tensor)
+            if isinstance(spec, bytes):
+                if id(tensor) in self._got and sparse is not None:
+                    with _disable_current_modes(), torch.no_grad():
+                        tensor.copy_(pickle.loads(sparse[place]))
+            elif spec[0] >= 0 and tensor.nbytes:
+                if id(tensor) in self._got and sparse is not None:
+                    self._arena.copy(tensor, spec[0], into=False)
+                self._arena.give_back(spec[0], tensor.nbytes)
+        self._tensors.clear()
+
+    def _spec(self, tensor: torch.Tensor) -> Spec:
+        if tensor.layout is not torch.strided:
+            with _disable_current_modes():
+                return pickle.dumps(tensor.detach())
+        offset = -1
+        if self._has_values and not is_fake(tensor):
+            offset = self._arena.take(tensor.nbytes) if tensor.nbytes else 0
+        return offset, _NUMBERS[tensor.dtype], tuple(tensor.shape)
+
+
+class Views:
+    """The launcher's view of the arena: makes tensors from the descriptions that a rank sends."""
+
+    def __init__(self, memory: mmap.mmap) -> None:
+        self._memory = memory
+        self._known: dict[Spec, torch.Tensor] = {}
+
+    def tensor(self, spec: Spec) -> torch.Tensor:
+        """Return the tensor that a rank has described, in the shared memory."""
+        if isinstance(spec, bytes):
+            return pickle.loads(spec)
+        found = self._known.get(spec)
+        if found is None:
+            if len(self._known) >= _KEPT:
+                self._known.clear()
+            offset, number, shape = spec
+            if offset < 0:
+                with FakeTensorMode():
+                    found = torch.empty(shape, dtype=_DTYPES[number])
+            else:
+                found = _view(self._memory, offset, _DTYPES[number], shape)
+            self._known[spec] = found
+        return found
+
+    def close(self) -> None:
+        """Drop all tensors, so that the memory can be freed."""
+        self._known.clear()
+
+
+def _view(memory: mmap.mmap, offset: int, dtype: torch.dtype, shape: Sequence[int]) -> torch.Tensor:
+    count = 1
+    for length in shape:
+        count *= length
+    if not count:
+        return torch.empty(shape, dtype=dtype)
+    return torch.frombuffer(memory, dtype=dtype, count=count, offset=offset).view(shape)
+
+
+def _piece_bytes(size_bytes: int) -> int:
+    return max(_SMALLEST_BYTES, 1 << (size_bytes - 1).bit_length())

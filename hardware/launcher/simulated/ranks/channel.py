@@ -1,0 +1,111 @@
+"""The fabric of a rank's process, which passes operations on to that of the launcher."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import count
+from typing import NoReturn
+
+import torch
+
+from hardware.launcher.simulated.ranks.arena import Arena, Parcel
+from hardware.launcher.simulated.ranks.engine import RankEngine, RankPart
+from hardware.simulated.communication.exchange import Route
+from hardware.simulated.communication.fabric import GroupKey
+from hardware.simulated.devices.interfaces import AnyChannel
+from hardware.simulated.torch_backend.values import Call
+
+
+class RankFabric:
+    """A stand-in for `Fabric` in the process of a rank.
+
+    Args:
+        library: torch's name of what moves the bytes.
+    """
+
+    direct_pairs = None  # a script chooses its libraries itself
+
+    def __init__(self, engine: RankEngine, arena: Arena, library: str) -> None:
+        self.engine, self.arena, self.library = engine, arena, library
+        self._numbers = count()
+
+    def channel(self, key: GroupKey, rank: int) -> AnyChannel[RankPart]:
+        """Return the channel in which the calls of a group's ranks are matched."""
+        number = next(self._numbers)
+        self.engine.tell("channel", number, key[0], tuple(key[1]), rank)
+        return RankChannel(self, number, key[1])
+
+
+class RankChannel:
+    """A stand-in for `Channel`, which describes the arguments of the methods, in the process of a rank."""
+
+    def __init__(self, fabric: RankFabric, number: int, ranks: Sequence[int]) -> None:
+        self.ranks, self.library = ranks, fabric.library
+        self._engine, self._arena, self._number = fabric.engine, fabric.arena, number
+
+    def connect(self) -> None:
+        """Create the group's NCCL communicator now."""
+        self._engine.tell("connect", self._number)
+
+    def fail(self, message: str) -> NoReturn:
+        """End the run with an error."""
+        self._engine.fail(message)
+
+    def meet(
+        self,
+        number: int,
+        rank: int,
+        call: Call,
+        combine: Callable,
+        kind: str,
+        payload_bytes: float,
+        root: int,
+        unequal: bool,
+    ) -> RankPart:
+        """Call a collective; all arguments go to `Channel.meet` in the launcher."""
+        factor = [call.factor] if isinstance(call.factor, torch.Tensor) else []
+        parcel = Parcel(self._arena, [*call.inputs, *factor], call.outputs, call.matched)
+        part = self._begun(parcel, is_message=False)
+        matched = parcel.places(call.matched)
+        inputs = matched if call.inputs is call.matched else parcel.places(call.inputs)
+        outputs = inputs if call.outputs is call.inputs else parcel.places(call.outputs)
+        described = call.operation, matched, inputs, outputs, call.gives, parcel.places(factor) or call.factor
+        rest = number, rank, kind, payload_bytes, root, unequal
+        self._engine.tell("meet", part.ended.number, self._number, parcel.specs, described, _named(combine), rest)
+        return part
+
+    def post(
+        self, sends: bool, rank: int, peer: int | None, tag: int, tensor: torch.Tensor, route: Route, joins: bool
+    ) -> "RankPost":
+        """Post one side of a message."""
+        parcel = Parcel(self._arena, [tensor], [] if sends else [tensor], [])  # a message may fill a part of it
+        part = self._begun(parcel, is_message=True, peer=peer)
+        self._engine.tell(
+            "post", part.ended.number, self._number, parcel.specs[0], sends, rank, peer, tag, route, joins
+        )
+        return RankPost(part)
+
+    def _begun(self, parcel: Parcel, is_message: bool, peer: int | None = None) -> RankPart:
+        part = RankPart(self._engine.signal(), parcel, is_message, peer)
+        self._engine.begin(part)
+        self._engine.tell_place()
+        return part
+
+
+class RankPost:
+    """One side of a message."""
+
+    def __init__(self, part: RankPart) -> None:
+        self.part = part
+
+    @property
+    def peer(self) -> int | None:
+        """The group's rank on the other side, once that is known."""
+        return self.part.peer
+
+
+def _named(combine: Callable) -> tuple[str, str | None, int | None]:
+    """Return the name of a function of values.py, with the reduction and the root that it is given."""
+    if not isinstance(combine, partial):
+        return combine.__name__, None, None
+    by = combine.keywords.get("by")
+    return combine.func.__name__, None if by is None else by.name, combine.keywords.get("root")

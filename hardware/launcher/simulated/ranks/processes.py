@@ -1,0 +1,211 @@
+"""Fork the processes of the ranks, watch them and end them."""
+
+import faulthandler
+import gc
+import mmap
+import os
+import re
+import signal
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable, Container, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from typing import Any
+
+from hardware.launcher.common.guard import adopt, fork, guarded, kill
+from hardware.launcher.common.output import Output
+from hardware.launcher.common.script import Exited, failure_of
+from hardware.launcher.simulated.ranks import huge_pages
+from hardware.launcher.simulated.ranks.arena import leave_note, read_note, shared_memory
+from hardware.launcher.simulated.ranks.wire import Wire, wire
+from hardware.memory_file import memory_file
+from hardware.simulated.engine.code_place import CodePlace, is_the_users
+from harness.environment.limits import allow_files_for
+from harness.errors import TwinclockError, WorkerFailed
+
+_WHERE_ARE_YOU = signal.SIGRTMAX  # a rank answers it with its stack, even while it computes or waits
+_ANSWER_S = 0.5  # host seconds that the answer may take
+_PATIENCE_S = 1.0  # host seconds after which a failure is reported even if it is another rank's turn
+
+Life = Callable[[int, Wire, mmap.mmap], None]
+
+
+class RankProcess:
+    """A rank's process, as the launcher sees it.
+
+    Args:
+        stacks: file to which the rank writes its stack when asked, or when it crashes.
+        outputs: the rank's output and errors, if they are shown.
+
+    Attributes:
+        wire: the connection to the rank.
+        memory: the memory that both share.
+        listening: whether it is the rank's turn, and the launcher waits for its next message.
+        failure: the error that this rank has ended the run with, or None.
+        failed_at_s: the virtual time of its failure, if the rank has told it.
+    """
+
+    def __init__(
+        self, rank: int, pid: int, wire: Wire, memory: mmap.mmap, stacks: int, outputs: Sequence[Output]
+    ) -> None:
+        self.rank, self.pid, self.wire, self.memory = rank, pid, wire, memory
+        self._stacks, self._outputs = stacks, outputs
+        self.listening, self._showing = False, threading.Lock()
+        self.failure: TwinclockError | None = None
+        self.failed_at_s = 0.0
+        self._failed_s: float | None = None  # host time at which a failure was first seen
+
+    def check(self, ended: bool = False) -> None:
+        """Raise the rank's failure if there is one.
+
+        Args:
+            ended: whether the rank is about to end, so that this waits for its end.
+        """
+        failure = self._failure(ended)
+        if failure is not None:
+            self.failure = self.failure or failure
+            raise self.failure
+
+    def watch(self) -> None:
+        """Raise the rank's failure if it is older than `_PATIENCE_S`: other ranks may keep it from having its turn."""
+        if self._failed_s is None:
+            self._failed_s = None if self._failure() is None else time.monotonic()
+        elif time.monotonic() > self._failed_s + _PATIENCE_S:
+            self.check()
+
+    def place(self) -> CodePlace | None:
+        """Ask the rank where in the user's code it is; return None if it does not answer."""
+        known_bytes, give_up_s = os.fstat(self._stacks).st_size, time.monotonic() + _ANSWER_S
+        with suppress(ProcessLookupError):
+            os.kill(self.pid, _WHERE_ARE_YOU)
+        while time.monotonic() < give_up_s:
+            if found := self._place(known_bytes):
+                return found
+            time.sleep(_ANSWER_S / 100)
+        return None
+
+    def hear(self) -> Any:
+        """Wait for the rank's next message, show what the rank has printed before it, and return it."""
+        self.listening = True
+        try:
+            return self.wire.receive()
+        finally:
+            with self._showing:
+                self.listening = False
+                self._show(last=False)
+
+    def show_output(self, last: bool = False, listening: bool = False) -> None:
+        """Show what the rank has printed since the last call.
+
+        Args:
+            last: whether to show a line without an end too.
+            listening: whether to show it only if it is the rank's turn.
+        """
+        with self._showing:
+            if self.listening or not listening:
+                self._show(last)
+
+    def terminate(self) -> None:
+        """Send SIGTERM, as torchrun does. A rank that handles it continues until it needs the launcher."""
+        os.kill(self.pid, signal.SIGTERM)
+        self.wire.hang_up()
+
+    def has_ended(self) -> bool:
+        """Return whether the process has ended."""
+        return os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOWAIT | os.WNOHANG) is not None
+
+    def kill(self) -> None:
+        """End the rank and the processes that it has started."""
+        kill(self.pid)
+
+    def close(self) -> None:
+        """Wait for the end of the rank, and close the files that it shared with the launcher."""
+        os.waitpid(self.pid, 0)
+        self.wire.close()
+        os.close(self._stacks)
+        for output in self._outputs:
+            output.close()
+
+    def _show(self, last: bool) -> None:
+        for output in self._outputs:
+            output.show(last)
+
+    def _failure(self, ended: bool = False) -> TwinclockError | None:
+        if note := read_note(self.memory):
+            told, self.failed_at_s = note
+            return failure_of(told)
+        result = os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOWAIT | (0 if ended else os.WNOHANG))
+        if result is None or not result.si_status:
+            return None
+        if result.si_code == os.CLD_EXITED:
+            return Exited(f"rank {self.rank} exited with status {result.si_status}", result.si_status)
+        name = signal.Signals(result.si_status).name
+        hint = "; the system does that where memory runs out: try --fake, or fewer ranks" if name == "SIGKILL" else ""
+        return WorkerFailed(f"rank {self.rank} was killed by {name}{self._place(0) or hint}")
+
+    def _place(self, known_bytes: int) -> CodePlace | None:
+        """Return the innermost line of the user's code in the last stack that lies behind `known_bytes` of the file."""
+        text = os.pread(self._stacks, 2**16, known_bytes).decode(errors="replace")
+        stack = re.findall(r'^  File "(.+)", line (\d+) in ', text.rpartition("most recent call first")[2], re.M)
+        return next((CodePlace(path, int(line)) for path, line in stack if is_the_users(path)), None)
+
+
+@contextmanager
+def forked(
+    num_ranks: int, shown: Container[int], life: Life, adapted: AbstractContextManager[None]
+) -> Iterator[list[RankProcess]]:
+    """Start a process for each rank. Neither they nor what they start outlive this block, or the calling process.
+
+    Args:
+        shown: the ranks whose output is shown.
+        life: the function that each process runs.
+        adapted: a block in which the processes are forked; what it changes stays changed in them.
+    """
+    processes: list[RankProcess] = []
+    allow_files_for(num_ranks)
+    sys.stdout.flush()
+    sys.stderr.flush()
+    with guarded() as guard:
+        try:
+            with adapted:
+                gc.freeze()  # a collection in a rank would copy what it looks at
+                if num_ranks >= huge_pages.FROM_RANKS:
+                    huge_pages.gather()
+                for rank in range(num_ranks):
+                    processes.append(_fork(rank, rank in shown, life, processes, guard))
+                    os.write(guard, b"%d " % processes[-1].pid)
+            yield processes
+        finally:
+            for process in processes:
+                process.kill()
+            for process in processes:
+                process.close()
+
+
+def _fork(rank: int, is_shown: bool, life: Life, elders: Sequence[RankProcess], guard: int) -> RankProcess:
+    memory, (here, there), stacks = shared_memory(), wire(), memory_file(f"rank{rank}")
+    outputs = [Output(rank, stream) for stream in (sys.stdout, sys.stderr)] if is_shown else []
+    if pid := fork():
+        there.close()
+        memory.madvise(mmap.MADV_DONTFORK)  # the other ranks do not need it
+        return RankProcess(rank, pid, here, memory, stacks, outputs)
+    try:
+        adopt()
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        os.close(guard)
+        os.register_at_fork(after_in_child=there.close)
+        here.close()
+        for elder in elders:
+            elder.wire.close()  # else the launcher would not notice that the older rank ends
+        for number in (1, 2):
+            os.dup2(outputs[number - 1].writer() if outputs else os.open(os.devnull, os.O_WRONLY), number)
+        faulthandler.enable(stacks, all_threads=False)
+        faulthandler.register(_WHERE_ARE_YOU, stacks, all_threads=False)
+        life(rank, there, memory)
+    except BaseException as error:
+        details = "".join(traceback.format_exception(error))
+        leave_note(memory, (("failed", f"rank {rank} cannot be simulated: {error}", details[-10_000:], 0), 0.0))
+    finally:
+        os._exit(1)

@@ -1,0 +1,272 @@
+"""Carry out the requests of a rank's process on the launcher's engine, in the baton thread of the rank."""
+
+import pickle
+from array import array
+from collections.abc import Callable
+from datetime import timedelta
+from functools import cache, partial
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from hardware.launcher.common.attempt import Logged
+from hardware.launcher.simulated.ranks.arena import Spec, Views
+from hardware.launcher.simulated.ranks.processes import RankProcess
+from hardware.launcher.simulated.ranks.wire import Ended
+from hardware.simulated.communication.exchange import Part
+from hardware.simulated.communication.fabric import Channel
+from hardware.simulated.devices.shared_core import SharedCore
+from hardware.simulated.devices.streams import Stream, StreamDevice
+from hardware.simulated.engine.activity import Activity, Signal, TimedOut
+from hardware.simulated.engine.code_place import CodePlace
+from hardware.simulated.machine import Simulation
+from hardware.simulated.place import SimulatedPlace
+from hardware.simulated.torch_backend import values
+from hardware.simulated.torch_backend.values import Call
+
+_REDUCTIONS = {by.name: by for by in values.REDUCTIONS.values()}
+
+
+class Proxy:
+    """Carries out the requests of one rank.
+
+    Args:
+        place: the simulated rank, with its device.
+        process: the process of the rank.
+
+    Attributes:
+        steps: for each step of the script, a signal for its end on the device, and the bytes sent until then.
+        logged: what the script has logged to W&B.
+        told: the results that the rank has sent at its end; see `Life`.
+    """
+
+    def __init__(self, simulation: Simulation, place: SimulatedPlace, process: RankProcess) -> None:
+        machine = simulation.machine
+        self._engine, self._fabric, self._store = machine.engine, machine.fabric, machine.store.view()
+        self._place, self._device, self._process = place, place.timelines, process
+        self._views = Views(process.memory)
+        self._where = CodePlace()
+        self.steps: list[tuple[Signal, int]] = []
+        self.logged: list[Logged] = []
+        self.told: dict[str, Any] = {}
+        self._channels: dict[int, Channel] = {}
+        self._parts: dict[int, Part] = {}  # parts in exchanges, until the device has them
+        self._works: dict[int, tuple[dist.Work, Part]] = {}
+        self._signals: dict[int, Signal] = {0: Signal()}
+        self._streams: dict[int, Stream] = {}
+        self._moved: list[
+            tuple[int, int | None, dict[int, bytes] | None]
+        ] = []  # exchanges whose values moved since the last answer
+        self._ended: list[tuple[int, float]] = []
+        self._activity: Activity
+        self._answered = True  # whether the rank got its answer before this thread had its turn
+        self._finished = False
+        self._waits_cost = SharedCore.of(self._fabric.protocol, simulation.machine.num_ranks).prolongs_waits
+
+    def live(self) -> None:
+        """Serve the rank until it ends; this is the body of its activity.
+
+        Raises:
+            TwinclockError: if the rank failed.
+        """
+        activity = self._activity = self._engine.current
+        activity.where = self.where
+        if isinstance(self._device, StreamDevice):
+            self._streams[0] = self._device.current_stream()
+        try:
+            while not self._finished:
+                if not self._answered:
+                    self._engine.let_others_go()  # they get their answers, and compute side by side with this rank
+                *requests, (name, *arguments) = self._process.hear()
+                for request, *options in requests:
+                    getattr(self, f"_on_{request}")(*options)
+                self._answered = False
+                try:
+                    answer = getattr(self, f"_on_{name}")(*arguments)
+                except (TimedOut, dist.DistError) as error:  # the script may catch it
+                    self._answer(None, pickle.dumps(error))
+                else:
+                    if not self._answered:
+                        self._answer(answer)
+        except Ended:
+            self._process.check(ended=True)
+        finally:
+            self._place.finish_s = min(activity.local_s, activity.dies_s)
+            self._views.close()
+            self._process.show_output(last=True)
+
+    @property
+    def _accelerator(self) -> StreamDevice:
+        """The device, for requests that only the rank of an accelerator sends."""
+        assert isinstance(self._device, StreamDevice)
+        return self._device
+
+    def where(self) -> object:
+        """Return where in the user's code the rank is."""
+        return (self._process.place() or self._where) if self._process.listening else self._where
+
+    def _answer(self, answer: Any, error: bytes | None = None) -> None:
+        moved, self._moved = self._moved, []
+        ended, self._ended = self._ended, []
+        try:  # noqa: SIM105 - suppress would take longer than the rest
+            self._process.wire.send((self._activity.local_s, moved, ended, error, answer))
+        except Ended:
+            pass  # the next `hear` notices it
+
+    # Each of the following methods carries out the request of its name.
+
+    def _on_place(self, path: str, line: int) -> None:
+        self._where = CodePlace(path, line)
+
+    def _on_spend(self, pairs: bytes) -> None:
+        """Let the device compute.
+
+        Args:
+            pairs: for each computation its begin and end on a host, or the seconds to launch and run it on a GPU.
+        """
+        numbers = array("d", pairs)
+        for first, second in zip(numbers[::2], numbers[1::2], strict=True):
+            if self._streams:
+                self._device.charge(first, second)
+            else:
+                self._device.account.computing.add(first, second)
+                self._activity.local_s = max(self._activity.local_s, second)
+
+    def _on_transfer(self, launch_s: float, run_s: float, to_host: bool) -> None:
+        self._accelerator.transfer(launch_s, run_s, to_host)
+
+    def _on_step(self) -> None:
+        account, ended = self._device.account, self._device.mark()
+        self.steps.append((ended, self._fabric.sent_bytes[self._place.rank]))
+        if len(account.steps) < account.events_kept:
+            account.steps.append(ended)
+
+    def _on_logged(self, time_s: float, values: dict[str, float]) -> None:
+        self.logged.append(Logged(time_s, len(self.steps), values))
+
+    def _on_told(self, told: dict[str, Any]) -> None:
+        self.told = told
+
+    def _on_sleep(self, seconds: float) -> None:
+        self._activity.now()
+        self._activity.charge(seconds)
+        self._engine.sync()  # a loop that sleeps can be ended
+
+    def _on_channel(self, number: int, name: str, ranks: tuple[int, ...], rank: int) -> None:
+        self._channels[number] = self._fabric.channel((name, ranks), rank)
+
+    def _on_connect(self, channel: int) -> None:
+        self._channels[channel].connect()
+
+    def _on_meet(
+        self, number: int, channel: int, specs: list[Spec], described: tuple, combine: tuple, rest: tuple
+    ) -> None:
+        tensors = [self._views.tensor(spec) for spec in specs]
+        operation, matched, inputs, written, gives, factor = described
+        factor = tensors[factor[0]] if isinstance(factor, list) else factor
+        given, got = [tensors[place] for place in inputs], [tensors[place] for place in written]
+        call = Call(operation, [tensors[place] for place in matched], given, got, gives, factor)
+        collective, rank, kind, payload_bytes, root, unequal = rest
+        part = self._channels[channel].meet(
+            collective, rank, call, _combining(*combine), kind, payload_bytes, root, unequal
+        )
+        sparse = {place: tensors[place] for place in written if isinstance(specs[place], bytes)}
+        self._begun(number, part, lambda: root, sparse)
+
+    def _on_post(
+        self, number: int, channel: int, spec: Spec, sends: bool, rank: int, peer: int | None, tag: int, *route: Any
+    ) -> None:
+        post = self._channels[channel].post(sends, rank, peer, tag, self._views.tensor(spec), *route)
+        self._begun(number, post.part, lambda: post.peer, {})
+
+    def _begun(
+        self, number: int, part: Part, source: Callable[[], int | None], sparse: dict[int, torch.Tensor]
+    ) -> None:
+        def moved() -> None:
+            written = {place: pickle.dumps(tensor) for place, tensor in sparse.items()}
+            has_values = part.exchange is None or part.exchange.has_values
+            self._moved.append((number, source(), written if has_values else None))
+
+        part.valued.then(moved)
+        part.ended.then(lambda: self._ended.append((number, part.ended.at_s)))
+        self._signals[number], self._parts[number] = part.ended, part
+
+    def _on_work(self, number: int, timeout_s: float, blocks: bool) -> None:
+        part = self._parts.pop(number)
+        self._works[number] = self._device.work(part, (), _unasked, timeout_s, blocks), part
+
+    def _on_host_work(self, number: int, timeout_s: float) -> None:
+        part = self._parts.pop(number)
+        self._works[number] = self._device.host_work(part, (), _unasked, timeout_s), part
+
+    def _on_wait(self, number: int, timeout_s: float) -> None:
+        activity, (work, part) = self._activity, self._works[number]
+        give_up_s, pending = activity.now() + timeout_s, True
+
+        def go_on() -> None:
+            if pending and part.ended.at_s <= give_up_s and part.ended.at_s < activity.dies_s:
+                self._answered = True
+                activity.local_s = max(activity.local_s, part.ended.at_s)
+                self._answer(None)
+
+        if not (
+            self._streams or self._waits_cost
+        ):  # all ranks that wait for the exchange go on when it ends, not one by one
+            part.ended.then(go_on)
+        try:
+            work.wait(timedelta(seconds=timeout_s))
+        finally:
+            pending = False
+
+    def _on_poll(self, number: int) -> bool:
+        return self._engine.poll(self._signals[number])
+
+    def _on_forget(self, numbers: list[int]) -> None:
+        for number in numbers:
+            self._signals.pop(number, None)
+            self._works.pop(number, None)
+
+    def _on_stream(self, number: int) -> None:
+        self._streams[number] = self._accelerator.new_stream()
+
+    def _on_current(self, number: int) -> None:
+        self._accelerator.issue_to(self._streams[number])
+
+    def _on_mark(self, stream: int, number: int) -> None:
+        self._signals[number] = self._streams[stream].mark()
+
+    def _on_put(self, stream: int, number: int) -> None:
+        self._streams[stream].put(self._signals[number])
+
+    def _on_block(self, number: int) -> float:
+        self._accelerator.block(self._signals[number])
+        return self._signals[number].at_s
+
+    def _on_synchronize(self) -> None:
+        self._device.synchronize()
+
+    def _on_store(self, method: str, arguments: tuple, timeout_s: float) -> Any:
+        self._store.set_timeout(timedelta(seconds=timeout_s))
+        return getattr(self._store, method)(*arguments)
+
+    def _on_fail(self, message: str) -> None:
+        self._engine.fail(message)
+
+    def _on_finish(self) -> None:
+        self._process.check()
+        self._device.synchronize()
+        self._activity.now()
+        self._finished = True
+
+
+@cache
+def _combining(name: str, by: str | None, root: int | None) -> Callable:
+    """Return the function of values.py that a rank has named."""
+    options = {"by": None if by is None else _REDUCTIONS[by], "root": root}
+    return partial(getattr(values, name), **{key: value for key, value in options.items() if value is not None})
+
+
+def _unasked() -> int:
+    """Never called: the rank's process knows the source of a received tensor itself."""
+    raise AssertionError

@@ -1,0 +1,47 @@
+"""Start all ranks of a script again after a failure, by the rules of torchrun's agents (`torch.distributed.elastic`).
+
+An agent notices the failure of one of its ranks at its next check, and counts a restart, unless it has none left. With
+an elastic rendezvous the agents of other nodes restart without counting, because they see a node waiting to join. With
+a static one they restart when their own ranks fail in turn, which counts. New processes take no virtual time to start.
+"""
+
+import math
+import sys
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from hardware.launcher.common.attempt import Attempt
+from hardware.launcher.common.options import Options
+from hardware.launcher.simulated.run import attempt
+from hardware.simulated.execution.restarts import since
+from hardware.simulated.machine import Simulated
+from harness.errors import WorkerFailed
+
+
+def execute(hardware: Simulated, options: Options, identity: Mapping[str, Any]) -> list[Attempt]:
+    """Run a script until it ends well or no restart is left; the last attempt has the failure of the run.
+
+    Args:
+        identity: describes the run to readers of the script's own W&B runs.
+    """
+    agent, attempts, start_s = options.agent, list[Attempt](), 0.0
+    restarts = [0] * ((options.num_nodes or 1) if agent.is_elastic else 1)
+    while True:
+        last, node = attempt(later(hardware, start_s), options, identity, restarts, start_s)
+        attempts.append(last)
+        counting = range(len(restarts)) if node is None else [node % len(restarts)]
+        if not isinstance(last.failure, WorkerFailed) or any(restarts[each] >= agent.max_restarts for each in counting):
+            return attempts
+        for each in counting:
+            restarts[each] += 1
+        start_s += (math.floor(last.end_s / agent.monitor_interval_s) + 1) * agent.monitor_interval_s
+        print(f"note: {last.failure}; all ranks start again at {start_s:.6g} virtual s", file=sys.stderr)
+
+
+def later(hardware: Simulated, start_s: float) -> Simulated:
+    """Return the machine as it is from a virtual time on, with times that count from there."""
+    if not start_s:
+        return hardware
+    deaths = {rank: time_s - start_s for rank, time_s in hardware.deaths.items() if time_s > start_s}
+    return replace(since(hardware, start_s), deaths=deaths)

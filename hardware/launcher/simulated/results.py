@@ -1,0 +1,81 @@
+"""Collect the results of a script's simulation."""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import asdict
+from functools import partial
+from typing import Any
+
+from hardware.base import WorkerReport
+from hardware.launcher.common.attempt import Attempt, last_of_all, measured
+from hardware.launcher.simulated.ranks.proxy import Proxy
+from hardware.simulated import timeline
+from hardware.simulated.account import Split
+from hardware.simulated.machine import Simulation
+
+
+def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) -> Attempt:
+    """Return the attempt that a simulation has ended with.
+
+    Args:
+        proxies: those of all ranks.
+        host_s: the time that the simulation took.
+    """
+    places, told = simulation.places, [proxy.told for proxy in proxies]
+    attempt = Attempt(
+        failure=simulation.failure,
+        end_s=max(place.finish_s for place in places),
+        steps_s=last_of_all([[end.at_s for end, _ in proxy.steps if end.happened] for proxy in proxies]),
+        logged=next((proxy.logged for proxy in proxies if proxy.logged), []),
+        timeline=partial(timeline.write, accounts=[place.timelines.account for place in places]),
+        notes=[*dict.fromkeys(note for each in told for note in each.get("notes", ()))],
+    )
+    attempt.metrics = _metrics(simulation, attempt.end_s, host_s)
+    if unpriced := sum((Counter(each.get("unpriced")) for each in told), Counter[str]()):
+        attempt.metrics["sim/unpriced_operators"] = dict(unpriced.most_common())
+    if reads := _reads(told):
+        attempt.metrics["predicted/reads"] = reads
+    if traffic := simulation.traffic():
+        attempt.facts["links"] = {name: asdict(carried) for name, carried in traffic.items()}
+    if attempt.failure is None:
+        _add_workers(attempt, simulation, proxies)
+    return attempt
+
+
+def _reads(told: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the lines of the script that read values of fake tensors, each as the first rank reported it."""
+    found: dict[str, dict[str, Any]] = {}
+    for each in told:
+        for place, (given, count) in each.get("reads", {}).items():
+            found.setdefault(place, {"place": place, "given": given, "count": count})
+    return [*found.values()]
+
+
+def _add_workers(attempt: Attempt, simulation: Simulation, proxies: Sequence[Proxy]) -> None:
+    begin_s, end_s = measured(attempt.steps_s, attempt.end_s)
+    splits: list[Split] = []
+    for place, proxy in zip(simulation.places, proxies, strict=True):
+        account, until_s = place.timelines.account, min(max(place.finish_s, begin_s), end_s)
+        splits.append(split := account.split(until_s).since(account.split(begin_s)))
+        whole_bytes = simulation.machine.fabric.sent_bytes[place.rank]
+        sent_bytes = proxy.steps[-1][1] - proxy.steps[0][1] if len(proxy.steps) > 1 else whole_bytes
+        seconds = until_s - begin_s, split.compute_s, max(0.0, split.exposed_s), max(0.0, split.idle_s)  # rounding
+        peaks = proxy.told.get("peak_bytes"), proxy.told.get("device_peak_bytes")
+        attempt.workers.append(WorkerReport(place.rank, *seconds, sent_bytes, *peaks))
+    hidden_s = sum(split.hidden_s for split in splits)
+    if (communication_s := hidden_s + sum(split.exposed_s for split in splits)) > 1e-9 * end_s:
+        attempt.metrics["perf/overlap_frac"] = min(1.0, max(0.0, hidden_s / communication_s))
+
+
+def _metrics(simulation: Simulation, end_s: float, host_s: float) -> dict[str, Any]:
+    machine = simulation.machine
+    found: dict[str, Any] = {
+        "comm/bytes_total": sum(machine.fabric.sent_bytes[place.rank] for place in simulation.places)
+    }
+    if died := sorted(machine.engine.died.items(), key=lambda each: each[::-1]):
+        found["run/deaths"] = [{"rank": rank, "time_s": time_s} for rank, time_s in died]
+    if end_s > 0:
+        found["sim/slowdown"] = host_s / end_s
+        for name, carried in [*simulation.traffic().items()][:1]:
+            found |= {"sim/busiest_link": name, "sim/busiest_link_frac": carried.busy_s / end_s}
+    return found

@@ -1,0 +1,82 @@
+"""Time what `torch.compile` would compile as fused kernels, in the forward and in the backward pass.
+
+Nothing is compiled: values are those of eager mode.
+"""
+
+from bisect import bisect_right
+from collections.abc import Callable
+from functools import wraps
+from typing import Any
+
+import torch
+
+from hardware.launcher.simulated.ranks.engine import in_main_thread
+from hardware.launcher.simulated.timing.notes import note
+from hardware.simulated.costs.gpu.meter import GpuMeter
+from harness.environment.torch_private import tree_leaves
+
+_KEPT = 2**16  # the calls of compiled functions whose backward passes are recognised
+
+
+class Regions:
+    """Tells a meter to fuse while a compiled function runs, or an autograd node that one has made.
+
+    Attributes:
+        edges: autograd's number of the first node of each call, and that of the first node after it.
+    """
+
+    def __init__(self, meter: GpuMeter) -> None:
+        self._meter, self._always, self._is_inside = meter, meter.is_fusing, False
+        self.edges = list[int]()
+
+    def fused(self, function: Callable) -> Callable:
+        """Return a function whose operators are fused."""
+
+        @wraps(function)
+        def call(*arguments: Any, **options: Any) -> Any:
+            if self._is_inside or not in_main_thread():
+                return function(*arguments, **options)
+            note(
+                "torch.compile compiled nothing: successive elementwise operators and reductions of its functions are "
+                "timed as one kernel, but compiling, graph breaks, CUDA graphs and savings of memory are left out"
+            )
+            self._is_inside = True
+            self.edges.append(torch.autograd._get_sequence_nr())
+            try:
+                results = function(*arguments, **options)
+                self._meter.end_kernel(*(it for it in tree_leaves(results) if type(it) is torch.Tensor))
+                return results
+            finally:
+                self._is_inside = False
+                self.edges.append(torch.autograd._get_sequence_nr())
+                if len(self.edges) > 4 * _KEPT:
+                    del self.edges[: 2 * _KEPT]
+                self.update()
+
+        return call
+
+    def update(self) -> None:
+        """Switch the meter for the next operator."""
+        node = None if self._is_inside else torch._C._current_autograd_node()
+        is_compiled = self._is_inside or (node is not None and bisect_right(self.edges, node._sequence_nr()) % 2 == 1)
+        if not is_compiled and not self._always:
+            self._meter.end_kernel()
+        self._meter.is_fusing = self._always or is_compiled
+
+
+regions: Regions | None = None  # in a rank on a simulated GPU
+
+
+def compiled(model: Any = None, *, backend: Any = None, disable: bool = False, **options: Any) -> Any:
+    """Stand for `torch.compile`. A module is wrapped as it is there, so that its state dict has the same keys."""
+    if model is None:
+        return lambda model: compiled(model, backend=backend, disable=disable)
+    if disable:
+        return model
+    fuses = regions is not None and backend in (None, "inductor") and not isinstance(model, type)
+    if not isinstance(model, torch.nn.Module):
+        return regions.fused(model) if regions and fuses else model
+    wrapper: Any = torch.compiler.disable(model)
+    if regions and fuses:
+        wrapper.forward = regions.fused(wrapper.forward)
+    return wrapper

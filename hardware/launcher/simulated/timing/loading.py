@@ -1,0 +1,183 @@
+"""Let the workers of a DataLoader take virtual time, each on a core of its own.
+
+A worker is forked from its rank, with a copy of the rank's clock, which its operators and sleeps advance. It sends the
+seconds of each batch along with it. The rank knows when it asked for the batch and when the worker was free, and waits
+until the batch is ready.
+"""
+# mypy: disable-error-code="attr-defined"
+
+import os
+import time
+from collections import defaultdict, deque
+from collections.abc import Callable
+from contextlib import nullcontext
+from math import inf
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
+
+from hardware.launcher.simulated.ranks.engine import RankEngine, in_main_thread
+from hardware.launcher.simulated.timing.notes import note
+from hardware.simulated.torch_backend.operators import Operators
+from harness.environment import torch_private
+
+_SAMPLED = range(1, 5)  # the batches of each loop over which work outside operators is measured; the first is cold
+_DISPATCH_S = 2e-5  # what a mode takes for an operator before and after it is called, at most
+_NOTED_S, _NOTED_SHARE = 1e-3, 0.1  # untimed work gets a note above this time, and this fraction of a step
+
+
+class Timed(NamedTuple):
+    """A batch, its virtual seconds, and the seconds that this machine spent on it outside operators, if measured."""
+
+    batch: Any
+    virtual_s: float
+    untimed_s: float | None
+
+
+class WorkerClock:
+    """The clock of a worker, which is that of this machine. Its sleeps count as virtual time too."""
+
+    slept_s = 0.0
+
+    def now_s(self) -> float:
+        """Return this machine's monotonic time."""
+        return time.perf_counter()
+
+    def time_s(self) -> float:
+        """Return this machine's seconds since 1970."""
+        return time.time()
+
+    def sleep(self, seconds: float) -> None:
+        """Sleep, and count the seconds."""
+        time.sleep(seconds)
+        self.slept_s += seconds
+
+
+worker_clock: WorkerClock | None = None  # in the process of a worker
+
+
+class _Stopwatch(Operators):
+    """Measures the processor time of a block, without that of its operators."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._began_s = time.thread_time()
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        began_s = time.thread_time()
+        try:
+            return func(*args, **(kwargs or {}))
+        finally:
+            self._began_s += time.thread_time() - began_s + _DISPATCH_S
+
+    def seconds(self) -> float:
+        """Return the seconds so far."""
+        return max(0.0, time.thread_time() - self._began_s)
+
+
+class _Worker:
+    """The times of the pending requests to one DataLoader worker, and when it finished its last batch."""
+
+    def __init__(self) -> None:
+        self.asked_s, self.free_s = deque[float](), 0.0
+
+
+class Loading:
+    """Times the DataLoaders of a rank."""
+
+    def __init__(self, engine: RankEngine) -> None:
+        self._engine, self._pid = engine, os.getpid()
+        self._workers = WeakKeyDictionary[Any, dict[int, _Worker]]()  # the workers of each DataLoader iterator
+        self._is_starting = False  # whether one of torch's own loops is forking its workers
+        self._untimed_s = list[float]()  # untimed seconds of sampled batches, divided by the number of workers
+        self._num_batches = 0
+
+    def install(self) -> None:
+        """Change torch's classes permanently."""
+        if torch_private.missing("timing a script's DataLoader"):
+            note("the workers of DataLoaders take no virtual time with this version of torch")
+            return
+        loop, kinds = torch_private._MultiProcessingDataLoaderIter, torch_private._DatasetKind
+        _around(torch_private._BaseDataLoaderIter, "__init__", self._begin)
+        for name in ("__init__", "_reset", "_try_put_index", "_process_data"):
+            _around(loop, name, getattr(self, f"_on_{name.strip('_')}"))
+        create = kinds.create_fetcher
+        kinds.create_fetcher = staticmethod(lambda *arguments: self._timed(create(*arguments)))
+
+    def note_untimed(self) -> None:
+        """Note work outside torch's operators if it would matter. One rank does, since the figures of ranks differ."""
+        if not self._untimed_s or self._engine.current.rank or self._engine.current.measure is not None:
+            return
+        batch_s = sorted(self._untimed_s)[len(self._untimed_s) // 2]
+        if batch_s > max(_NOTED_S, _NOTED_SHARE * self._engine.current.local_s / self._num_batches):
+            note(
+                "loading was not fully timed: Python, NumPy or PIL code of the DataLoader costs no virtual time, but "
+                f"on this machine it allows only one batch in {1e3 * batch_s:.2g} ms"
+            )
+
+    def _timed(self, fetcher: Any) -> Any:
+        """Return a fetcher of batches that measures them."""
+        global worker_clock
+        fetch, number, is_worker = fetcher.fetch, -1, os.getpid() != self._pid
+        if is_worker and not self._is_starting:
+            return fetcher
+        if is_worker:
+            worker_clock, self._engine.current.dies_s = WorkerClock(), inf
+
+        def virtual_s() -> float:
+            return self._engine.now_s() + worker_clock.slept_s if worker_clock else 0.0
+
+        def timed(indices: Any) -> Any:
+            nonlocal number
+            number, began_s = number + 1, virtual_s()
+            with _Stopwatch() if number in _SAMPLED else nullcontext() as stopwatch:
+                batch = fetch(indices)
+            found = Timed(batch, virtual_s() - began_s, stopwatch and stopwatch.seconds())
+            return found if is_worker else self._counted(found, 1)
+
+        fetcher.fetch = timed
+        return fetcher
+
+    def _counted(self, timed: Timed, num_workers: int) -> Any:
+        self._num_batches += 1
+        if timed.untimed_s is not None:
+            self._untimed_s.append(timed.untimed_s / num_workers)
+        return timed.batch
+
+    def _begin(self, begin: Callable, loop: Any, loader: Any) -> None:
+        begin(loop, loader)
+        if loader.num_workers and not self._is_starting:
+            note(f"loading was not timed: the workers of {type(loader).__name__} cost no virtual time")
+
+    def _on_init(self, init: Callable, loop: Any, loader: Any) -> None:
+        self._is_starting = in_main_thread()
+        try:
+            init(loop, loader)
+        finally:
+            self._is_starting = False
+
+    def _on_reset(self, reset: Callable, loop: Any, *arguments: Any, **options: Any) -> None:
+        self._workers[loop] = defaultdict(_Worker)
+        reset(loop, *arguments, **options)
+
+    def _on_try_put_index(self, put: Callable, loop: Any) -> None:
+        number = loop._send_idx
+        put(loop)
+        if loop._send_idx > number:
+            self._workers[loop][loop._task_info[number][0]].asked_s.append(self._engine.now_s())
+
+    def _on_process_data(self, process: Callable, loop: Any, data: Any, number: int) -> Any:
+        worker = self._workers[loop][number]
+        asked_s = worker.asked_s.popleft()
+        if isinstance(data, Timed) and in_main_thread():
+            worker.free_s = max(worker.free_s, asked_s) + data.virtual_s
+            if (left_s := worker.free_s - self._engine.now_s()) > 0:
+                self._engine.sleep(left_s)
+        elif not isinstance(data, torch_private.ExceptionWrapper):
+            note("loading was not timed: the workers of a DataLoader were not forked, or another thread waits for them")
+        return process(loop, self._counted(data, loop._num_workers) if isinstance(data, Timed) else data, number)
+
+
+def _around(cls: type, name: str, outer: Callable) -> None:
+    """Wrap a method, so that `outer` is called with the original method and its arguments."""
+    method = getattr(cls, name)
+    setattr(cls, name, lambda *arguments, **options: outer(method, *arguments, **options))

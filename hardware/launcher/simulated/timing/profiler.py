@@ -1,0 +1,114 @@
+"""Let `torch.profiler` show the virtual time of operators and labels. Torch's own recorder reads this machine's."""
+# mypy: disable-error-code="attr-defined, assignment, method-assign, union-attr"
+
+import json
+from dataclasses import dataclass, field
+from pathlib import Path
+from types import MethodType
+from typing import Any
+
+import torch
+from torch.autograd import DeviceType, ProfilerActivity
+from torch.autograd import profiler as torchs
+from torch.autograd.profiler_util import FunctionEvent
+
+from hardware.launcher.simulated.ranks.device import RankHost
+from hardware.launcher.simulated.timing.notes import note
+from hardware.simulated.costs.phases import BEGIN_PHASE
+from harness.environment import torch_private
+
+
+@dataclass
+class _Span:
+    """An operator or a label: when the host began and ended it, and for how long it kept the GPU busy."""
+
+    name: str
+    begin_s: float
+    end_s: float
+    device_s: float = 0.0
+    shapes: list[list[int]] = field(default_factory=list)
+
+
+class Profiler:
+    """Records for `torch.profiler` what a meter charges.
+
+    Args:
+        meter: the mode that charges the rank's operators.
+    """
+
+    def __init__(self, device: RankHost, meter: Any) -> None:
+        self._device, self._meter = device, meter
+        self._spans, self._labels = list[_Span](), list[_Span]()
+
+    def install(self) -> None:
+        """Take the place of torch's recorder, permanently."""
+        activities = {ProfilerActivity.CPU, *([ProfilerActivity.CUDA] if self._device.streams else [])}
+        torch.autograd._supported_activities = torchs._supported_activities = lambda: set(activities)
+        torch.autograd._add_metadata_json = torchs._prepare_profiler = lambda *_, **__: None
+        torchs._enable_profiler, torchs._disable_profiler = self._start, self._stop
+        torchs._toggle_collection_dynamic = lambda records, activities: self._listen(records)
+        torchs.profile._parse_kineto_results = _events
+        torchs.profile.export_chrome_trace = _export
+
+    def _start(self, *arguments: Any, **options: Any) -> None:
+        torch_private.require("torch.profiler in a simulated script")
+        note(
+            "torch.profiler shows the virtual time of operators and labels, but no collectives, memory, flops or "
+            "stacks; the run's timeline has the collectives and the streams"
+        )
+        self._spans, self._labels = [], []
+        self._listen(True)
+
+    def _stop(self) -> list[_Span]:
+        self._listen(False)
+        for label in self._labels:
+            label.end_s = self._device.engine.now_s()
+        return self._spans
+
+    def _listen(self, records: bool) -> None:
+        vars(self._meter).pop("__torch_dispatch__", None)
+        if records:
+            self._meter.__torch_dispatch__ = MethodType(self._record, self._meter)
+
+    def _record(self, meter: Any, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        engine = self._device.engine
+        begin_s, issued_s = engine.now_s(), self._device.issued_s
+        output = type(meter).__torch_dispatch__(meter, func, types, args, kwargs)
+        if func is BEGIN_PHASE:
+            self._labels.append(_Span(args[0], begin_s, begin_s))
+            self._spans.append(self._labels[-1])
+        elif func.namespace == "profiler":
+            if self._labels:  # else it began before the profiler
+                self._labels.pop().end_s = begin_s
+        elif engine.now_s() > begin_s and hasattr(func, "overloadpacket"):
+            shapes = [list(each.shape) if isinstance(each, torch.Tensor) else [] for each in args]
+            name = f"{func.namespace}::{func.overloadpacket.__name__}"
+            self._spans.append(_Span(name, begin_s, engine.now_s(), self._device.issued_s - issued_s, shapes))
+        return output
+
+
+def _events(profile: torchs.profile, spans: list[_Span], **options: Any) -> list[FunctionEvent]:
+    """Return torch's events of the host, and one for each kernel."""
+    events = list[FunctionEvent]()
+    for span in spans:
+        begin_us, end_us, device_us = 1e6 * span.begin_s, 1e6 * span.end_s, 1e6 * span.device_s
+        shapes = span.shapes if profile.record_shapes else []
+        common = {"input_shapes": shapes, "stack": [], "use_device": profile.use_device, "flops": 0}
+        events.append(FunctionEvent(len(events), span.name, 1, begin_us, end_us, **common))
+        if device_us and profile.use_device:
+            name = f"kernel of {span.name}"
+            events[-1].append_kernel(name, 0, device_us)
+            events.append(
+                FunctionEvent(len(events), name, 0, end_us, end_us + device_us, device_type=DeviceType.CUDA, **common)
+            )
+    return events
+
+
+def _export(profile: torchs.profile, path: str, *arguments: Any, **options: Any) -> None:
+    """Write the host's events as a Chrome trace, with the time of each operator's kernel as an argument."""
+    events = [
+        {"name": span.name, "ph": "X", "pid": "host, in virtual time", "tid": 1, "ts": 1e6 * span.begin_s}
+        | {"dur": 1e6 * (span.end_s - span.begin_s), "args": {"kernel (us)": 1e6 * span.device_s}}
+        for span in profile.kineto_results or ()
+    ]
+    Path(path).write_text(json.dumps({"traceEvents": events}))

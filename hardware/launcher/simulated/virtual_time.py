@@ -1,0 +1,161 @@
+"""Show virtual time to the script, to installed packages, and to the modules of Python and torch that read it for them.
+
+The rest of Python's standard library (`subprocess`, `threading`) and of torch (`torch.compile`) keeps the host's clock:
+it works on the host while virtual time stands still, and measures and waits for what the host does.
+"""
+
+import logging
+import os
+import sys
+import sysconfig
+import time
+import timeit
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+from typing import Any, Protocol
+
+import torch
+
+from hardware.launcher.simulated.ranks.engine import RankEngine, in_main_thread
+from hardware.simulated.torch_backend.replaced import replaced
+
+_TORCH, _ROOT = os.path.dirname(torch.__file__), Path(__file__).parents[3]
+_CLOCKS = (  # the longest beginning of a file's path decides
+    *[(os.path.join(sysconfig.get_path(name), ""), False) for name in ("stdlib", "platstdlib")],
+    *[(os.path.join(sysconfig.get_path(name), ""), True) for name in ("purelib", "platlib")],
+    *[(os.path.join(_ROOT, part, ""), False) for part in ("hardware", "harness")],
+    (os.path.join(_TORCH, ""), False),
+    (os.path.join(_TORCH, "distributed", ""), True),
+    (os.path.join(_TORCH, "utils", ""), True),
+    (logging.__file__, True),
+    (os.path.join(sysconfig.get_path("purelib"), "wandb", ""), False),  # sleeps while it waits for its own process
+)
+
+
+@cache
+def has_virtual_time(path: str) -> bool:
+    """Return whether the code of a file reads virtual time.
+
+    >>> has_virtual_time("/home/me/train.py"), has_virtual_time(os.__file__), has_virtual_time(logging.__file__)
+    (True, False, True)
+    """
+    known = [(len(beginning), virtual) for beginning, virtual in _CLOCKS if path.startswith(beginning)]
+    return max(known)[1] if known else True
+
+
+def _caller_has(depth: int) -> bool:
+    """Return whether the caller reads virtual time, `depth` frames up; code without a file counts as its caller's."""
+    frame = sys._getframe(depth)
+    while frame.f_code.co_filename.startswith("<") and frame.f_back is not None:
+        frame = frame.f_back
+    return has_virtual_time(frame.f_code.co_filename)
+
+
+class Clock(Protocol):
+    """The clock behind the functions of `time`; `RankClock` documents the methods."""
+
+    def now_s(self) -> float: ...  # noqa: D102
+
+    def time_s(self) -> float: ...  # noqa: D102
+
+    def sleep(self, seconds: float) -> None: ...  # noqa: D102
+
+
+@dataclass(frozen=True)
+class RankClock:
+    """The clock of a rank.
+
+    Args:
+        engine: the engine of the rank.
+        began_s: what `time.time` says at virtual time 0.
+    """
+
+    engine: RankEngine
+    began_s: float
+
+    def now_s(self) -> float:
+        """Return the virtual time of the rank."""
+        return self.engine.now_s()
+
+    def time_s(self) -> float:
+        """Return the virtual time in seconds since 1970."""
+        return self.began_s + self.now_s()
+
+    def sleep(self, seconds: float) -> None:
+        """Let virtual time pass; a thread that the script has started sleeps on the host, or it would set the pace."""
+        if seconds < 0:
+            raise ValueError("sleep length must be non-negative")
+        if in_main_thread():
+            self.engine.sleep(seconds)
+        else:
+            time.sleep(seconds)
+
+
+@contextmanager
+def virtual_time(clock_of_process: Callable[[], Clock | None]) -> Iterator[None]:
+    """Replace the functions that read time in this block, for the ranks that are forked in it.
+
+    Args:
+        clock_of_process: returns the clock of the calling process, or None if it keeps this machine's.
+    """
+
+    def clock() -> Clock:
+        found = clock_of_process()
+        assert found is not None
+        return found
+
+    def now_s() -> float:
+        return clock().now_s()
+
+    meanings: dict[str, Callable] = {
+        "time": lambda: clock().time_s(),
+        "time_ns": lambda: int(clock().time_s() * 1e9),
+        "perf_counter": now_s,
+        "perf_counter_ns": lambda: int(now_s() * 1e9),
+        "monotonic": now_s,
+        "monotonic_ns": lambda: int(now_s() * 1e9),
+        "sleep": lambda seconds: clock().sleep(seconds),
+    }
+    host_timer, make_timer = time.perf_counter, timeit.Timer.__init__
+
+    def init(
+        self: timeit.Timer, stmt: Any = "pass", setup: Any = "pass", timer: Any = now_s, globals: Any = None
+    ) -> None:
+        make_timer(self, stmt, setup, now_s if timer is host_timer else timer, globals)
+
+    def in_rank() -> bool:
+        return clock_of_process() is not None
+
+    imported = _imported({name: getattr(time, name) for name in meanings})
+    with (
+        replaced(time, meanings, lambda: in_rank() and _caller_has(3)),
+        replaced(timeit, {"default_timer": now_s}, in_rank),
+        replaced(timeit.Timer, {"__init__": init}, in_rank),
+    ):
+        for names, here, name, _ in imported:
+            names[here] = getattr(time, name)
+        try:
+            yield
+        finally:
+            for names, here, _, before in imported:
+                names[here] = before
+
+
+def _imported(functions: Mapping[str, Callable]) -> list[tuple[dict[str, Any], str, str, Callable]]:
+    """Find modules that have imported functions by `from time import`, as tqdm does, which torch imports.
+
+    Returns:
+        For each function: the names of the module, the name there, the name in `time`, and the function.
+    """
+    called = {id(function): name for name, function in functions.items()}
+    modules = [vars(it) for it in [*sys.modules.values()] if has_virtual_time(getattr(it, "__file__", None) or "<")]
+    return [
+        (names, here, called[id(value)], value)
+        for names in modules
+        if names is not vars(time) and not called.keys().isdisjoint(map(id, names.values()))
+        for here, value in [*names.items()]
+        if id(value) in called
+    ]

@@ -1,0 +1,1 @@
+"""Matches the collectives, sends and receives of ranks, moves their values, and has the network time them."""

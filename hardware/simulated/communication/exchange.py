@@ -1,0 +1,219 @@
+"""An exchange, which is a collective or a send/recv pair, and one rank's part in it.
+
+A rank takes part in two steps: it *calls* the exchange, which hands in its tensors, and it *arrives*, at the virtual
+time at which its device reaches the exchange (at once on a host; on an accelerator, when its stream has finished
+earlier work). Values are copied when the last rank has called, since no rank may read them before `wait`. A collective
+begins when the last rank has arrived, a message when both sides have.
+"""
+
+import sys
+from collections.abc import Callable, Hashable, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Literal
+
+import numpy as np
+import torch
+
+from hardware.simulated.engine.activity import Signal
+
+if TYPE_CHECKING:
+    from hardware.simulated.communication.gloo_threads import GlooThreads
+
+_EVER_S = sys.float_info.max  # later than every finite time
+
+Route = Literal["plain", "host", "pair", "group"]
+"""How a message travels. "plain": independently of other messages, as over gloo between CPUs. "host": the same between
+GPUs, through their hosts. "pair": on NCCL's communicator of its two ranks. "group": on that of the group's collectives.
+A send matches only a receive on the same route."""
+OVER_NCCL = ("pair", "group")
+
+
+class Exchange:
+    """One collective or send/recv pair. Each rank has an index in the group (in a message 0 sends and 1 receives).
+
+    Args:
+        ranks: the ranks of the run, by index.
+        carry: called with the exchange when all ranks have arrived and all values have been copied.
+
+    Attributes:
+        valued: happens when all ranks have called and the values have been copied.
+        has_values: False if the tensors of one of the ranks are fake, so that nothing is copied.
+        began_s: virtual time at which the last rank arrived; infinite until known.
+        number: its number in the order in which exchanges begin.
+        parts: by index, the parts of the ranks that have called.
+    """
+
+    def __init__(self, ranks: Sequence[int], carry: "Carry") -> None:
+        self.ranks, self._carry = ranks, carry
+        self.valued, self.began_s, self.number = Signal(), float("inf"), -1
+        self.has_values = True
+        self.parts: list[Part | None] = [None] * len(ranks)
+        self._missing, self._last_s = len(ranks), 0.0
+
+    def arrived(self, at_s: float) -> None:
+        """Count a rank that has arrived at `at_s`."""
+        self._missing -= 1
+        self._last_s = max(self._last_s, at_s)
+        if not self._missing:
+            self._begin()
+
+    def moved(self, at_s: float) -> None:
+        """Record that the values have been copied."""
+        self.valued.happen(at_s)
+        self._begin()
+
+    def ended(self, indices: np.ndarray, at_s: float) -> None:
+        """End these parts."""
+        for index in indices.tolist():
+            part = self.parts[index]
+            assert part is not None
+            if not part.ended.happened:  # it may have been aborted
+                part.ended.happen(at_s)
+
+    def missing(self, by_s: float) -> list[int]:
+        """Return the ranks of the run that have not arrived by then."""
+        parts = zip(self.ranks, self.parts, strict=True)
+        return [rank for rank, part in parts if part is None or not part.arrived_s <= min(by_s, _EVER_S)]
+
+    def unended(self) -> list[int]:
+        """Return the ranks of the run whose part has not ended."""
+        return [rank for rank, part in zip(self.ranks, self.parts, strict=True) if part and not part.ended.happened]
+
+    def _begin(self) -> None:
+        if not self._missing and self.valued.happened:
+            self.began_s = self._last_s
+            self._carry(self)
+
+
+Carry = Callable[[Exchange], None]
+
+
+class Part:
+    """One rank's part in an exchange.
+
+    Args:
+        name: the name in a timeline, such as "all_reduce" or "send".
+        size_bytes: payload that this rank hands in; for messages that of the sender, on both sides.
+        why: returns why a part has not ended by a virtual time, in words.
+        breaks: returns the times at which connections break that the part may need, with the dead ranks of the run, in
+            the order of time.
+        peer: the rank of the run on the other side of a message, if known.
+
+    Attributes:
+        description: the call, in words.
+        lane: exchanges of the same lane run in order on a device: a lane is the stream of an NCCL communicator.
+        route: that of a message.
+        joins: whether it is in one batch with the part before it on its lane, and begins together with that.
+        buffered: whether it is a send that later exchanges of its lane do not wait for.
+        gives: whether this rank only sends, so that it need not wait for values.
+        exchange: None until the other side of a message is known.
+        valued, ended: happen when its values have been copied, and when all that it sends and receives has arrived.
+        arrived_s: virtual time at which its device reached it; infinite until then.
+        threads: the threads that execute it, one of which must be free; None if it begins as soon as its device reaches
+            it.
+    """
+
+    __slots__ = (
+        "_breaks", "_why", "arrived_s", "buffered", "description", "ended", "exchange", "gives", "joins",
+        "lane", "name", "peer", "route", "size_bytes", "threads", "valued",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        name: str,
+        size_bytes: int,
+        description: str,
+        lane: Hashable,
+        why: "Callable[[Part, float], str]",
+        breaks: "Callable[[Part], list[tuple[float, int]]]",
+        exchange: Exchange | None = None,
+        gives: bool = False,
+        peer: int | None = None,
+    ) -> None:
+        self.name, self.size_bytes = name, size_bytes
+        self.description, self.lane, self.exchange, self.gives = description, lane, exchange, gives
+        self.valued = Signal() if exchange is None else exchange.valued
+        self.ended = Signal()
+        self.joins = self.buffered = False
+        self.route: Route = "plain"
+        self.arrived_s = float("inf")
+        self.threads: GlooThreads | None = None
+        self._why, self._breaks, self.peer = why, breaks, peer
+
+    def waited_for(self) -> str:
+        """Return what a rank that waits for this part waits for, and why it has not ended, in words."""
+        return ": ".join(filter(None, (self.description, self.why(float("inf")))))
+
+    def why(self, by_s: float) -> str:
+        """Return why it has not ended by then, in words; "" if unknown."""
+        return self._why(self, by_s)
+
+    def breaks(self) -> list[tuple[float, int]]:
+        """Return when connections break that it may need, with the dead ranks of the run, in the order of time."""
+        return self._breaks(self)
+
+    def needs(self, rank: int, by_s: float) -> bool:
+        """Return whether this part may still depend on a given rank at that time."""
+        return rank in self.missing(by_s) or (self.exchange is not None and rank in self.exchange.unended())
+
+    def missing(self, by_s: float) -> list[int]:
+        """Return the ranks of the run that should have arrived by then and have not, as far as they are known."""
+        if self.exchange is None:
+            return [] if self.peer is None else [self.peer]
+        return self.exchange.missing(by_s)
+
+    @property
+    def is_message(self) -> bool:
+        """Whether it is one side of a message, not a part in a collective."""
+        return self.name in ("send", "receive")
+
+    @property
+    def is_from_anyone(self) -> bool:
+        """Whether it is a receive that names no sender."""
+        return self.name == "receive" and self.peer is None
+
+    @property
+    def began_s(self) -> float:
+        """Virtual time at which the last participant arrived; infinite until known."""
+        return float("inf") if self.exchange is None else self.exchange.began_s
+
+    def begin(self, at_s: float) -> None:
+        """Start the operation at `at_s`, when the device has reached it, or later if no gloo thread is free."""
+        if self.threads is None:
+            self.arrive(at_s)
+        else:
+            self.threads.take(self, at_s)
+
+    def arrive(self, at_s: float) -> None:
+        """Record that its rank has begun it at `at_s`."""
+        self.arrived_s = at_s
+        if self.exchange is not None:
+            self.exchange.arrived(at_s)
+
+
+@dataclass(eq=False)
+class Post:
+    """One side of a message.
+
+    Args:
+        rank: the rank of this side, in the group.
+        peer: the rank of the other side; None for a receiver that takes from anyone, until a sender is matched.
+        place: the line of the user's code that posted it.
+    """
+
+    sends: bool
+    rank: int
+    peer: int | None
+    tag: int
+    tensor: torch.Tensor
+    part: Part
+    place: object
+
+    def matches(self, other: "Post") -> bool:
+        """Return whether `other` is the opposite side of the same message."""
+        return (
+            self.sends != other.sends
+            and self.tag == other.tag
+            and self.peer in (None, other.rank)
+            and other.peer in (None, self.rank)
+        )

@@ -1,0 +1,61 @@
+"""The threads that execute the collectives of one rank in one gloo group, in the order of the calls.
+
+c10d gives every gloo group of a process two threads, each of which executes one collective at a time
+(ProcessGroupGloo.cpp, `runLoop`); further collectives wait for a free thread. A barrier also waits for everything that
+was called before it. Messages need no thread.
+"""
+
+from collections import deque
+from collections.abc import Sequence
+from functools import partial
+
+from hardware.simulated.communication.exchange import Part
+
+
+class GlooThreads:
+    """Begins each collective of a rank when a thread is free for it.
+
+    Args:
+        number: the number of threads.
+    """
+
+    def __init__(self, number: int) -> None:
+        self._number = number
+        self._waiting: deque[tuple[Part, float]] = deque()
+        self._running: list[Part] = []
+
+    def take(self, part: Part, at_s: float) -> None:
+        """Execute a collective, which the rank called at `at_s`, when its turn comes."""
+        running = self._running = [each for each in self._running if not each.ended.happened]
+        if len(running) == self._number:
+            self._waiting.append((part, at_s))
+            if len(self._waiting) == 1:
+                self._await_thread()
+            return
+        running.append(part)
+        if part.name == "barrier" and len(running) > 1:
+            self._arrive_after(running[:-1], part, at_s)
+        else:
+            part.arrive(at_s)
+
+    def _arrive_after(self, before: Sequence[Part], part: Part, at_s: float) -> None:
+        """Let a barrier arrive when the collectives before it have ended."""
+        if not before:
+            part.arrive(at_s)
+            return
+        first, *others = before
+        first.ended.then(lambda: self._arrive_after(others, part, max(at_s, first.ended.at_s)))
+
+    def _await_thread(self) -> None:
+        """Start the oldest queued collective as soon as a running one has ended."""
+        first = part, called_s = self._waiting[0]
+
+        def take(ended: Part) -> None:
+            if self._waiting and self._waiting[0] is first:  # no other thread has taken it
+                self._waiting.popleft()
+                self.take(part, max(ended.ended.at_s, called_s))
+                if self._waiting:
+                    self._await_thread()
+
+        for each in self._running:
+            each.ended.then(partial(take, each))

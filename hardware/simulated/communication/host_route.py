@@ -1,0 +1,40 @@
+"""The links of messages between GPUs that pass through their hosts, over gloo. The devices charge the copies."""
+
+from collections.abc import Callable
+
+import numpy as np
+
+from hardware.simulated.engine.engine import Engine
+from hardware.simulated.network.links import Links, Traffic
+from hardware.simulated.network.protocol import Gloo, Nccl
+from hardware.simulated.network.topologies import Switch
+
+GLOO = Gloo({}, segment_bytes=2**20, segments=2, in_flight=2, setup_s=0.0, overhead_s=0.0, efficiency=1.0)
+
+
+class HostRoute:
+    """The sockets of all ranks. One core serves those of a rank, which limits what it sends and what it receives.
+
+    Attributes:
+        latency_s: the latency between the sockets of two ranks.
+        links: the link of each rank in each direction.
+    """
+
+    def __init__(self, engine: Engine, protocol: Nccl, num_ranks: int) -> None:
+        self.latency_s = protocol.host_latency_s
+        self.links = Links(Switch({}, {}, self.latency_s, protocol.host_bytes_per_s), engine, num_ranks)
+
+    def traffic(self) -> dict[str, Traffic]:
+        """Return what each link has carried, by names such as `gloo3.up`."""
+        return {name.replace("host", "gloo"): traffic for name, traffic in self.links.traffic().items()}
+
+
+def after_both(ended: Callable[[np.ndarray], None]) -> Callable[[np.ndarray], None]:
+    """Return a callback for two transfers of one message, which ends a side when both transfers have ended it."""
+    counts = np.zeros(2, np.int64)
+
+    def count(sides: np.ndarray) -> None:
+        counts[sides] += 1
+        ended(sides[counts[sides] == 2])
+
+    return count

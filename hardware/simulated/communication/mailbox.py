@@ -1,0 +1,110 @@
+"""Matches the sends and receives of one group, and explains why a message does not arrive."""
+
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+import numpy as np
+import torch
+
+from hardware.simulated.communication.exchange import OVER_NCCL, Exchange, Part, Post, Route
+from hardware.simulated.engine.activity import Signal
+from hardware.simulated.torch_backend.values import described, is_fake
+from harness.environment.torch_private import unset_fake_temporarily
+from harness.errors import WorkerFailed
+
+if TYPE_CHECKING:
+    from hardware.simulated.communication.fabric import Fabric
+
+QUEUED = "NCCL runs messages in the order of their calls: put those that cross into one batch_isend_irecv"
+MIXED = "NCCL does not match a message of batch_isend_irecv with a single one: batch both sides, or neither"
+UNCONNECTED = "all ranks must take part in the first call of an NCCL group: call a barrier before batch_isend_irecv"
+
+
+class Mailbox:
+    """The messages of one group that wait for their other side.
+
+    Args:
+        ranks: global ranks, by rank in the group.
+    """
+
+    def __init__(self, fabric: "Fabric", ranks: Sequence[int]) -> None:
+        self._fabric, self._ranks = fabric, ranks
+        self._posts: list[Post] = []
+        self._joined, self._connected = set[int](), Signal()
+
+    def join(self, rank: int) -> None:
+        """Note that a rank has used the group's communicator, which NCCL creates once all ranks have."""
+        if not self._connected.happened:
+            self._joined.add(rank)
+            if len(self._joined) == len(self._ranks):
+                self.connect()
+
+    def connect(self) -> None:
+        """Create the group's communicator now."""
+        self._connected.happen(self._fabric.engine.env.now)
+
+    def put(self, post: Post) -> None:
+        """Take one side of a message, and begin the message if the other side is there."""
+        if post.part.route == "group":
+            self.join(post.rank)
+            self._connected.then(partial(self._match, post))
+        else:
+            self._match(post)
+
+    def why(self, part: Part, by_s: float) -> str:
+        """Return why a message has not ended by then, with the rule of NCCL that holds it up, if there is one."""
+        why = self._fabric.why(part, by_s)
+        rule = self._rule(part, by_s) if part.route in OVER_NCCL and not self._fabric.engine.deaths else ""
+        return f"{why} ({rule})" if rule else why
+
+    def _rule(self, part: Part, by_s: float) -> str:
+        if part.exchange is not None:
+            return QUEUED if part.missing(by_s) else ""
+        own = next((post for post in self._posts if post.part is part), None)
+        if own is None:
+            return "" if self._connected.happened else UNCONNECTED
+        return MIXED if any(map(own.matches, self._posts)) else ""
+
+    def _fits(self, sent: torch.Tensor, buffer: torch.Tensor, route: Route) -> bool:
+        """Return whether a buffer can receive a message: over gloo it may be larger than the message."""
+        shorter = sent.dtype == buffer.dtype and sent.numel() < buffer.numel() and buffer.is_contiguous()
+        over_gloo = route == "host" or self._fabric.protocol.library == "gloo"
+        return described(sent) == described(buffer) or (over_gloo and shorter)
+
+    def _match(self, post: Post) -> None:
+        route = post.part.route
+        opposite = next((other for other in self._posts if post.matches(other) and other.part.route == route), None)
+        if opposite is None:
+            self._posts.append(post)
+            return
+        self._posts.remove(opposite)
+        sender, receiver = (post, opposite) if post.sends else (opposite, post)
+        source, target = self._ranks[sender.rank], self._ranks[receiver.rank]
+        if not self._fits(sender.tensor, receiver.tensor, route):
+            one, other = map(self._fabric.engine.named, (source, target))
+            raise WorkerFailed(
+                f"ranks disagree on a message, tag {post.tag}: {one} sends {described(sender.tensor)}, {other} "
+                f"receives {described(receiver.tensor)} ({one}{sender.place}; {other}{receiver.place})"
+            )
+        if has_values := not (is_fake(sender.tensor) or is_fake(receiver.tensor)):
+            with unset_fake_temporarily():  # the current thread may be in fake mode
+                buffer = receiver.tensor.data  # autograd ignores changes to it
+                if buffer.shape != sender.tensor.shape:
+                    buffer = buffer.view(-1)[: sender.tensor.numel()].view(sender.tensor.shape)
+                buffer.copy_(sender.tensor)
+        begins = partial(self._fabric.message_begins_s, from_anyone=receiver.peer is None)
+        receiver.peer = sender.rank
+        carry = self._fabric.carry(
+            "message", sender.tensor.nbytes, 0, None, np.array([source, target]), begins, route == "host"
+        )
+        exchange = Exchange((source, target), carry)
+        exchange.has_values = has_values
+        for index, part in enumerate((sender.part, receiver.part)):
+            exchange.parts[index], part.exchange = part, exchange
+            if part.arrived_s < float("inf"):
+                exchange.arrived(part.arrived_s)
+        now_s = self._fabric.engine.env.now
+        exchange.moved(now_s)
+        for part in (sender.part, receiver.part):
+            part.valued.happen(now_s)

@@ -1,0 +1,10 @@
+"""The cost of torch's operators in virtual time.
+
+metering.py         sees each operator of a rank, and charges it
+counts/             counts its flops, bytes and rows
+compute.py          turns these counts into seconds, for a device of conf/hardware/compute/
+gpu/                what a GPU charges beyond that: rates that depend on shapes, and fused kernels
+phases.py           the Python overhead of FSDP, DDP, pipelines and optimizers
+priced.py           which operators have a cost model of their own
+synchronization.py  which operators make the host wait for its GPU
+"""

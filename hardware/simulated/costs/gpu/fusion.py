@@ -1,0 +1,165 @@
+"""Prices successive elementwise operators and reductions as one kernel, in any model's code.
+
+That is what `torch.compile` makes of norms, rotary embeddings, activations, losses and optimizers, and what
+Megatron-LM's hand-written kernels do. Operators still run one by one, so that no value changes. They are collected
+until something comes that cannot be fused: a matmul, attention, a collective, a random draw. The kernel then reads
+each of its inputs once, and writes those of its results that are
+
+    needed      by what has ended the kernel, or
+    kept        by the program or by autograd, but for activations that no more bytes than their own can recompute.
+
+An activation that is kept and not written takes no memory. It keeps its sources alive instead, and a later kernel reads
+those. So a norm in float32 saves only its input for the backward pass, and a loss only its logits. The rule is a greedy
+form of the minimum cut by which `torch.compile` chooses what to save (torch/_functorch/partitioners.py).
+"""
+
+import weakref
+from collections.abc import Callable, Iterable, Mapping
+from functools import cache
+from typing import Any, NamedTuple
+
+import torch
+
+from hardware.simulated.costs.counts.operands import distinct_bytes, tensors, tensors_read, tensors_written
+from hardware.simulated.torch_backend.operators import LIKE, NEW, OVERWRITE
+
+_SLACK = 1.25  # sources may have this many times the bytes of a result: statistics of rows, tables of angles
+_ALSO = {"_to_copy", "cat", "stack", "copy_", "fill_", "zero_", "masked_fill_", "slice_backward", "select_backward"}
+_ALSO |= {"_softmax", "_safe_softmax", "_log_softmax", "_softmax_backward_data", "_log_softmax_backward_data"}
+_ALSO |= {"native_layer_norm", "native_layer_norm_backward", "_fused_rms_norm", "_fused_rms_norm_backward"}
+_ALSO |= {"nll_loss_forward", "nll_loss_backward", "gather", "scatter_add", "scatter_add_", "constant_pad_nd"}
+_ALSO |= {"zeros", "ones", "full", "tril", "triu", *LIKE, *NEW}
+_NEVER = ("empty", "new_empty", "rand", "equal")  # beginnings of names; `equal` returns a value to the host
+
+Place = tuple[int, int, int]  # storage, offset and bytes of a tensor
+
+
+class Source(NamedTuple):
+    """A tensor in memory that a kernel reads."""
+
+    storage: torch.UntypedStorage  # which this keeps alive
+    nbytes: int
+
+
+class Result:
+    """A storage that fused operators have computed, and that is not in memory.
+
+    Attributes:
+        operands: the results of the open kernel that it is computed from.
+        sources: the tensors in memory that it is computed from.
+        is_activation: whether autograd has recorded the operator that computed it.
+    """
+
+    __slots__ = ("is_activation", "key", "nbytes", "operands", "sources", "storage")
+
+    def __init__(self, storage: torch.UntypedStorage, gone: Callable[[int], None], is_activation: bool) -> None:
+        self.is_activation = is_activation
+        key = self.key = storage._cdata
+        self.storage, self.nbytes = weakref.ref(storage, lambda _: gone(key)), storage.nbytes()
+        self.operands: list[Result] = []
+        self.sources: dict[Place, Source] = {}
+
+
+@cache
+def is_fusible(operator: Any) -> bool:
+    """Return whether an operator can be part of a fused kernel."""
+    name, tags = operator.overloadpacket.__name__, operator.tags
+    if name.startswith(_NEVER) or torch.Tag.nondeterministic_seeded in tags:
+        return False
+    return torch.Tag.pointwise in tags or torch.Tag.reduction in tags or name in _ALSO or name.startswith("_foreach_")
+
+
+class Fusion:
+    """The fused kernels of one thread.
+
+    Args:
+        run: called with the bytes that a kernel reads and writes.
+        stored: called with each storage that a kernel writes for the first time.
+    """
+
+    def __init__(self, run: Callable[[int], None], stored: Callable[[torch.UntypedStorage], None]) -> None:
+        self._run, self._stored = run, stored
+        self._unwritten: dict[int, Result] = {}  # by storage, while that is alive
+        self._open: list[Result] = []  # results of the open kernel, in order
+        self._updates: list[Result] = []  # the same for its writes in place to tensors in memory
+        self._updated: dict[Place, int] = {}  # the bytes of those tensors
+
+    def add(self, operator: Any, inputs: tuple, options: Mapping[str, Any], output: Any) -> None:
+        """Add a call of a fusible operator to the open kernel."""
+        name = operator.overloadpacket.__name__
+        if not name.startswith("_foreach_"):
+            written = tensors_written(operator, inputs, options, output).values()
+            self._add(tensors_read(operator, name, inputs, options), written, tensors((*inputs, *options.values())))
+            if torch.Tag.reduction in operator.tags and all(each.numel() == 1 for each in written):
+                self.end(written)  # a kernel cannot use a sum over all of its own threads
+            return
+        for index, first in enumerate(inputs[0]):
+            given = [each[index] if isinstance(each, list | tuple) else each for each in inputs]
+            written = tensors([first if name.endswith("_") else output[index]]).values()
+            self._add(tensors(given[name in OVERWRITE :]), written, tensors(given))
+
+    def end(self, needed: Iterable[torch.Tensor] = ()) -> None:
+        """Charge the open kernel, which also writes those of the needed tensors that are not in memory."""
+        keys = {each.untyped_storage()._cdata for each in needed} & self._unwritten.keys() if self._unwritten else ()
+        if not (keys or self._open or self._updates):
+            return
+        results, updates, is_open = self._open, self._updates, set(self._open)
+        results = [*(self._unwritten[key] for key in keys if self._unwritten[key] not in is_open), *results]
+        moved, written = dict(self._updated), dict[Result, dict[Place, Source]]()
+        self._open, self._updates, self._updated = [], [], {}
+        read: dict[Place, Source] = {}
+        for result in (*results, *updates):
+            recomputed_from = dict(result.sources)
+            for operand in result.operands:
+                recomputed_from |= written.get(operand, operand.sources)
+            result.operands, result.sources = [], recomputed_from
+            storage = result.storage() if self._unwritten.get(result.key) is result else None
+            is_cheap = result.is_activation and _nbytes(recomputed_from) <= _SLACK * result.nbytes
+            if storage is not None and (result.key in keys or not is_cheap):
+                place = result.key, 0, result.nbytes
+                read |= recomputed_from
+                written[result], moved[place] = {place: Source(storage, result.nbytes)}, result.nbytes
+                del self._unwritten[result.key]
+                self._stored(storage)
+        for update in updates:
+            read |= update.sources
+        for own in written.values():
+            read.pop(next(iter(own)), None)  # it is still in registers
+        if moved:
+            self._run(_nbytes(read) + sum(moved.values()))
+
+    def _add(self, read: Mapping[int, torch.Tensor], written: Iterable[torch.Tensor], given: Mapping[int, Any]) -> None:
+        operands, sources = [], {}
+        for tensor in read.values():
+            storage = tensor.untyped_storage()
+            if (result := self._unwritten.get(storage._cdata)) is not None:
+                operands.append(result)
+            else:
+                sources[_place(tensor)] = Source(storage, distinct_bytes(tensor))
+        is_recorded = torch.is_grad_enabled() and any(each.requires_grad for each in read.values())
+        for tensor in written:
+            result = Result(tensor.untyped_storage(), self._gone, is_recorded)
+            result.operands, result.sources = operands, sources
+            if id(tensor) in given and result.key not in self._unwritten:
+                self._updates.append(result)
+                self._updated[_place(tensor)] = tensor.nbytes
+                continue
+            if tensor.nbytes < result.nbytes and result.key in self._unwritten:  # the rest of it stays as it was
+                result.operands = [*operands, self._unwritten[result.key]]
+            self._unwritten[result.key] = result
+            self._open.append(result)
+
+    def _gone(self, key: int) -> None:
+        self._unwritten.pop(key, None)
+
+
+def _place(tensor: torch.Tensor) -> Place:
+    return tensor.untyped_storage()._cdata, int(tensor.storage_offset()) * tensor.itemsize, distinct_bytes(tensor)
+
+
+def _nbytes(sources: Mapping[Place, Source]) -> int:
+    """Return the bytes of tensors, of which several may be views of the same elements."""
+    by_storage: dict[int, int] = {}
+    for (key, _, _), each in sources.items():
+        by_storage[key] = min(by_storage.get(key, 0) + each.nbytes, max(each.nbytes, each.storage.nbytes()))
+    return sum(by_storage.values())

@@ -1,0 +1,94 @@
+"""The time of a GPU's kernels by their shapes.
+
+Matmuls and attention cut their result into tiles, and each multiprocessor computes one tile at a time (NVIDIA, Matrix
+Multiplication Background User's Guide, section 3; Dao, FlashAttention-2, arXiv:2307.08691, section 3.2). Three things
+keep them below the rate of large matmuls: tiles that are partly empty, a fixed cost of each tile, and multiprocessors
+that are idle while the last tiles finish. `experiments/benchmarks/gpu_operators.py` compares this with measurements.
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from math import ceil
+
+import torch
+
+from hardware.simulated.costs.counts.matmuls import Attention, Matmul
+from harness.errors import require
+from harness.rules import Component, NonNegative, Positive
+
+TILE = 128  # rows and columns of a matmul's tile; queries of a tile of attention
+UNFUSED = "unfused"
+_IDLE_WAVES = 0.25  # of a matmul, at its end; less than half a wave, as libraries choose tiles that fit
+_IDLE_TILES = 0.7  # of attention at its end, in units of its longest tile
+_HEAD_SIZE, _HEAD_STEP = 128, 32  # the head size to which rates refer; heads are padded to a multiple of the step
+_NORM_PASSES = {"native_layer_norm": 1, "_fused_rms_norm": 1}
+_NORM_PASSES |= {f"{name}_backward": 2 for name in _NORM_PASSES}  # for the gradients of inputs and of weights
+
+
+@dataclass(frozen=True)
+class Kernels(Component):
+    """The constants of a GPU's kernels. Those of attention are given for each kernel, by its name.
+
+    Args:
+        tile_s: seconds in which a multiprocessor begins a tile of a matmul and stores it.
+        strided_elements_per_s: the rate of eager kernels that cannot use vector loads: norms, and elementwise operators
+            that broadcast, convert dtypes or read slices.
+        attention: the kernel that computes `scaled_dot_product_attention`; "unfused" for two matmuls and a softmax.
+        attention_forward: the fraction of a large matmul's rate that long sequences reach with heads of size 128.
+        attention_backward: the same for the backward pass.
+        attention_tile_keys: the fixed cost of a tile of queries, as a number of further keys.
+        attention_softmax_size: the cost of the softmax, as a number of further elements of each head.
+    """
+
+    tile_s: NonNegative
+    strided_elements_per_s: Positive
+    attention: str
+    attention_forward: dict[str, Positive]
+    attention_backward: dict[str, Positive]
+    attention_tile_keys: dict[str, NonNegative]
+    attention_softmax_size: dict[str, NonNegative]
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        constants = self.attention_backward, self.attention_tile_keys, self.attention_softmax_size
+        known = [*(name for name in self.attention_forward if all(name in each for each in constants)), UNFUSED]
+        rule = f"must be a kernel that is known for this GPU: {', '.join(known)}"
+        require(self.attention in known, "hardware.compute.kernels.attention", rule, self.attention)
+
+    def matmul_s(self, matmul: Matmul, flops_per_s: float, multiprocessors: int) -> float:
+        """Return the seconds of a matmul whose operands arrive in time."""
+        waves = matmul.batch * _tiles(matmul.m) * _tiles(matmul.n) / multiprocessors
+        wave_s = self.tile_s + 2 * TILE * TILE * matmul.k * multiprocessors / flops_per_s
+        return (waves + min(waves, _IDLE_WAVES)) * wave_s
+
+    def attention_s(self, attention: Attention, flops_per_s: float, multiprocessors: int) -> float:
+        """Return the seconds of a pass of fused attention, given the rate of large matmuls."""
+        kernel = self.attention if self.attention != UNFUSED else next(iter(self.attention_forward))
+        reached = flops_per_s * (self.attention_backward if attention.is_backward else self.attention_forward)[kernel]
+        softmax = self.attention_softmax_size[kernel]
+        key_size, value_size = (
+            (ceil(size / _HEAD_STEP) * _HEAD_STEP + softmax) * _HEAD_SIZE / (_HEAD_SIZE + softmax)
+            for size in (attention.key_size, attention.value_size)
+        )
+        width = 3 * key_size + 2 * value_size if attention.is_backward else key_size + value_size
+        key_s = 2 * TILE * width * multiprocessors / reached  # of one key in one tile
+        waves = attention.heads * _tiles(attention.queries) / multiprocessors
+        longest = min(attention.keys, 2 * attention.visible) * min(1.0, _tiles(attention.queries))
+        return key_s * (waves * (attention.visible + self.attention_tile_keys[kernel]) + _IDLE_TILES * longest)
+
+    def strided_s(self, name: str, is_elementwise: bool, operands: Collection[torch.Tensor]) -> float:
+        """Return the least seconds of an eager kernel that handles one element at a time; 0 for other kernels."""
+        passes = _NORM_PASSES.get(name, 0)
+        if is_elementwise:
+            layouts = {(each.dtype, each.shape, _strides(each)) for each in operands if each.dim()}
+            passes = len(layouts) > 1
+        return passes * max(each.numel() for each in operands) / self.strided_elements_per_s if passes else 0.0
+
+
+def _tiles(length: float) -> float:
+    """Return the tiles along a dimension. One that is shorter than a tile gets narrower tiles, of 16 at least."""
+    return ceil(length / TILE) if length > TILE else ceil(length / 16) * 16 / TILE
+
+
+def _strides(tensor: torch.Tensor) -> tuple[int, ...]:
+    return () if tensor.is_contiguous() else tensor.stride()

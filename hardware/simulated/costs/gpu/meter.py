@@ -1,0 +1,168 @@
+"""Charges the operators of a simulated GPU, which runs some of them together as one kernel."""
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING, Any, Self
+
+import torch
+from torch import Tensor
+
+from hardware.simulated.costs.counts.matmuls import first_matrix
+from hardware.simulated.costs.counts.operands import tensors
+from hardware.simulated.costs.gpu.cuda_operators import REPLACEMENTS, Call
+from hardware.simulated.costs.gpu.fusion import Fusion, is_fusible
+from hardware.simulated.costs.gpu.kernels import UNFUSED
+from hardware.simulated.costs.metering import Meter
+from hardware.simulated.torch_backend.operators import ALIAS, ALLOCATE, wraps_others
+from harness.environment.torch_private import FakeTensor
+
+if TYPE_CHECKING:
+    from hardware.simulated.costs.compute import Charge, Made, Roofline
+
+_ADD = torch.ops.aten.add_.Tensor
+_PRICE = "seconds on the simulated GPU"  # key in the metadata of an autograd node whose own operators cost nothing
+
+
+class GpuMeter(Meter):
+    """A meter that knows the kernels of `cuda_operators.py` and, with `Roofline.fused`, those of `fusion.py`.
+
+    Attributes:
+        is_fusing: whether elementwise operators and reductions are fused now.
+        fuses_attention: whether `scaled_dot_product_attention` is one kernel.
+    """
+
+    def __init__(
+        self,
+        roofline: "Roofline",
+        charge: "Charge",
+        read: Callable[[], None],
+        free: Callable[[], bool],
+        made: "Made | None",
+    ) -> None:
+        super().__init__(roofline, charge, read, lambda: self._is_hidden or free(), made)
+        self.is_fusing, self._is_hidden, self._has_prices = roofline.fused, False, False
+        self.fuses_attention = roofline.kernels is None or roofline.kernels.attention != UNFUSED
+        self._fusion, self._exits = Fusion(self._run_fused, made or (lambda _: None)), ExitStack()
+        self._matmuls = deque[tuple[int, float]](maxlen=2)  # the storage of each of the last results, and its seconds
+
+    def __enter__(self) -> Self:
+        self._exits.enter_context(REPLACEMENTS.charged_to(self))
+        return super().__enter__()
+
+    def __exit__(self, kind: Any, error: Any, traceback: Any) -> None:
+        if kind is None:
+            self.end_kernel()
+        self._exits.close()
+        super().__exit__(kind, error, traceback)
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        if self._has_prices and not self._is_hidden and (node := _priced_node()) is not None:
+            if seconds := node.metadata[_PRICE]:
+                self._charge_kernel(seconds)
+                node.metadata[_PRICE] = 0.0
+            with self.hidden():
+                return super().__torch_dispatch__(func, types, args, kwargs)
+        if not self.is_fusing or func.namespace == "prim" or func.is_view or func in ALIAS or self._free():
+            return super().__torch_dispatch__(func, types, args, kwargs)
+        if types and any(map(wraps_others, types)):
+            return NotImplemented
+        return self._fuse(func, types, args, kwargs or {})
+
+    def end_kernel(self, *needed: Tensor) -> None:
+        """Charge the fused operators so far, and let them write these tensors to memory."""
+        if self.is_fusing:
+            self._fusion.end(tensors(needed).values())
+
+    @contextmanager
+    def fusing(self) -> Iterator[None]:
+        """Fuse the operators of a block, whatever `Roofline.fused` says."""
+        before, self.is_fusing = self.is_fusing, True
+        try:
+            yield
+            self.end_kernel()
+        finally:
+            self.is_fusing = before
+
+    @contextmanager
+    def hidden(self) -> Iterator[None]:
+        """Run a block whose operators cost nothing."""
+        before, self._is_hidden = self._is_hidden, True
+        try:
+            yield
+        finally:
+            self._is_hidden = before
+
+    def charged_as(self, run: Callable[[], Tensor], inputs: Sequence[Any], forward: Call, backward: Call) -> Tensor:
+        """Return `run()`, and charge two calls in place of its operators and of their backward pass."""
+        if self._free():
+            return run()
+        self.end_kernel(*tensors(inputs).values())
+        self._charge_kernel(self._roofline.operator_s(forward[0], forward[1], {}, forward[2]))
+        with self.hidden():
+            output = run()
+        if output.grad_fn is None:
+            return output
+        before, nodes = {each.grad_fn for each in inputs if each is not None}, list[Any]([output.grad_fn])
+        for node in nodes:
+            node.metadata[_PRICE], self._has_prices = 0.0, True
+            earlier = {each for each, _ in node.next_functions if each is not None and each.next_functions}
+            nodes += earlier - before - set(nodes)
+        nodes[0].metadata[_PRICE] = self._roofline.operator_s(backward[0], backward[1], {}, backward[2])
+        return output
+
+    def _fuse(self, func: Any, types: Any, args: tuple, kwargs: dict) -> Any:
+        given, name = tensors((*args, *kwargs.values())).values(), func.overloadpacket.__name__
+        is_scalar = given and not any(each.dim() for each in given)  # such as an optimizer's count of its steps
+        if name in ALLOCATE or (is_scalar and (name == "_local_scalar_dense" or func is _ADD or "foreach" in name)):
+            return super().__torch_dispatch__(func, types, args, kwargs)
+        if not is_fusible(func) or not _is_on_device(given, kwargs):
+            self._fusion.end(given)
+            output = super().__torch_dispatch__(func, types, args, kwargs)
+            if first_matrix(name) is not None and torch._C._current_graph_task_id() != -1:
+                seconds = self._roofline.operator_s(func, args, kwargs, output)
+                self._matmuls.append((output.untyped_storage()._cdata, seconds))
+            return output
+        output = func(*args, **kwargs)
+        if not (func is _ADD and self._accumulates(*args[:2])):
+            self._matmuls.clear()
+            self._fusion.add(func, args, kwargs, output)
+        return output
+
+    def _accumulates(self, gradient: Tensor, term: Any) -> bool:
+        """Return whether a matmul of the backward pass adds its result to a gradient itself, and charge it for that.
+
+        It then reads and writes the gradient while it computes (Megatron-LM's gradient accumulation fusion).
+        """
+        matmul_s = dict(self._matmuls).get(term.untyped_storage()._cdata) if isinstance(term, Tensor) else None
+        if matmul_s is not None and (more_s := 2 * gradient.nbytes / self._roofline.memory_bytes_per_s - matmul_s) > 0:
+            self._charge(0.0, more_s)
+        return matmul_s is not None
+
+    def _run_fused(self, moved_bytes: int) -> None:
+        seconds = self._roofline.kernel_latency_s + moved_bytes / self._roofline.memory_bytes_per_s
+        self._charge(self._launch_s(_ADD), seconds)
+
+    def _charge_kernel(self, seconds: float) -> None:
+        self.end_kernel()
+        self._charge(self._launch_s(_ADD), seconds)
+
+
+def end_kernel(*needed: Tensor) -> None:
+    """Call `GpuMeter.end_kernel` of the calling thread, if it has one: before a collective, or a look at the clock."""
+    if (meter := getattr(REPLACEMENTS.thread, "meter", None)) is not None:
+        meter.end_kernel(*needed)
+
+
+def _is_on_device(given: Any, options: dict) -> bool:
+    """Return whether an operator's tensors have memory: those on "meta" only stand for shapes."""
+    devices = [each.fake_device if isinstance(each, FakeTensor) else each.device for each in given]
+    return all(each is None or each.type != "meta" for each in (*devices, options.get("device")))
+
+
+def _priced_node() -> Any:
+    """Return the autograd node that runs now, if it has a price, and activation checkpointing is not recomputing."""
+    node: Any = torch._C._current_autograd_node()
+    if node is None or _PRICE not in node.metadata or torch._C._autograd._top_saved_tensors_default_hooks(True):
+        return None
+    return node

@@ -1,0 +1,38 @@
+"""Distinguishes operators with their own cost model from those that are timed as one pass over their tensors."""
+
+import re
+from functools import cache
+from typing import Any
+
+import torch
+
+from hardware.simulated.costs.counts.flops import LINEAR_ALGEBRA, counted
+from hardware.simulated.torch_backend.operators import ALLOCATE, LIKE, MOVE, NEW, OVERWRITE, PICK
+
+_LISTED = {*LINEAR_ALGEBRA, *ALLOCATE, *LIKE, *MOVE, *NEW, *OVERWRITE, *PICK}
+_ONE_PASS = re.compile(  # kernels that do go over their tensors about once, so that this is their price
+    r"_?(foreach|fused|amp|thnn_fused|assert|local_scalar|efficientzero|chunk_cat|resize|set_|is_|pin_memory|has_).*"
+    r"|.*(softmax|_norm|_loss|dropout|_pad\dd|pool\dd|upsample|_copy|_scatter|relu|glu|prelu|sigmoid|tanh|hard).*"
+    r"|(arange|linspace|eye|full|ones|zeros|scalar_tensor|rand|randn|randint|normal|bernoulli|fill|equal|nonzero)_?"
+    r"|(cumsum|cumprod|tril|triu|_?index_(add|fill|put).*|masked_.*|scatter.*|repeat_interleave|complex|polar|dot)_?"
+    r"|(embedding_dense|gelu|silu|elu|mish|threshold|softplus|diagonal|unfold)(_backward)?_?"
+    r"|(mv|addmv|floor_divide|binary_cross_entropy.*|_embedding_bag.*|bucketize|searchsorted|bincount|histc)_?"
+)
+_TAGS = {torch.Tag.pointwise, torch.Tag.reduction, torch.Tag.inplace_view}
+
+
+@cache
+def has_price(operator: Any) -> bool:
+    """Return whether the time of an operator follows from a formula for it, or from its bytes.
+
+    >>> [has_price(each.default) for each in (torch.ops.aten.mm, torch.ops.aten._softmax, torch.ops.aten.sort)]
+    [True, True, False]
+    """
+    name = operator.overloadpacket.__name__
+    if counted(operator) is not None or operator.namespace in ("c10d", "_c10d_functional", "_dtensor", "fsdp"):
+        return True
+    if operator.namespace != "aten" or "ctc" in name:
+        return False
+    related = getattr(torch.ops.aten, name.removesuffix("_"), operator.overloadpacket)  # not all overloads have tags
+    tags = {tag for overload in related.overloads() for tag in getattr(related, overload).tags} | set(operator.tags)
+    return name in _LISTED or bool(tags & _TAGS) or _ONE_PASS.fullmatch(name) is not None

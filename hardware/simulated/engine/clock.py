@@ -1,0 +1,23 @@
+"""The virtual clock, as the activity that holds the baton reads it."""
+
+from contextlib import AbstractContextManager
+
+from hardware.simulated.engine.engine import Engine
+from harness.core.contract.clock import Clock
+
+
+class VirtualClock(Clock):
+    """A clock that shows the seconds of virtual time since training began."""
+
+    kind = "virtual"
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+
+    def now(self) -> float:
+        """Return the virtual time of the calling activity, with all that it has computed so far."""
+        return self._engine.current.now()
+
+    def paused(self) -> AbstractContextManager[None]:
+        """Let computation in this block cost no virtual time."""
+        return self._engine.uncharged()

@@ -1,0 +1,36 @@
+"""Find the line of the user's code at which an activity is, for messages."""
+
+import sys
+from collections.abc import Iterable
+from functools import cache
+from pathlib import Path
+from types import FrameType
+
+from hardware.simulated.engine.activity import Activity
+from harness.core import worker as harness_worker
+from harness.tracebacks import LIBRARIES, CodePlace
+
+_NOT_THE_USERS = (str(Path(__file__).parents[2]), str(Path(harness_worker.__file__).parent), *LIBRARIES)
+
+
+def code_place(frame: FrameType | None) -> CodePlace:
+    """Return the innermost line of a frame's stack that is neither torch's, Python's nor ours."""
+    while frame is not None:
+        path = frame.f_code.co_filename
+        if is_the_users(path):
+            return CodePlace(path, frame.f_lineno)
+        frame = frame.f_back
+    return CodePlace()
+
+
+@cache
+def is_the_users(path: str) -> bool:
+    """Return whether a file is neither torch's, Python's nor ours."""
+    return not path.startswith(_NOT_THE_USERS)
+
+
+def frames(activities: Iterable[Activity]) -> dict[Activity, FrameType]:
+    """Return the innermost frame of each activity that has begun and not ended."""
+    known = sys._current_frames()
+    alive = {a: a.thread.ident or 0 for a in activities if a.thread is not None and not a.finished}
+    return {activity: known[ident] for activity, ident in alive.items() if ident in known}

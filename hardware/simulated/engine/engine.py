@@ -1,0 +1,396 @@
+"""The engine lets activities take turns; virtual time passes while they wait.
+
+Every activity of a simulated rank is a thread, and exactly one of them runs at a time: the one that holds the baton. An
+activity that must wait runs the SimPy loop itself until some activity can go on, and wakes that one directly. A wait
+thus costs one hand-off between threads, or none if the waiting activity is itself the next. SimPy owns the clock and
+the network. At one instant its events come first, then the actions of the ranks, by (rank, sequence).
+
+An activity computes ahead of SimPy's clock: its own computation has taken it to `Activity.local_s`. It waits for the
+rest of the simulation (`Engine.sync`) only where it can see or change what others do.
+
+    baton threads                                   main thread
+    rank 0  run ── wait ▸ step, step, wake 1        calls `look` now and then, and never takes the baton
+    rank 1               run ── wait ▸ step, wake 0
+"""
+
+import ctypes
+import heapq
+import sys
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
+from itertools import count
+from typing import NoReturn
+
+import simpy
+
+from hardware.simulated.engine.activity import Aborted, Activity, Died, Reason, Signal, TimedOut
+from hardware.simulated.engine.code_place import code_place, frames
+from hardware.simulated.engine.own_process import (
+    core_of_this_thread,
+    old_objects_at_rest,
+    silent_destructors,
+    small_stacks,
+)
+from harness.environment.system import pin
+from harness.errors import TwinclockError, WorkerFailed
+from harness.tracebacks import shortened
+
+USUAL_S = (600.0, 1800.0)  # torch's timeouts where a script asks for none: NCCL's and gloo's
+POLL_S = 1e-6  # virtual seconds of an unsuccessful poll, so that a loop of them ends; assumed
+LOOK_S = 0.25  # host seconds between two calls of `look` in the main thread
+INTERRUPT_S = 0.5  # host seconds that activities have to end after Ctrl-C, before the running one is interrupted
+END_S = 5.0  # host seconds within which another activity must end once the run is over, or the rest is given up
+
+
+class _Environment(simpy.Environment):
+    """SimPy's environment, whose time is read without calling a function: each wait of an activity reads it often."""
+
+    __slots__ = ("_now",)  # SimPy keeps the time in this attribute
+
+
+_Environment.now = vars(_Environment)["_now"]  # type: ignore[method-assign]
+
+
+class Engine:
+    """Runs activities in virtual time.
+
+    Args:
+        deaths: virtual time at which each rank in it dies.
+        mortal: whether a rank or a link may fail, so that waits with one of torch's usual timeouts can time out.
+            Otherwise such a wait without end is reported as a deadlock as soon as no event is left. A wait that ends
+            too late times out in any case.
+        named: returns the name of a rank for messages.
+
+    Attributes:
+        env: SimPy's environment, in which the running activity may schedule events.
+        current: the activity that holds the baton.
+        deaths: virtual time at which each rank in it dies.
+        died: virtual time at which ranks have died before they had finished.
+        events: number of SimPy's events, actions and turns of activities so far.
+        before_turn: is called with the rank of each activity that gets the baton.
+        after_turn: is called by the thread of an activity before it waits for the baton.
+    """
+
+    def __init__(
+        self,
+        deaths: Mapping[int, float] | None = None,
+        mortal: bool = False,
+        named: Callable[[int], str] = "rank {}".format,
+    ) -> None:
+        self.env = _Environment(0.0)  # compiled code would be compiled once more for an integer
+        self.current: Activity
+        self.deaths, self._mortal, self.named = deaths or {}, mortal or bool(deaths), named
+        self.died: dict[int, float] = {}
+        self.events = 0
+        self.before_turn: Callable[[int], None] | None = None
+        self.after_turn: Callable[[], None] | None = None
+        self._activities: list[Activity] = []
+        self._alive = 0
+        self._agenda: list[tuple[float, int, int, Activity | Callable[[], None]]] = []  # a heap: time, rank, sequence
+        self._sequence = count()
+        self._failure: BaseException | None = None
+        self._stopping = False
+        self._over = threading.Event()
+        self._core = core_of_this_thread()
+
+    def use_all_cores(self) -> None:
+        """Do not pin activities to one core, which the threads that they start would inherit."""
+        self._core = set()
+
+    def spawn(self, rank: int, name: str, body: Callable[[], None], start_s: float) -> Activity:
+        """Add an activity of `rank` that begins at `start_s`."""
+        activity = Activity(rank, name, body, start_s)
+        activity.wake = partial(self._make_ready, activity)
+        self._activities.append(activity)
+        self._alive += 1
+        self._put(start_s, rank, activity)
+        if rank in self.deaths:
+            activity.dies_s = self._put(self.deaths[rank], rank, activity)  # as SimPy's clock will show it
+        return activity
+
+    def run(self, look: Callable[[], None], stop: Callable[[], None] = lambda: None) -> None:
+        """Run all activities to their end.
+
+        Args:
+            look: called every `LOOK_S` in the calling thread.
+            stop: called when the run is over or interrupted, to end processes that threads may be waiting for.
+
+        Raises:
+            TwinclockError: if an activity raised it; WorkerFailed if one raised another error, or at a deadlock.
+            KeyboardInterrupt: as soon as every thread has ended or was given up; a second Ctrl-C is raised at once.
+
+        After Ctrl-C an activity that does not call the engine is interrupted wherever its Python code is. One that does
+        not return from C cannot be ended: its thread, and the threads that wait for it, are given up. They are daemons.
+        """
+        with small_stacks(), old_objects_at_rest():
+            try:
+                self._pass_baton(self._next(None))
+                while not self._over.wait(LOOK_S) and not self._stopping:
+                    look()
+            except BaseException as error:
+                self._stopping = True
+                stop()
+                with silent_destructors():
+                    if isinstance(error, KeyboardInterrupt):
+                        self._interrupt()  # a second Ctrl-C, here or in `_join`, is raised at once
+                    self._join()
+                raise
+            self._stopping = True
+            stop()
+            self._join()
+        if self._failure is not None:
+            raise self._failure
+        look()
+
+    @contextmanager
+    def uncharged(self) -> Iterator[None]:
+        """Let computation in this block cost no virtual time."""
+        activity = self.current
+        activity.now()
+        activity.uncharged += 1
+        try:
+            yield
+        finally:
+            if activity.measure is not None:
+                activity.measure()
+            activity.uncharged -= 1
+
+    def at(self, time_s: float, rank: int, action: Callable[[], None]) -> None:
+        """Call `action` on behalf of `rank` at `time_s`, or now if that has passed, in the thread that waits then."""
+        self._put(time_s, rank, action)
+
+    def next_s(self) -> float:
+        """Return the virtual time of the next event."""
+        return min(self.env.peek(), self._agenda[0][0] if self._agenda else float("inf"))
+
+    def wait(self, signal: Signal, reason: Reason, timed: bool = True, timeout_s: float = float("inf")) -> None:
+        """Suspend the current activity until `signal` has happened.
+
+        Args:
+            reason: what the activity waits for, in words for the report of a deadlock.
+            timed: whether the wait takes virtual time. A rank that only needs the values of others spends none.
+            timeout_s: virtual seconds after which the activity gives up; see `mortal` for those of `USUAL_S`.
+
+        Raises:
+            TimedOut: if the activity gave up.
+            Died: if the activity's rank has died by the end of the wait.
+        """
+        activity = self.current
+        give_up_s = activity.now() + timeout_s
+        if not signal.happened:
+            signal.then(activity.wake)
+            watched = timeout_s < float("inf") and (self._mortal or timeout_s not in USUAL_S)
+            while not signal.happened and (not watched or self.env.now < give_up_s):
+                if watched and not self.env.now < activity.alarm_s <= give_up_s:
+                    activity.alarm_s = self._put(give_up_s, activity.rank, activity)
+                self._suspend(activity, reason)
+        if not signal.happened or (timed and signal.at_s > give_up_s):
+            activity.local_s = max(give_up_s, self.env.now)
+            raise TimedOut
+        if timed and activity.local_s < signal.at_s:
+            activity.local_s = signal.at_s
+            if signal.at_s >= activity.dies_s:
+                raise Died
+
+    def fail(self, message: str, placed: bool = False) -> NoReturn:
+        """End the run with an error, even if the current activity catches exceptions.
+
+        Args:
+            placed: whether the message names a line of the user's code; else that of the current activity is added.
+
+        Raises:
+            Aborted: always.
+        """
+        self._fail(WorkerFailed(message if placed else f"{message}{self.place()}"))
+        raise Aborted
+
+    def refuse(self, error: TwinclockError) -> NoReturn:
+        """End the run with an error, even if the current activity catches exceptions."""
+        self._fail(error)
+        raise error
+
+    def place(self) -> object:
+        """Return where in the user's code the current activity is."""
+        return code_place(sys._getframe()) if self.current.where is None else self.current.where()
+
+    def whereabouts(self) -> str:
+        """Return which activity runs, and where in the user's code: "rank 0, at train.py:5". Any thread may ask."""
+        activity = self.current
+        return f"{activity.name}{_places([activity])[activity]}"
+
+    def happen(self, signal: Signal) -> None:
+        """Let a signal happen at SimPy's time."""
+        signal.happen(self.env.now)
+
+    def poll(self, signal: Signal) -> bool:
+        """Return whether a signal has happened by the current activity's time; if not, asking takes `POLL_S`."""
+        self.sync()
+        if signal.at_s <= self.current.local_s:
+            return True
+        self.current.charge(POLL_S)
+        return False
+
+    def sync(self) -> None:
+        """Let all other activities reach the virtual time of the current one, including its deferred charges."""
+        self.current.now()
+        self.catch_up()
+
+    def catch_up(self) -> None:
+        """Let all other activities reach the current one's time without its deferred charges, before it reads."""
+        activity = self.current
+        if activity.local_s > self.env.now:
+            until_s = self._put(activity.local_s, activity.rank, activity)
+            while self.env.now < until_s:
+                self._suspend(activity, "the end of its computation")
+
+    def let_others_go(self) -> None:
+        """Let all other activities that are ready at this instant go first, whatever their rank."""
+        activity = self.current
+        behind_all = activity.rank + len(self._activities)
+        heapq.heappush(self._agenda, (self.env.now, behind_all, next(self._sequence), activity))
+        self._suspend(activity, "its turn")
+
+    def _put(self, time_s: float, rank: int, entry: Activity | Callable[[], None]) -> float:
+        """Put an entry on the agenda; return its time as SimPy's clock will show it, which may differ by a rounding."""
+        now_s = self.env.now
+        if time_s > now_s:
+            time_s = now_s + (time_s - now_s)  # as SimPy will round it
+            self.env.timeout(time_s - now_s)  # so that its clock stops there
+        else:
+            time_s = now_s
+        heapq.heappush(self._agenda, (time_s, rank, next(self._sequence), entry))
+        return time_s
+
+    def _make_ready(self, activity: Activity) -> None:
+        heapq.heappush(self._agenda, (self.env.now, activity.rank, next(self._sequence), activity))
+
+    def _suspend(self, activity: Activity, reason: Reason) -> None:
+        if self._stopping:
+            raise Aborted
+        activity.waits_for = reason
+        activity.uncharged += 1  # the events that it runs here belong to others
+        following = self._next(activity)
+        activity.uncharged -= 1
+        if following is not activity:
+            if self.after_turn is not None:
+                self.after_turn()
+            self._pass_baton(following)
+            activity.baton.acquire()
+        if self._stopping:
+            raise Aborted
+        if activity.measure is not None:
+            activity.measure()  # forget the time that it spent on the events of others
+        if self.env.now >= activity.dies_s:
+            activity.local_s = activity.dies_s
+            raise Died
+
+    def _next(self, caller: Activity | None) -> Activity | None:
+        """Process events until an activity is ready, and return it.
+
+        Once the run is stopping, return the caller, or without one any activity that has not ended, or None.
+        """
+        env, agenda = self.env, self._agenda
+        while not self._stopping:
+            self.events += 1
+            try:
+                if agenda and agenda[0][0] <= env.now < env.peek():
+                    entry = heapq.heappop(agenda)[3]
+                    if not isinstance(entry, Activity):
+                        entry()
+                    elif not entry.finished:
+                        return entry
+                else:
+                    env.step()
+            except simpy.core.EmptySchedule:
+                self._fail(WorkerFailed(f"deadlock at {env.now:.6g} s of virtual time: {self._who_waits()}"))
+            except Exception as error:  # raised by an event, not by the activity that happens to run it
+                self._fail(_as_failure(error, "the simulation failed"))
+        return caller or next((a for a in self._activities if a.thread is not None and not a.finished), None)
+
+    def _pass_baton(self, activity: Activity | None) -> None:
+        if activity is None:
+            self._over.set()
+            return
+        if self.before_turn is not None:
+            self.before_turn(activity.rank)
+        self.current = activity
+        if activity.thread is None:
+            activity.thread = threading.Thread(target=self._live, args=(activity,), name=activity.name, daemon=True)
+            activity.thread.start()
+        else:
+            activity.baton.release()
+
+    def _live(self, activity: Activity) -> None:
+        """Run an activity in its thread, from its first turn to its end."""
+        if self._core:
+            pin(self._core)  # a hand-off on one core takes a quarter of one between two
+        try:
+            activity.body()
+        except Aborted:
+            assert self._stopping
+        except Died:
+            activity.waits_for = f"nothing: it died at {activity.dies_s:.6g} s"
+            self.died[activity.rank] = activity.dies_s
+        except BaseException as error:
+            self._fail(_as_failure(error, f"{activity.name} failed"))
+        else:
+            activity.waits_for = "nothing: it has finished"
+        activity.finished = True
+        self._alive -= 1
+        self._pass_baton(self._next(None) if self._alive else None)
+
+    def _interrupt(self) -> None:
+        """Interrupt the activity that runs, wherever its Python code is, unless the run soon ends by itself."""
+        if not self._over.wait(INTERRUPT_S) and (thread := self.current.thread) is not None:
+            ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), ctypes.py_object(Aborted))
+
+    def _join(self) -> None:
+        begun = [activity for activity in self._activities if activity.thread is not None]
+        ended = sum(activity.finished for activity in begun)
+        while begun and not self._over.wait(END_S):
+            before, ended = ended, sum(activity.finished for activity in begun)
+            if ended == before:
+                self._give_up()
+                return
+        for activity in begun:
+            assert activity.thread is not None
+            activity.thread.join()
+
+    def _give_up(self) -> None:
+        cause = "" if self._failure is None else f", after {self._failure}"
+        self._failure = WorkerFailed(
+            f"{self.current.name} does not end: it makes no call that could stop it, and its thread runs on"
+            f"{_places([self.current])[self.current]}{cause}"
+        )
+
+    def _fail(self, failure: BaseException) -> None:
+        self._failure = self._failure or failure
+        self._stopping = True
+
+    def _who_waits(self) -> str:
+        """Return what every activity waits for, and where in its code; those with equal waits are named together."""
+        at = _places(self._activities)
+        waiting: dict[str, list[str]] = {}
+        for activity in self._activities:
+            reason = activity.waits_for if isinstance(activity.waits_for, str) else activity.waits_for()
+            waiting.setdefault(f"{reason}{at[activity]}", []).append(activity.name)
+        return "; ".join(
+            f"{names[0]} waits for {what}" if len(names) == 1 else f"{', '.join(names)} wait for {what}"
+            for what, names in waiting.items()
+        )
+
+
+def _places(activities: Sequence[Activity]) -> dict[Activity, object]:
+    """Return where in the user's code each activity is."""
+    at = frames(activities)
+    return {each: code_place(at.get(each)) if each.where is None else each.where() for each in activities}
+
+
+def _as_failure(error: BaseException, what: str) -> TwinclockError:
+    if isinstance(error, TwinclockError):
+        return error
+    if isinstance(error, TimedOut):
+        return WorkerFailed(f"{what}: {error.sentence()}")
+    return WorkerFailed(f"{what}: {type(error).__name__}: {error}", shortened(error))

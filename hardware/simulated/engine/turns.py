@@ -1,0 +1,117 @@
+"""Barriers and locks in virtual time. Neither uses the network."""
+
+import heapq
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
+
+from hardware.simulated.engine.activity import Aborted, Activity, Died, Signal
+from hardware.simulated.engine.engine import POLL_S, Engine
+
+FREE_TAKES = 100  # acquisitions at one instant that are free; further ones count as polling, which takes time
+
+
+class Meeting:
+    """A reusable barrier of all workers of a run. Only waiting for the last one costs time."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._here: list[int] = []
+        self._all_here = Signal()
+
+    def meet(self, rank: int, num_workers: int) -> None:
+        """Wait until all workers, ranks 0 to `num_workers` - 1, have called this."""
+        self._engine.sync()
+        here, all_here = self._here, self._all_here
+        here.append(rank)
+        if len(here) == num_workers:
+            self._here, self._all_here = [], Signal()
+            self._engine.happen(all_here)
+        self._engine.wait(all_here, partial(self._missing, here, num_workers))
+
+    def _missing(self, here: list[int], num_workers: int) -> str:
+        return f"a barrier, which ranks {sorted(set(range(num_workers)) - set(here))} have not reached"
+
+
+@dataclass
+class _Lock:
+    """A lock, its holder and its queue.
+
+    Args:
+        holder: the rank that holds the lock, or None.
+        last: the rank that held it last, whose cache has its line.
+        queue: a heap of the waiting activities: when they came, rank, sequence, and the signal that wakes them.
+    """
+
+    holder: int | None = None
+    last: int | None = None
+    queue: list[tuple[float, int, int, Signal]] = field(default_factory=list)
+
+
+class Locks:
+    """The locks of a run. The activity that came first is next; of several that came together, the lowest rank.
+
+    Args:
+        transfer_s: returns the seconds in which a rank gets a cache line that another one has written.
+    """
+
+    def __init__(self, engine: Engine, transfer_s: Callable[[int, int], float]) -> None:
+        self._engine, self._transfer_s = engine, transfer_s
+        self._locks: dict[str, _Lock] = {}
+        self._takes: dict[Activity, tuple[float, int]] = {}  # time of the last acquisition, and their number then
+        self._sequence = count()
+
+    @contextmanager
+    def held(self, name: str, rank: int, charge: Callable[[float], None]) -> Iterator[None]:
+        """Let the current activity, which belongs to `rank`, hold a lock in this block.
+
+        Args:
+            charge: spends seconds of the rank.
+        """
+        lock = self._locks.setdefault(name, _Lock())
+        self._poll()
+        self._acquire(lock, name, rank)
+        if lock.last not in (None, rank):
+            charge(self._transfer_s(rank, lock.last))
+        lock.last = rank
+        try:
+            yield
+        except (Aborted, Died):
+            raise  # a rank that has died does not release its locks
+        except BaseException:
+            self._release(lock)
+            raise
+        self._release(lock)
+
+    def _poll(self) -> None:
+        """Let time pass in a loop that takes locks and computes nothing, so that the rank it waits for can go on."""
+        activity = self._engine.current
+        last_s, takes = self._takes.get(activity, (0.0, 0))
+        takes = takes + 1 if activity.now() == last_s else 1
+        if takes > FREE_TAKES:
+            activity.charge(POLL_S)
+        self._takes[activity] = activity.local_s, takes
+
+    def _acquire(self, lock: _Lock, name: str, rank: int) -> None:
+        self._engine.sync()
+        if lock.holder is None:
+            lock.holder = rank
+            return
+        entry = self._engine.current.local_s, rank, next(self._sequence), Signal()
+        heapq.heappush(lock.queue, entry)
+        try:
+            self._engine.wait(entry[-1], lambda: f"lock {name!r}, which rank {lock.holder} holds")
+        except Died:
+            if entry in lock.queue:
+                lock.queue.remove(entry)
+                heapq.heapify(lock.queue)
+            raise
+
+    def _release(self, lock: _Lock) -> None:
+        self._engine.sync()
+        lock.holder = None
+        if lock.queue:
+            _, lock.holder, _, granted = heapq.heappop(lock.queue)
+            self._engine.happen(granted)

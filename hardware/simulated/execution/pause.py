@@ -1,0 +1,44 @@
+"""Stops the simulated ranks while the runner evaluates: they share its process, and so its random generators."""
+
+import threading
+import time
+
+from harness.core.contract.monitor import Monitor
+
+PATIENCE_S = 0.5  # the wait for a rank to stop; after a longer step the next check tries again
+
+
+class Pause:
+    """Lets the main thread stop the one rank that runs.
+
+    Attributes:
+        is_wanted: whether the rank that runs should call `wait`.
+        total_s: the host seconds of all pauses so far.
+    """
+
+    def __init__(self) -> None:
+        self.is_wanted, self.total_s = False, 0.0
+        self._has_stopped = False
+        self._changed = threading.Condition()
+
+    def offer(self, monitor: Monitor) -> None:
+        """Stop the ranks and let the monitor evaluate, if it wants to. Called in the main thread."""
+        if not monitor.wants_pause():
+            return
+        with self._changed:
+            try:
+                self.is_wanted = True
+                if self._changed.wait_for(lambda: self._has_stopped, PATIENCE_S):
+                    begin_s = time.perf_counter()
+                    monitor.evaluate()
+                    self.total_s += time.perf_counter() - begin_s
+            finally:
+                self.is_wanted = self._has_stopped = False
+                self._changed.notify_all()
+
+    def wait(self) -> None:
+        """Wait in a rank until the pause is over."""
+        with self._changed:
+            self._has_stopped = self.is_wanted
+            self._changed.notify_all()
+            self._changed.wait_for(lambda: not self._has_stopped)

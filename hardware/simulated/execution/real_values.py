@@ -1,0 +1,91 @@
+"""Where a simulation computes its values: on threads of this machine, or with the help of a real GPU.
+
+Tensors stay on the CPU either way. On a GPU torch would choose other operators, and virtual times would change.
+"""
+
+import ctypes
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from typing import Any
+
+import torch
+
+from hardware.simulated.costs.compute import Compute, Measured
+from hardware.simulated.torch_backend.operators import Operators
+from harness.environment.torch_private import tree_map_only
+from harness.errors import require
+
+FIELD = "hardware.values_on"
+MAX_THREADS = 1024
+MIN_ELEMENTS = 2**16  # smaller inputs are not worth copying to the GPU; assumed
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, M_ARENA_MAX = -1, -3, -8  # mallopt(3)
+OMP_PAUSE_SOFT = 1
+_pause_openmp = getattr(ctypes.CDLL(None), "omp_pause_resource_all", None)  # OpenMP 5, which torch has loaded
+_NAMES = ("mm", "addmm", "bmm", "baddbmm", "convolution", "convolution_backward")
+_OFFLOADED = {getattr(torch.ops.aten, name).default for name in _NAMES}
+
+
+class RealValues:
+    """The real processors that compute for the simulated rank whose turn it is.
+
+    Args:
+        setting: a number of threads, or "cuda" for the current GPU and as many threads as torch uses now.
+    """
+
+    def __init__(self, setting: int | str = 1) -> None:
+        is_valid = setting == "cuda" or (isinstance(setting, int) and 1 <= setting <= MAX_THREADS)
+        require(is_valid, FIELD, f"must be a number of threads from 1 to {MAX_THREADS}, or cuda", setting)
+        self._setting = setting
+        self.num_threads = setting if isinstance(setting, int) else torch.get_num_threads()
+
+    def check(self, compute: Compute) -> None:
+        """Refuse a GPU that is not there, and a cost model whose times would change."""
+        rule = "must be 1 with hardware/compute=measured, which charges the time of one thread"
+        require(self._setting == 1 or not isinstance(compute, Measured), FIELD, rule, self._setting)
+        rule = f"must be a number of threads, since torch {torch.__version__} sees no GPU here"
+        require(self._setting != "cuda" or torch.cuda.is_available(), FIELD, rule, self._setting)
+
+    def share_heap(self) -> None:
+        """Let ranks of a large model reuse each other's freed memory, from now on in this process.
+
+        glibc gives each thread its own heap, in which every rank would fault in pages for its own activations. It fixes
+        the number of heaps once a process has more than eight, so call this early.
+        """
+        if self._setting != 1 and (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)):  # only glibc has it
+            for option, value in {M_ARENA_MAX: 1, M_MMAP_THRESHOLD: 32 << 20, M_TRIM_THRESHOLD: 1 << 30}.items():
+                mallopt(option, value)
+
+    @contextmanager
+    def used(self) -> Iterator[None]:
+        """Compute on these processors in the calling thread. Enter it before the modes that charge operators."""
+        torch.set_num_threads(self.num_threads)
+        with _Offload() if self._setting == "cuda" else nullcontext():
+            yield
+
+
+def release_threads() -> None:
+    """End the OpenMP threads of the calling thread; its next operator starts new ones.
+
+    Every rank's thread has its own. Once they outnumber the cores, libgomp lets them sleep between two operators, and
+    waking them made a transformer's step a third slower.
+    """
+    if _pause_openmp is not None:
+        _pause_openmp(OMP_PAUSE_SOFT)
+
+
+class _Offload(Operators):
+    """Runs large matmuls and convolutions on the GPU, and returns the results as the CPU would lay them out."""
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        if types or func not in _OFFLOADED or not _is_worth_it([each for each in args if torch.is_tensor(each)]):
+            return func(*args, **(kwargs or {}))
+        with torch.backends.cudnn.flags(enabled=True, deterministic=True, allow_tf32=False):
+            results = func(*tree_map_only(torch.Tensor, torch.Tensor.cuda, args), **(kwargs or {}))
+        return tree_map_only(torch.Tensor, lambda result: result.contiguous().cpu(), results)
+
+
+def _is_worth_it(inputs: list[torch.Tensor]) -> bool:
+    """Return whether inputs are large dense floats, and not channels-last, which would decide the result's layout."""
+    dense = all(each.is_cpu and each.layout is torch.strided and each.is_floating_point() for each in inputs)
+    plain = dense and all(each.dim() < 4 or each.is_contiguous() for each in inputs)
+    return plain and sum(each.numel() for each in inputs) >= MIN_ELEMENTS

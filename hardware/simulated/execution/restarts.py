@@ -1,0 +1,46 @@
+"""Ends a simulation at a fault, and lets the next one go on with the machine as it is by then."""
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from hardware.simulated.execution.simulation import Simulation
+from harness.core.checkpoints.attempt import Attempt, Killed
+
+Machine = TypeVar("Machine")
+
+
+@contextmanager
+def kill_at(simulation: Simulation, attempt: Attempt) -> Iterator[None]:
+    """End all ranks of the simulation that this block runs, if a fault comes before the last one has finished."""
+
+    def kill() -> None:
+        raise Killed
+
+    fault = attempt.fault and attempt.fault._replace(time_s=attempt.fault.time_s - attempt.spent.total_s)
+    if fault is not None:
+        simulation.machine.engine.at(fault.time_s, fault.rank, kill)
+    yield
+    # ranks compute ahead of the engine's clock, so they may have finished before it has come to the fault
+    if fault and simulation.failure is None and max(place.finish_s for place in simulation.places) > fault.time_s:
+        simulation.failure = Killed()
+
+
+def since(machine: Machine, start_s: float) -> Machine:
+    """Return a simulated machine whose slowdowns and changes of links count their times from `start_s` on."""
+    if not start_s:
+        return machine
+    own: Any = machine
+    slowdowns = {rank: _shifted(factors, start_s) for rank, factors in own.slowdowns.items()}
+    changes = {link: _shifted(factors, start_s) for link, factors in own.network.changes.items()}
+    return replace(own, slowdowns=slowdowns, network=replace(own.network, changes=changes) if changes else own.network)
+
+
+def _shifted(factors: Mapping[float, float], start_s: float) -> dict[float, float]:
+    """Shift a {start time: factor} mapping for a clock that starts at `start_s`.
+
+    >>> _shifted({1.0: 2.0, 3.0: 4.0, 9.0: 1.0}, 5.0)
+    {0.0: 4.0, 4.0: 1.0}
+    """
+    return {max(0.0, time_s - start_s): factor for time_s, factor in sorted(factors.items())}

@@ -1,0 +1,81 @@
+"""The state of one simulated run that all its ranks share."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+import torch
+
+from hardware.simulated.communication.fabric import Fabric
+from hardware.simulated.costs.compute import Compute
+from hardware.simulated.devices.mixed import device_of
+from hardware.simulated.engine.activity import Signal
+from hardware.simulated.engine.engine import Engine
+from hardware.simulated.engine.turns import Locks, Meeting
+from hardware.simulated.execution.pause import Pause
+from hardware.simulated.execution.real_values import RealValues
+from hardware.simulated.shared_memory.memory import SharedMemory
+from hardware.simulated.shared_memory.shared_models import SharedModels
+from hardware.simulated.torch_backend.store import SimulatedStore
+from hardware.simulated.torch_backend.values import described
+from harness.core.contract.monitor import Monitor
+from harness.core.contract.place import COUNTERS, Observation
+from harness.kernels.base import Kernel
+
+
+@dataclass(frozen=True)
+class SharedTensor:
+    """A tensor that all ranks see.
+
+    Args:
+        node: the socket whose memory holds it; None if its pages are interleaved.
+        ready: happens when rank 0 has filled it.
+    """
+
+    tensor: torch.Tensor
+    node: int | None
+    ready: Signal = field(default_factory=Signal)
+
+    def __str__(self) -> str:
+        return f"{described(self.tensor)} on {'all nodes' if self.node is None else f'node {self.node}'}"
+
+
+@dataclass
+class Machine:
+    """The state of one run, shared by all its ranks."""
+
+    engine: Engine
+    fabric: Fabric
+    compute: Compute
+    num_ranks: int
+    memory: SharedMemory | None
+    models: SharedModels | None
+    meeting_s: float = 0.0  # from the arrival of the last rank at a barrier until all continue
+    counters: dict[str, int] = field(default_factory=lambda: dict.fromkeys(COUNTERS, 0))
+    tensors: dict[str, SharedTensor] = field(default_factory=dict)
+    rows: dict[str, Kernel] = field(default_factory=dict)  # copies of rows, by name
+    fake: bool = False  # whether tensors have no values
+    placement: dict[str, dict[str, object]] = field(default_factory=dict)  # NUMA placement, for the manifest
+    observations: list[Observation] = field(default_factory=list)
+    values: RealValues = field(default_factory=RealValues)
+    monitor: Monitor = field(default_factory=lambda: Monitor(lambda samples: None))
+    pause: Pause = field(default_factory=Pause)
+
+    compute_from_rank: Mapping[int, Compute] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        self.store = SimulatedStore(self.engine)
+        self.meeting = Meeting(self.engine)
+        self.locks = Locks(self.engine, self.transfer_s)
+
+    def compute_of(self, rank: int) -> Compute:
+        """Return the device of a rank."""
+        return device_of(rank, self.compute, self.compute_from_rank)
+
+    def placed(self, node: int | None) -> dict[str, object]:
+        """Return the manifest's entry for data on a node; None leaves the place to the memory's policy."""
+        home = self.memory.home if node is None and self.memory is not None else node
+        return {"policy": "interleave"} if home is None else {"node": home}
+
+    def transfer_s(self, rank: int, last: int) -> float:
+        """Return the seconds until `rank` has a cache line that `last` wrote; 0 if no memory is modelled."""
+        return 0.0 if self.memory is None else self.memory.fetch_s(rank, last)

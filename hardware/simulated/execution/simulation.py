@@ -1,0 +1,129 @@
+"""One run of a simulated machine: its ranks, and what they report at the end."""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+
+from hardware.base import WorkerReport
+from hardware.simulated.account import Split
+from hardware.simulated.devices.device import Device, HostDevice
+from hardware.simulated.devices.pace import Pace
+from hardware.simulated.devices.shared_core import SharedCore
+from hardware.simulated.devices.streams import StreamDevice
+from hardware.simulated.execution.run_state import Machine
+from hardware.simulated.network.links import Traffic
+from hardware.simulated.network.protocol import Nccl
+from hardware.simulated.place import SimulatedPlace
+from hardware.simulated.torch_backend import torch_world
+from hardware.timeline import events_kept
+from harness.errors import TwinclockError, UserError
+
+
+class Simulation:
+    """One run of a machine.
+
+    Args:
+        machine: the machine's state at virtual time 0.
+        paces: the paces of the simulated ranks, by rank.
+        seed: seeds torch's global random numbers.
+        accelerator: the class of devices with streams.
+
+    Attributes:
+        machine, paces: see above.
+        places: the places of the simulated ranks.
+        failure: why it did not end well, or None.
+    """
+
+    def __init__(
+        self, machine: Machine, paces: Mapping[int, Pace], seed: int, accelerator: type[StreamDevice] = StreamDevice
+    ) -> None:
+        self.machine, self.paces = machine, paces
+        self.places = [
+            SimulatedPlace(machine, rank, _device(machine, rank, pace, accelerator)) for rank, pace in paces.items()
+        ]
+        for place in self.places:
+            place.timelines.account.events_kept = events_kept(len(self.places))
+        self.failure: BaseException | None = None
+        self._seed = seed
+
+    def run(
+        self,
+        body: Callable[[SimulatedPlace], None],
+        look: Callable[[], None],
+        num_peers: int | None = None,
+    ) -> None:
+        """Run `body` on every rank, from virtual time 0 to the end.
+
+        Args:
+            look: called now and then in the calling thread.
+            num_peers: the number of first ranks that get a default process group; None for all.
+        """
+        peers = self.machine.num_ranks if num_peers is None else num_peers
+        lives = [partial(place.live, partial(body, place), peers) for place in self.places]
+        with torch_world.isolated(self._seed, self.machine.fake):
+            self.run_lives(lives, look)
+
+    def run_lives(
+        self, lives: Sequence[Callable[[], None]], look: Callable[[], None], stop: Callable[[], None] = lambda: None
+    ) -> None:
+        """Run the main activity of each simulated rank; see `Engine.run` for `look` and `stop`."""
+        engine = self.machine.engine
+        for place, life in zip(self.places, lives, strict=True):
+            engine.spawn(place.rank, engine.named(place.rank), life, start_s=0.0)
+        try:
+            engine.run(look, stop)
+        except (TwinclockError, KeyboardInterrupt) as failure:
+            self.failure = failure
+        if self.failure is None and (doubt := self.machine.fabric.links.verdict()):
+            self.failure = UserError(doubt)
+
+    def reports(self) -> list[WorkerReport]:
+        """Return how each rank spent its time; ranks that are not simulated get the report of their class."""
+        symmetry = self.machine.fabric.symmetry
+        simulated = {report.rank: report for report in self._simulated_reports()}
+        if symmetry is None:
+            return [*simulated.values()]
+        return [replace(simulated[first], rank=rank) for rank, first in enumerate(symmetry.classes.tolist())]
+
+    def _simulated_reports(self) -> list[WorkerReport]:
+        sent_bytes = self.machine.fabric.sent_bytes
+        return [
+            WorkerReport(
+                rank=place.rank,
+                finish_s=place.finish_s,
+                compute_s=split.compute_s,
+                comm_s=split.exposed_s,
+                idle_s=split.idle_s,
+                sent_bytes=sent_bytes[place.rank],
+            )
+            for place, split in zip(self.places, self.splits(), strict=True)
+        ]
+
+    def splits(self) -> list[Split]:
+        """Return how each simulated rank spent its time, including hidden communication."""
+        return [place.timelines.account.split(place.finish_s) for place in self.places]
+
+    def overlap_frac(self) -> float | None:
+        """Return hidden communication / all communication, over all ranks; None if there was none."""
+        splits = self.splits()
+        hidden_s = sum(split.hidden_s for split in splits)
+        communication_s = hidden_s + sum(split.exposed_s for split in splits)
+        return hidden_s / communication_s if communication_s else None
+
+    def traffic(self) -> dict[str, Traffic]:
+        """Return the traffic of all links that carried anything, the busiest first."""
+        fabric = self.machine.fabric
+        links = fabric.links.traffic() | (fabric.host_route.traffic() if any(fabric.host_bytes) else {})
+        busiest = sorted(links, key=lambda name: -links[name].load_s)
+        return {name: links[name] for name in busiest if links[name].wire_bytes}
+
+
+def _device(machine: Machine, rank: int, pace: Pace, accelerator: type[StreamDevice]) -> Device:
+    protocol, compute = machine.fabric.protocol, machine.compute_of(rank)
+    if compute.streams:
+        share = protocol.device_share if isinstance(protocol, Nccl) else 0.0
+        device = accelerator(machine.engine, pace, compute.launch_s, share)
+        if gpu := getattr(compute, "gpu", None):
+            device.copy_bytes_per_s = gpu.pageable_bytes_per_s
+        return device
+    return HostDevice(machine.engine, pace, SharedCore.of(protocol, machine.num_ranks))

@@ -1,0 +1,267 @@
+"""Replays the blocks of a model: the modules in its `nn.Sequential`s and `nn.ModuleList`s.
+
+A block's `forward` is replaced by one node of autograd that plays the tapes of trial.py. Hooks on the block itself,
+such as FSDP's, still run, and so do those that follow the accumulation of a gradient. All blocks with one signature, on
+all ranks, share a recording.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+import torch
+from torch import nn
+from typing_extensions import override
+
+from hardware.simulated.prediction.replay import watchers
+from hardware.simulated.prediction.replay.kernel_ends import between_ends, comes_from_matmul, end_before
+from hardware.simulated.prediction.replay.player import Player
+from hardware.simulated.prediction.replay.signature import Signature, is_sharded, positions, positions_read
+from hardware.simulated.prediction.replay.tape import NotRepeatable, Tape
+from hardware.simulated.prediction.replay.tensors import Like
+from hardware.simulated.prediction.replay.trial import BlockPass, Release, Trial
+from harness.environment.torch_private import FakeTensor, tree_leaves, tree_map_only
+
+
+@dataclass
+class Library:
+    """The recordings that the ranks of a run share.
+
+    Attributes:
+        numbers: a number for each signature of a block.
+        passes: by that number and the arguments of a call, its recording, or why there is none.
+        by_position: the keys of calls that read the position of their block.
+        additions: the tapes that add a gradient to an earlier one.
+    """
+
+    numbers: dict[Hashable, int] = field(default_factory=dict)
+    passes: dict[Hashable, BlockPass | str] = field(default_factory=dict)
+    by_position: set[Hashable] = field(default_factory=set)
+    additions: dict[Hashable, Tape] = field(default_factory=dict)
+
+
+class Blocks:
+    """The blocks of one rank.
+
+    Args:
+        give_up: ends the run because replay has gone wrong, for the given reason.
+        replays: whether anything is replayed.
+
+    Attributes:
+        called: the blocks that the present forward pass has called; None outside of one.
+        may_replay: whether that pass allows replay.
+        modules: all modules that have been seen.
+        replayed: the number of calls that were replayed.
+    """
+
+    def __init__(self, player: Player, library: Library, give_up: Callable[[str], None], replays: bool) -> None:
+        self.player, self.library, self.give_up, self.replays = player, library, give_up, replays
+        self.called: set[Block] | None = None
+        self.may_replay, self.replayed = False, 0
+        self.modules: set[nn.Module] = set()
+        with torch._C._DisableTorchDispatch():
+            self.anchor = torch.empty(0, requires_grad=True)  # an input that needs a gradient, for every block
+
+    def find(self, root: nn.Module) -> None:
+        """Prepare the blocks of a module that is about to be called."""
+        if root not in self.modules:
+            self.modules.update(root.modules())
+            uses = Counter(id(each) for _, each in root.named_parameters(remove_duplicate=False))
+            for block in _blocks(root):
+                if all(uses[id(each)] == 1 for each in block.parameters()):
+                    block.forward = Block(self, block)
+
+    def accumulate(self, parameter: Any, like: Like, matmul_s: float | None) -> None:
+        """Do with a complete gradient what autograd's AccumulateGrad does."""
+        player, earlier, hooks = self.player, parameter.grad, parameter._post_accumulate_grad_hooks
+        if earlier is None:
+            gradient = comes_from_matmul(player.new(like), matmul_s)
+            is_dense = like.is_laid_out_as(parameter)
+            parameter.grad = gradient if is_dense else torch.empty_like(parameter).copy_(gradient)
+            del gradient
+        else:
+            if (key := (like, matmul_s, earlier.dtype, earlier.stride())) not in self.library.additions:
+                with player.device.recording(is_trial=True) as recording:
+                    earlier += comes_from_matmul(player.new(like), matmul_s)
+                    end_before()
+                self.library.additions[key] = recording.tape
+            player.play(self.library.additions[key])
+            torch.autograd.graph.increment_version(earlier)
+        for hook in [*hooks.values()] if hooks else ():
+            hook(parameter)
+        end_before()
+
+
+def _is_plain(parameter: Any) -> bool:
+    """Return whether a parameter is a leaf whose gradient no hook of others sees before it is accumulated."""
+    hooks = parameter._backward_hooks
+    return parameter.is_leaf and (not hooks or [*hooks.values()] == [end_before])
+
+
+def _blocks(module: nn.Module) -> Iterator[nn.Module]:
+    for child in module.children():
+        is_listed = isinstance(module, nn.Sequential | nn.ModuleList) and not isinstance(child, nn.ModuleList)
+        has_shards = any(is_sharded(each) for each in child.modules() if each is not child)
+        if is_listed and not has_shards and next(child.parameters(), None) is not None:
+            yield child
+        else:
+            yield from _blocks(child)
+
+
+class Block:
+    """Stands in for the `forward` of a block."""
+
+    def __init__(self, blocks: Blocks, module: nn.Module) -> None:
+        self.blocks, self._module, self.__wrapped__ = blocks, module, module.forward
+        self._slots = [(each._parameters, name) for each in module.modules() for name in each._parameters]
+        self._modules, self._positions = [*module.modules()], positions(module)
+        self._number: int | None = None
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        """Replay the forward pass if that is possible, else run it."""
+        blocks, forward = self.blocks, self.__wrapped__
+        is_free = blocks.player.device.engine.current.uncharged
+        if blocks.called is None or is_free or not args or torch._C._current_graph_task_id() != -1:
+            return forward(*args, **kwargs)
+        parameters = [each for owner, name in self._slots if (each := owner[name]) is not None and each.requires_grad]
+        end_before(args, [*kwargs.values()])
+        may_replay = blocks.replays and blocks.may_replay and not watchers.must_see_operators()
+        found = self._recorded(args, kwargs, parameters) if may_replay else ""
+        if isinstance(found, str):
+            return between_ends(partial(forward, *args, **kwargs), args[0], parameters)
+        if self in blocks.called and found.backward:
+            blocks.give_up("a block is called twice in a pass, so that autograd sums its gradients first")
+        blocks.called.add(self)
+        blocks.replayed += 1
+        if not found.output.requires_grad:
+            blocks.player.play(found.forward)
+            watchers.collect(output := blocks.player.new(found.output), 0)
+            return output
+        held = _Held(blocks, found, parameters, _inputs(args, kwargs))
+        return _Output.apply(_Replayed.apply(args[0], blocks.anchor, held), held)
+
+    def _recorded(self, args: tuple, kwargs: dict[str, Any], parameters: list[Any]) -> BlockPass | str:
+        library, position = self.blocks.library, self.blocks.player.position
+        if type(args[0]) is not FakeTensor or not all(map(_is_plain, parameters)):
+            return "its input or a parameter is of another kind"
+        try:
+            if self._number is None:
+                self._number = library.numbers.setdefault(self._signature(), len(library.numbers))
+            others = Signature(position).of((args[1:], kwargs))
+        except NotRepeatable as reason:
+            return library.passes.setdefault(str(reason), str(reason))
+        autocast = torch.is_autocast_enabled("cpu") and torch.get_autocast_dtype("cpu")
+        modes = (
+            torch.is_grad_enabled(),
+            autocast,
+            watchers.collected() is None,
+            *[each.training for each in self._modules],
+        )
+        key = self._number, Like.of(args[0]), others, modes, *[(each.shape, each.dtype) for each in parameters]
+        if key not in library.passes or (key in library.by_position and (key, self._positions) not in library.passes):
+            with positions_read(self._module) as readers:
+                found = self._trial(args, kwargs, parameters)
+            library.passes[key] = library.passes[key, self._positions] = found
+            library.by_position.update([key] * bool(readers))
+        return library.passes[(key, self._positions) if key in library.by_position else key]
+
+    def _signature(self) -> Hashable:
+        return Signature(self.blocks.player.position).of_forward(self._module, self.__wrapped__)
+
+    def _trial(self, args: tuple, kwargs: dict[str, Any], parameters: list[Any]) -> BlockPass | str:
+        inputs = _inputs(args, kwargs)
+        if any(each is args[0] or each.requires_grad for each in inputs[1:]):
+            return "several of its inputs need gradients"
+
+        def forward(*tensors: torch.Tensor) -> Any:
+            rest = iter(tensors)
+            own_args, own_kwargs = tree_map_only(FakeTensor, lambda _: next(rest), (args, kwargs))
+            return self.__wrapped__(*own_args, **own_kwargs)
+
+        try:
+            before = self._signature()
+            found = Trial(self.blocks.player).record(forward, [*map(Like.of, inputs)], parameters)
+            return found if self._signature() == before else "it changes its own attributes"
+        except NotRepeatable as reason:
+            return str(reason)
+
+
+def _inputs(args: tuple, kwargs: dict[str, Any]) -> list[Any]:
+    if len(args) == 1 and not kwargs:
+        return [*args]
+    return [each for each in tree_leaves((args, kwargs)) if isinstance(each, FakeTensor)]
+
+
+class _Held:
+    """Holds the memory that a replayed block keeps from its forward pass for its backward pass."""
+
+    def __init__(self, blocks: Blocks, found: BlockPass, parameters: list[Any], inputs: list[Any]) -> None:
+        self.blocks, self.found, self.parameters = blocks, found, parameters
+        self.storages: dict[Release, torch.UntypedStorage] = {
+            number: each.untyped_storage() for number, each in enumerate(inputs) if number in found.saves
+        }
+        self.stand_in: torch.UntypedStorage | None = None
+        self.saved_bytes = found.forward.net_bytes
+
+    def __del__(self) -> None:
+        """Free the activations of a pass that never went backward."""
+        if self.saved_bytes:
+            self.blocks.player.device.memory.play(Tape(net_bytes=-self.saved_bytes))
+
+
+class _Replayed(torch.autograd.Function):
+    """Plays the tapes of a block. It returns a placeholder, from which `_Output` makes the block's output."""
+
+    @staticmethod
+    @override
+    def forward(ctx: Any, inputs: torch.Tensor, _: torch.Tensor, held: _Held) -> torch.Tensor:
+        ctx.held = held
+        ctx.set_materialize_grads(False)
+        held.blocks.player.play(held.found.forward)
+        with torch._C._DisableTorchDispatch():
+            return torch.empty(0)
+
+    @staticmethod
+    @override
+    def backward(ctx: Any, _: None) -> tuple[torch.Tensor | None, None, None]:
+        held = ctx.held
+        blocks, found = held.blocks, held.found
+        if "gradient" not in held.storages:
+            blocks.give_up("a block gets no gradient, or goes backward twice")
+        held.saved_bytes = 0
+        for tape, handover in found.backward:
+            blocks.player.play(tape)
+            if isinstance(handover, tuple):
+                blocks.accumulate(held.parameters[handover[0]], *handover[1:])
+            elif handover is not None:
+                del held.storages[handover]
+        held.storages.clear()
+        return None if found.input_gradient is None else blocks.player.new(found.input_gradient), None, None
+
+
+class _Output(torch.autograd.Function):
+    """Takes the output's gradient from autograd, which would hold it until the whole block has gone backward."""
+
+    @staticmethod
+    @override
+    def forward(ctx: Any, _: torch.Tensor, held: _Held) -> torch.Tensor:
+        ctx.held = held
+        ctx.set_materialize_grads(False)
+        output = held.blocks.player.new(held.found.output)
+        held.stand_in = watchers.collect(output, held.found.collected_bytes)
+        if "output" in held.found.saves:
+            held.storages["output"] = output.untyped_storage()
+        return output
+
+    @staticmethod
+    @override
+    def backward(ctx: Any, gradient: torch.Tensor | None) -> tuple[None, None]:
+        held = ctx.held
+        if gradient is not None:
+            end_before(gradient)
+            if not held.found.gradient.is_laid_out_as(gradient):
+                held.blocks.give_up("the gradient of a block's output is not contiguous")
+            held.storages["gradient"] = gradient.untyped_storage()
+        return None, None

@@ -1,0 +1,161 @@
+"""Evaluates a stretch of a tape as one task of a stream, with the recurrence of devices/streams.py in one loop.
+
+Operators that follow each other are one interval of computing if the host has issued each of them before the device
+is ready for it. Collectives in a burst take the time that they take alone; links.py checks later that they were.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from itertools import groupby
+from typing import Any, NamedTuple
+
+from hardware.simulated.devices.streams import Stream
+from hardware.simulated.prediction.replay.links import Alone
+from hardware.simulated.prediction.replay.tape import Charge, Collective, Entry, Start, Wait
+from hardware.timeline import Exchanged
+
+
+class _Run(NamedTuple):
+    """Successive operators. Times of issue count from the host's time at the beginning of the burst.
+
+    Args:
+        ready_s: if the device is busy until then, it never waits for the host.
+        operators: when each is issued, and how long it runs.
+    """
+
+    ready_s: float
+    total_s: float
+    operators: list[tuple[float, float]]
+
+
+class _Exchange(NamedTuple):
+    """The call of a collective, or if `alone` is None the wait for it."""
+
+    issued_s: float
+    collective: Collective
+    alone: Alone | None
+
+
+class Burst:
+    """Operators and collectives on one stream.
+
+    Args:
+        launch_s: seconds in which the host issues a collective.
+        alone: returns what a collective takes alone.
+
+    Attributes:
+        host_s: the seconds in which the host issues all of it.
+        counts: how often it has each collective.
+        sent_bytes: their payload.
+    """
+
+    def __init__(self, entries: Sequence[Entry], launch_s: float, alone: Callable[[Collective], Alone | None]) -> None:
+        self.stream, self.host_s, self.sent_bytes = entries[0].stream, 0.0, 0
+        self.counts: Counter[Alone] = Counter()
+        self._steps: list[_Run | _Exchange] = []
+        self._sizes: dict[Collective, tuple[int, str]] = {}
+        for is_charge, group in groupby(entries, lambda entry: isinstance(entry, Charge)):
+            some = [*group]
+            self._steps += [self._run(some)] if is_charge else self._exchanges(some, launch_s, alone)
+
+    def _run(self, charges: list[Any]) -> _Run:
+        ready_s, total_s, operators = 0.0, 0.0, []
+        for _, launch_s, run_s in charges:
+            self.host_s += launch_s
+            if run_s:
+                ready_s, total_s = max(ready_s, self.host_s - total_s), total_s + run_s
+                operators.append((self.host_s, run_s))
+        return _Run(ready_s, total_s, operators)
+
+    def _exchanges(
+        self, entries: list[Any], launch_s: float, alone: Callable[[Collective], Alone | None]
+    ) -> Iterator[_Exchange]:
+        for entry in entries:
+            collective, found = entry.collective, None
+            if isinstance(entry, Start):
+                found = alone(collective)
+                assert found is not None
+                if collective not in self._sizes:
+                    self._sizes[collective] = collective.call.sent_bytes, str(collective.call)
+                self.host_s += launch_s
+                self.sent_bytes += self._sizes[collective][0]
+                self.counts[found] += 1
+            yield _Exchange(self.host_s, collective, found)
+
+    def evaluate(self, stream: Stream, host_s: float, numbers: Iterator[int]) -> None:
+        """Advance a stream by this burst, which the host began to issue at `host_s`.
+
+        Args:
+            numbers: the numbers of exchanges in a timeline.
+        """
+        device, computed = stream.device, stream.computing.add
+        account, ends_s, lane_s = device.account, dict[Collective, float](), 0.0
+        others = [each for each in device.kernels._streams if each is not stream]
+        device.kernels._streams[stream] = None  # so that the kernels of other streams find these
+        for step in self._steps:
+            if isinstance(step, _Run):
+                end_s = stream.end_s
+                is_alone = not others or all([each.end_s <= end_s for each in others])
+                if step.total_s and is_alone and end_s >= host_s + step.ready_s:
+                    stream.end_s = end_s + step.total_s
+                    computed(end_s, stream.end_s)
+                    continue
+                for issued_s, run_s in step.operators:
+                    begin_s = max(end_s, host_s + issued_s)
+                    delay_s = 0.0 if is_alone else device.kernels.delay_s(stream, begin_s, run_s)
+                    stream.end_s = end_s = begin_s + run_s + delay_s
+                    computed(begin_s, end_s)
+                continue
+            issued_s, collective, alone = step
+            now_s = max(stream.end_s, host_s + issued_s)
+            if alone is None:
+                stream.behind_s = max(stream.behind_s, end_s := ends_s[collective])
+                stream._make_up()
+                stream._waited(max(stream.end_s, now_s), end_s)
+                continue
+            begin_s = max(now_s, lane_s)
+            ends_s[collective] = lane_s = begin_s + alone.taken_s
+            account.communicating.add(begin_s, lane_s)
+            if device.share:
+                device.collectives.append((begin_s, lane_s))
+            if len(account.exchanges) < account.events_kept:
+                size_bytes, words = self._sizes[collective]
+                times = begin_s, begin_s, lane_s
+                account.exchanges.append(Exchanged(collective.kind, next(numbers), size_bytes, *times, words))
+
+
+def compiled(
+    entries: Sequence[Entry], launch_s: float, alone: Callable[[Collective], Alone | None] | None
+) -> list[Burst | Entry]:
+    """Return the entries with bursts in place of those that bursts can hold.
+
+    Args:
+        alone: returns what a collective takes alone; None if collectives stay entries.
+    """
+    kinds = (Charge, Start, Wait) if alone is not None and _are_alone(entries, alone) else (Charge,)
+    found: list[Burst | Entry] = []
+    for (fits, _), group in groupby(entries, lambda entry: (isinstance(entry, kinds), entry.stream)):
+        some = [*group]
+        found += [Burst(some, launch_s, alone or (lambda _: None))] if fits else some
+    return found
+
+
+def _computes(entry: Entry) -> bool:
+    return isinstance(entry, Charge) and entry.run_s > 0
+
+
+def _are_alone(entries: Sequence[Entry], alone: Callable[[Collective], Alone | None]) -> bool:
+    """Return whether one stream does all the work, with one group, and no event lies inside a collective."""
+    collectives = {entry.collective for entry in entries if isinstance(entry, Start)}
+    working = {entry.stream for entry in entries if isinstance(entry, Start | Wait) or _computes(entry)}
+    if len({each.group for each in collectives}) != 1 or len(working) > 1:
+        return False
+    pending: set[Collective] = set()
+    for entry in entries:
+        if isinstance(entry, Start):
+            pending.add(entry.collective)
+        elif isinstance(entry, Wait) and entry.collective in pending:
+            pending.remove(entry.collective)
+        elif isinstance(entry, Wait) or (pending and (not isinstance(entry, Charge) or entry.stream not in working)):
+            return False
+    return all(alone(each) is not None for each in collectives)

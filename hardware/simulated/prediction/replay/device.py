@@ -1,0 +1,245 @@
+"""An accelerator that can write the work that it is given onto a tape, and play tapes."""
+# mypy: disable-error-code="call-arg, override"
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import nn
+from typing_extensions import override
+
+from hardware.simulated.communication.exchange import Part
+from hardware.simulated.devices.device_memory import DeviceMemory
+from hardware.simulated.devices.pace import Pace
+from hardware.simulated.devices.streams import Stream, StreamDevice, Task
+from hardware.simulated.engine.activity import Signal
+from hardware.simulated.engine.engine import Engine
+from hardware.simulated.prediction.replay.tape import Charge, Collective, Follow, Record, Recording, Start, Tape, Wait
+from hardware.simulated.prediction.replay.tensors import storage_key
+
+
+class TapedMemory(DeviceMemory):
+    """Counts the memory of tapes too, for which there are no tensors.
+
+    Attributes:
+        kinds: the bytes of weights, gradients and the optimizer's state; see `sort`.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.recording: Recording | None = None
+        self.kinds: dict[str, int] = {}
+        self._sorted_in = -1  # the step in which they were found
+        self.steps = 0  # that have begun
+        self._kept: dict[int, int] = {}  # the sizes of the storages at the beginning of this step
+
+    def sort(self, modules: Iterable[nn.Module]) -> None:
+        """Find `kinds` at the end of a step's backward passes, when gradients are complete and activations gone."""
+        weights = [each for module in modules for each in module._parameters.values() if each is not None]
+        of_weights, of_gradients = _keys(weights), _keys(each.grad for each in weights if each.is_leaf)
+        state = sum(nbytes for key, nbytes in self._kept.items() if key not in of_weights and key not in of_gradients)
+        weights_bytes = sum(self._sizes.get(key, 0) for key in of_weights)
+        gradients_bytes = sum(self._sizes.get(key, 0) for key in of_gradients)
+        if any(each.is_leaf and each.requires_grad and each.grad is None for each in weights):  # FSDP has taken them
+            gradients_bytes = max(0, self.now_bytes - weights_bytes - state)
+        if self._sorted_in < self.steps or weights_bytes >= self.kinds["weights"]:  # before FSDP frees a stage
+            self.kinds = {"weights": weights_bytes, "gradients": gradients_bytes, "optimizer": state}
+        self._sorted_in = self.steps
+
+    @override
+    def begin(self) -> None:
+        super().begin()
+        self.steps, self._kept = self.steps + 1, dict(self._sizes)
+
+    @override
+    def step(self) -> None:
+        super().step()
+        self.steps, self._kept = self.steps + 1, dict(self._sizes)
+
+    def play(self, tape: Tape) -> None:
+        """Count what a tape allocates and frees."""
+        if self.recording is not None:
+            self.recording.tape.hold(tape.peak_bytes)
+            self.recording.tape.hold(tape.net_bytes - tape.peak_bytes)
+        self.peak_bytes = max(self.peak_bytes, self.now_bytes + tape.peak_bytes)
+        self.now_bytes += tape.net_bytes
+
+    @override
+    def _gone(self, key: int) -> None:
+        super()._gone(key)
+        self._kept.pop(key, None)  # a later storage may get its key
+
+    @override
+    def _change(self, key: int, nbytes: int) -> None:
+        before_bytes = self._sizes[key]
+        super()._change(key, nbytes)
+        if self.recording is not None:
+            self.recording.changed(key, before_bytes, self._sizes[key])
+
+
+def _keys(tensors: Iterable[Any]) -> set[int]:
+    return {storage_key(getattr(each, "_local_tensor", each)) for each in tensors if each is not None}
+
+
+class TapedStream(Stream):
+    """A stream whose events, and waits for them, go onto its device's tape."""
+
+    device: "TapedDevice"
+
+    @override
+    def mark(self) -> Signal:
+        if (recording := self.device.writing) is None:
+            return super().mark()
+        if recording.is_trial:
+            recording.spoil("it uses streams")
+        signal = super().mark()
+        recording.tape.entries.append(Record(self, recording.events.setdefault(signal, object())))
+        return signal
+
+    @override
+    def put(self, task: Signal | Task) -> None:
+        if (recording := self.device.writing) is not None and isinstance(task, Signal):
+            if task in recording.events:
+                recording.tape.entries.append(Follow(self, recording.events[task]))
+            else:
+                recording.spoil("it waits for earlier work")
+        super().put(task)
+
+
+class TapedDevice(StreamDevice):
+    """An accelerator with a recorder.
+
+    Attributes:
+        writing: the recording to which its calls go; None if there is none, or while it carries out one of them.
+    """
+
+    memory: TapedMemory
+
+    def __init__(self, engine: Engine, pace: Pace, launch_s: float, share: float = 0.0) -> None:
+        self.writing: Recording | None = None
+        super().__init__(engine, pace, launch_s, share)
+        self._default.__class__ = TapedStream
+        self.memory, self.engine, self.launch_s = TapedMemory(), engine, launch_s
+
+    @contextmanager
+    def recording(self, is_trial: bool = False) -> Iterator[Recording]:
+        """Record the work of a block. A trial leaves no trace on the clock, in the memory or in another recording."""
+        before, peak_bytes, known = self.writing, self.memory.peak_bytes, {*self.memory._sizes} if is_trial else set()
+        self.writing = self.memory.recording = recording = Recording(is_trial)
+        try:
+            yield recording
+            if recording.pending:
+                recording.spoil("it leaves a collective in flight")
+        finally:
+            self.writing = self.memory.recording = before
+            if is_trial:
+                self.memory.recording = None
+                for key in self.memory._sizes.keys() - known:  # what it has left behind
+                    self.memory._change(key, 0)
+                self.memory.recording = before
+                self.memory.peak_bytes = peak_bytes
+
+    @contextmanager
+    def unrecorded(self) -> Iterator[None]:
+        """Keep the calls of a block off the tape."""
+        before, self.writing = self.writing, None
+        try:
+            yield
+        finally:
+            self.writing = before
+
+    def start(self, collective: Collective, tensors: Sequence[torch.Tensor], call: Callable[[], Any]) -> dist.Work:
+        """Record a collective that fills `tensors`, and `call` it unless this is a trial."""
+        recording = self.writing
+        assert recording is not None
+        recording.tape.entries.append(Start(self._recorded_stream(), collective))
+        recording.pending.add(collective)
+        with self.unrecorded():
+            work = None if recording.is_trial else call()
+        return _RecordedWork(self, collective, tensors, work)
+
+    def wait(self, collective: Collective) -> None:
+        """Record that the current stream waits for a collective."""
+        if (recording := self.writing) is not None:
+            recording.tape.entries.append(Wait(self._recorded_stream(), collective))
+            recording.pending.discard(collective)
+
+    def spoil(self, why: str) -> None:
+        """Note that the present work, if it is recorded, cannot be replayed."""
+        if self.writing is not None:
+            self.writing.spoil(why)
+
+    def _recorded_stream(self) -> Stream | None:
+        return None if self.writing is not None and self.writing.is_trial else self.current_stream()
+
+    @override
+    def charge(self, launch_s: float, run_s: float) -> None:
+        if (recording := self.writing) is not None and not self._engine.current.uncharged:
+            recording.tape.entries.append(Charge(self._recorded_stream(), launch_s, run_s))
+            if recording.is_trial:
+                return
+        super().charge(launch_s, run_s)
+
+    @override
+    def new_stream(self, carries: bool = False) -> Stream:
+        stream = super().new_stream(carries)
+        if not carries:
+            stream.__class__ = TapedStream
+        return stream
+
+    @override
+    def issue_to(self, stream: Stream) -> None:
+        if self.writing is not None and self.writing.is_trial:
+            self.spoil("it uses streams")
+        super().issue_to(stream)
+
+    @override
+    def work(self, part: Part, *arguments: Any, **options: Any) -> dist.Work:
+        self.spoil("it sends or receives")  # `start` has taken collectives off the tape
+        return super().work(part, *arguments, **options)
+
+    @override
+    def block(self, signal: Signal) -> None:
+        self.spoil("the host waits for the device")
+        super().block(signal)
+
+    @override
+    def hold(self, part: Part, timeout_s: float) -> None:
+        self.spoil("it waits for earlier work")
+        super().hold(part, timeout_s)
+
+    @override
+    def passed(self, signal: Signal) -> bool:
+        self.spoil("it depends on the time")
+        return super().passed(signal)
+
+
+class _RecordedWork(dist.Work):
+    """A recorded collective. Like a real one, it keeps its tensors alive."""
+
+    def __init__(
+        self, device: TapedDevice, collective: Collective, tensors: Sequence[torch.Tensor], work: dist.Work | None
+    ) -> None:
+        super().__init__()
+        self._device, self._collective, self._tensors, self._work = device, collective, tensors, work
+        self._recording = device.writing
+
+    def wait(self, *timeout: Any, **options: Any) -> bool:
+        if self._device.writing is not self._recording:
+            return self._real("it waits for earlier work").wait(*timeout, **options)
+        self._device.wait(self._collective)
+        with self._device.unrecorded():
+            return self._work is None or self._work.wait(*timeout, **options)
+
+    def is_completed(self) -> bool:
+        return self._real("it depends on the time").is_completed()
+
+    def get_future(self) -> torch.futures.Future:
+        return self._real("it uses futures").get_future()
+
+    def _real(self, why: str) -> dist.Work:
+        self._device.spoil(why)
+        assert self._work is not None
+        return self._work

@@ -1,0 +1,155 @@
+"""Replays the passes over micro-batches that an algorithm has declared equal (harness/core/contract/repeats.py).
+
+The first pass of a step is run, since it gathers parameters and allocates gradients, and so is the last if it differs.
+The second is run and recorded once, and then played for all others. Passes that are run replay their blocks.
+"""
+
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+import torch
+from typing_extensions import override
+
+from hardware.simulated.prediction.replay.blocks import Blocks
+from hardware.simulated.prediction.replay.kernel_ends import end_before
+from hardware.simulated.prediction.replay.tape import Recording, Tape
+from hardware.simulated.prediction.replay.tensors import Like, storage_key
+from hardware.simulated.prediction.replay.trial import without_python_randomness
+from hardware.simulated.torch_backend.values import is_fake
+from harness.core.contract.repeats import MicroBatch, Repeats, Result, StagePasses
+
+
+class ReplayedPasses(Repeats):
+    """The passes of one rank.
+
+    Attributes:
+        in_pass: whether a declared pass is running.
+        replays_blocks: whether its blocks may be replayed.
+        replayed: the number of passes that were replayed.
+    """
+
+    def __init__(self, blocks: Blocks) -> None:
+        self.blocks, self.player = blocks, blocks.player
+        self.in_pass, self.replays_blocks, self.replayed = False, False, 0
+        self._done = 0, 0.0
+        self._tapes: dict[Hashable, Tape | str] = {}  # or why there is none
+
+    @property
+    def steps_done(self) -> float:
+        """The steps whose passes are over, with a fraction for the present one."""
+        return sum(self._done)
+
+    def advance(self, done_frac: float) -> None:
+        """Note that this fraction of the present step's passes is over."""
+        self._done = max(self._done, (self.player.device.memory.steps - 1, done_frac))
+
+    @override
+    def passes(self, micro_batches: Sequence[MicroBatch], owner: Hashable, last_differs: bool) -> Iterator[MicroBatch]:
+        for number, micro_batch in enumerate(micro_batches):
+            key = owner, len(micro_batch)
+            self.advance(number / len(micro_batches))
+            follows_its_like = number > 0 and len(micro_batch) == len(micro_batches[number - 1])
+            is_last = last_differs and number == len(micro_batches) - 1
+            is_usual = self.blocks.replays and follows_its_like and not is_last
+            end_before()
+            if is_usual and isinstance(tape := self._tapes.get(key), Tape):
+                self.player.play(tape, is_pass=True)
+                self.replayed += 1
+            elif is_usual and key not in self._tapes:
+                with self.recording() as recording, self.running():
+                    yield micro_batch
+                self._tapes[key] = recording.spoiled or (
+                    "it keeps tensors" if recording.tape.net_bytes else recording.tape
+                )
+            else:
+                with self.running():
+                    yield micro_batch
+        self.player.device.memory.sort(self.blocks.modules)
+
+    @override
+    def stage(self, num_micro_batches: int, splits_backward: bool) -> StagePasses:
+        return _ReplayedStage(self, num_micro_batches, splits_backward)
+
+    @contextmanager
+    def running(self, replays_blocks: bool = True) -> Iterator[None]:
+        """Mark a pass, or a part of one, that is run."""
+        self.in_pass, self.replays_blocks = True, replays_blocks
+        try:
+            yield
+            end_before()
+        finally:
+            self.in_pass = False
+
+    @contextmanager
+    def recording(self) -> Iterator[Recording]:
+        """Record a pass, or a part of one, while it is run."""
+        with self.player.device.recording() as recording, without_python_randomness(recording):
+            yield recording
+
+
+class _ReplayedStage(StagePasses):
+    """The passes of a pipeline stage. The parts of a replayed pass return tensors without a graph."""
+
+    def __init__(self, passes: ReplayedPasses, num_micro_batches: int, splits_backward: bool) -> None:
+        self._passes, self._count, self._splits_backward = passes, num_micro_batches, splits_backward
+        self._parts: dict[str, tuple[Tape, Any] | str] = {}  # a tape and its result, or why there is none
+        self._replayed: dict[int, bool] = {}
+
+    @override
+    def run(self, part: str, micro_batch: int, compute: Callable[[], Result]) -> Result:
+        result = self._run(part, micro_batch, compute)
+        if part not in ("forward", "loss") and micro_batch == self._count - 1:
+            self._passes.player.device.memory.sort(self._passes.blocks.modules)
+        return result
+
+    def _run(self, part: str, micro_batch: int, compute: Callable[[], Result]) -> Result:
+        passes, is_usual = self._passes, self._passes.blocks.replays and micro_batch > 0
+        end_before()
+        if part == "forward":
+            is_whole = "forward" in self._parts and not any(isinstance(each, str) for each in self._parts.values())
+            self._replayed[micro_batch] = is_usual and is_whole
+            passes.replayed += is_usual and is_whole
+        else:
+            passes.advance(micro_batch / self._count)
+        if self._replayed[micro_batch]:
+            return self._play(part)
+        with passes.running(not self._splits_backward):  # a split backward pass walks through the graph of the blocks
+            return self._record(part, compute) if is_usual and part not in self._parts else _written(compute)
+
+    def _record(self, part: str, compute: Callable[[], Result]) -> Result:
+        with self._passes.recording() as recording:
+            result = _written(compute)
+            described = _described(result, recording)
+        self._parts[part] = recording.spoiled or (recording.tape, described)
+        return result
+
+    def _play(self, part: str) -> Any:
+        found, player = self._parts.get(part, "it has not been recorded"), self._passes.player
+        if isinstance(found, str):
+            self._passes.blocks.give_up(f"the {part} part of a stage's pass cannot be replayed: {found}")
+        assert not isinstance(found, str)
+        player.play(found[0], is_pass=True)
+
+        def made(like: Any) -> Any:
+            if isinstance(like, Like):
+                return player.new(like).requires_grad_(like.requires_grad)
+            return None if like is None else tuple(map(made, like))
+
+        return made(found[1])
+
+
+def _written(compute: Callable[[], Result]) -> Result:
+    result = compute()
+    end_before(result)
+    return result
+
+
+def _described(result: Any, recording: Recording) -> Any:
+    """Return the descriptions of the tensors in a result, in tuples like its own; None for anything else."""
+    if isinstance(result, torch.Tensor):
+        if not (is_fake(result) and recording.hand_over(storage_key(result))):
+            recording.spoil("it returns a tensor that it has not made")
+            return None
+        return Like.of(result)
+    return tuple(_described(each, recording) for each in result) if isinstance(result, tuple) else None

@@ -1,0 +1,132 @@
+"""Plays tapes on the device of one rank, and records that rank's collectives."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from hardware.simulated.devices.streams import Stream
+from hardware.simulated.prediction.replay.bursts import Burst, compiled
+from hardware.simulated.prediction.replay.device import TapedDevice
+from hardware.simulated.prediction.replay.kernel_ends import end_before
+from hardware.simulated.prediction.replay.links import Alone, ReservedLinks
+from hardware.simulated.prediction.replay.tape import Charge, Collective, Entry, Record, Start, Tape, Wait
+from hardware.simulated.prediction.replay.tensors import Like
+from hardware.simulated.torch_backend import values
+from hardware.simulated.torch_backend.process_group import SimulatedGroup
+from hardware.simulated.torch_backend.torch_world import RankWorld
+
+
+class Player:
+    """The tapes of one rank.
+
+    Args:
+        reserves: whether collectives that are expected to have their links to themselves bypass the network's events.
+    """
+
+    def __init__(self, rank: int, world: RankWorld, reserves: bool) -> None:
+        self.device: TapedDevice = world.device
+        self._rank, self._world = rank, world
+        self._fabric: Any = world.fabric
+        self._reserves = reserves and isinstance(getattr(world.fabric, "links", None), ReservedLinks)
+        self._begun: dict[object, Any] = {}  # the last work of each collective, and the last signal of each event
+        self._alone_by_call: dict[tuple, Alone | None] = {}
+
+    def position(self, group: dist.ProcessGroup) -> int | None:
+        """Return the position of a group among those of this rank; None if torch does not list it."""
+        return next((number for number, each in enumerate(self._world.pg_map) if each is group), None)
+
+    def meet(self, meet: Callable[..., dist.Work], group: SimulatedGroup, *arguments: Any, **options: Any) -> dist.Work:
+        """Record a call of `SimulatedGroup._meet`, which is `meet`."""
+        call, _, kind, payload_bytes, *root = arguments
+        end_before(call.inputs, call.outputs)
+        position = self.position(group)
+        if options or position is None or not call.is_fake:
+            self.device.spoil(f"it calls {call}")
+            return meet(group, *arguments, **options)
+        tensors = {name: [Like.of(each).new() for each in getattr(call, name)] for name in ("matched", "inputs")}
+        kept = replace(call, **tensors, outputs=(), factor=None)
+        collective = Collective(position, kept, kind, payload_bytes, root[0] if root else 0)
+        return self.device.start(collective, call.outputs, partial(meet, group, *arguments))
+
+    def new(self, like: Like) -> torch.Tensor:
+        """Return a new tensor that the device's memory counts."""
+        self.device.memory.seen(tensor := like.new())
+        return tensor
+
+    def play(self, tape: Tape, is_pass: bool = False) -> None:
+        """Give the device the work of a tape.
+
+        Args:
+            is_pass: whether the tape has all that the rank does meanwhile, so that its collectives may be alone.
+        """
+        device = self.device
+        device.memory.play(tape)
+        if not tape.entries:
+            return
+        current, recording = device.current_stream(), device.writing
+        if recording is not None:
+            recording.tape.entries += [type(entry)(entry[0] or current, *entry[1:]) for entry in tape.entries]
+        device.writing = None
+        try:
+            self._issue(self._compiled(tape, is_pass and self._reserves), current)
+        finally:
+            device.issue_to(current)
+            device.writing = recording
+
+    def _compiled(self, tape: Tape, reserves: bool) -> list[Any]:
+        if not self.device.pace.is_even:
+            return tape.entries
+        if reserves not in tape.compiled:
+            tape.compiled[reserves] = compiled(tape.entries, self.device.launch_s, self._alone if reserves else None)
+        return tape.compiled[reserves]
+
+    def _issue(self, entries: list[Burst | Entry], current: Stream) -> None:
+        device, begun = self.device, self._begun
+        for entry in entries:
+            stream = entry.stream or current
+            if isinstance(entry, Burst):
+                self._burst(entry, stream)
+                continue
+            device.issue_to(stream)
+            if isinstance(entry, Charge):
+                device.charge(entry.launch_s, entry.run_s)
+            elif isinstance(entry, Start):
+                each = entry.collective
+                arguments = each.call, values.nothing, each.kind, each.payload_bytes, each.root
+                begun[each] = self._group(each)._meet(*arguments, dense=False)
+            elif isinstance(entry, Wait):
+                begun[entry.collective].wait()
+            elif isinstance(entry, Record):
+                begun[entry.event] = stream.mark()
+            else:
+                stream.put(begun[entry.event])
+
+    def _burst(self, burst: Burst, stream: Stream) -> None:
+        engine, fabric = self.device.engine, self._fabric
+        host_s = engine.current.now()
+        engine.current.charge(burst.host_s)
+        self.device.account.issuing.add(host_s, engine.current.local_s)
+        fabric.sent_bytes[self._rank] += burst.sent_bytes
+
+        def run(stream: Stream) -> None:
+            burst.evaluate(stream, host_s, fabric._numbers)
+            if burst.counts:
+                fabric.links.reserve(self._rank, burst.counts, engine.env.now, stream.end_s)
+
+        stream.put(run)
+
+    def _group(self, collective: Collective) -> Any:
+        return [*self._world.pg_map][collective.group]
+
+    def _alone(self, collective: Collective) -> Alone | None:
+        """Return what a collective takes alone; see `ReservedLinks.alone`."""
+        key = collective.group, collective.kind, collective.payload_bytes, collective.root
+        if key not in self._alone_by_call:
+            fabric, devices = self._fabric, self._group(collective)._channel._devices
+            plan = fabric._plan(fabric.protocol, *key[1:], None, devices)
+            self._alone_by_call[key] = fabric.links.alone(plan, devices) if len(devices) > 1 else None
+        return self._alone_by_call[key]

@@ -1,0 +1,150 @@
+"""Switches replay on for the ranks of one run.
+
+Replaced, for the threads of these ranks: `nn.Module.__call__`, which finds the blocks of a model, and
+`SimulatedGroup._meet`, through which all collectives go.
+"""
+
+import gc
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, NoReturn
+
+from torch import nn
+from torch.nn.parallel import DistributedDataParallel
+
+from hardware.simulated.costs.compute import Compute, Roofline
+from hardware.simulated.execution.run_state import Machine
+from hardware.simulated.prediction.replay.blocks import Blocks, Library
+from hardware.simulated.prediction.replay.links import ReservedLinks
+from hardware.simulated.prediction.replay.passes import ReplayedPasses
+from hardware.simulated.prediction.replay.player import Player
+from hardware.simulated.torch_backend.process_group import SimulatedGroup
+from hardware.simulated.torch_backend.replaced import replaced
+from hardware.simulated.torch_backend.torch_world import current_world
+from harness.core.contract.repeats import decided_by
+from harness.core.worker.program import Program
+
+
+def can_replay(compute: Compute) -> bool:
+    """Return whether a device is an accelerator on which a block costs the same wherever it is in a backward pass."""
+    return isinstance(compute, Roofline) and compute.streams and not (compute.backward_start_s or compute.warm_up_s)
+
+
+@contextmanager
+def _rare_full_collections() -> Iterator[None]:
+    """Spare the garbage collector its visits to all queued work: hosts issue whole steps ahead of their devices."""
+    before = gc.get_threshold()
+    gc.set_threshold(*before[:2], 1000)
+    try:
+        yield
+    finally:
+        gc.set_threshold(*before)
+
+
+class Replay:
+    """The replay of one run.
+
+    Args:
+        applies: whether tensors are fake, and `can_replay` holds.
+        replays: false runs all work, and only follows the passes.
+        reserves: see `Player`.
+
+    Attributes:
+        ranks: the passes of each simulated rank.
+        gave_up: why the run must be repeated without replay; "" if it need not.
+    """
+
+    def __init__(self, applies: bool, replays: bool, reserves: bool = True) -> None:
+        self.applies, self._replays, self._reserves = applies, replays, reserves
+        self._machine: Machine
+        self._libraries: dict[int, Library] = {}
+        self._thread = threading.local()
+        self.ranks: list[ReplayedPasses] = []
+        self.gave_up = ""
+
+    def more_careful(self, failure: BaseException | None) -> "Replay | None":
+        """Return the replay with which the run must be repeated, because an assumption was wrong; else None."""
+        if not self.applies or isinstance(failure, KeyboardInterrupt):
+            return None
+        if self.gave_up:
+            return Replay(True, False)
+        links = self._machine.fabric.links
+        return Replay(True, True, False) if isinstance(links, ReservedLinks) and not links.were_alone() else None
+
+    def samples_done(self, program: Program) -> int:
+        """Return the samples of the finished steps, and those of the present one in proportion to its passes."""
+        done = self._machine.counters["samples"]
+        if not self.ranks:
+            return done
+        step = program.algorithm.batch_size * program.preflight.batch_of(0, self._machine.num_ranks)[1]
+        steps = sum(each.steps_done for each in self.ranks) / len(self.ranks)
+        return min(program.budget_samples, max(done, int(step * steps)))
+
+    def metrics(self) -> dict[str, int]:
+        """Return what was replayed, by key of docs/metrics.md."""
+        return {
+            "sim/replayed_passes": sum(each.replayed for each in self.ranks),
+            "sim/replayed_blocks": sum(each.blocks.replayed for each in self.ranks),
+        }
+
+    @contextmanager
+    def installed(self, machine: Machine) -> Iterator[None]:
+        """Let the ranks of a machine replay until the context ends."""
+        self._machine = machine
+        if not self.applies:
+            yield
+            return
+        if isinstance(links := machine.fabric.links, ReservedLinks):
+            links.reserves = self._replays and self._reserves
+        call, meet, thread = nn.Module.__call__, SimulatedGroup._meet, self._thread
+
+        def is_outermost() -> bool:
+            passes = getattr(thread, "passes", None)
+            return passes is not None and passes.in_pass and passes.blocks.called is None
+
+        def outermost(module: nn.Module, /, *args: Any, **kwargs: Any) -> Any:
+            passes, blocks = thread.passes, thread.passes.blocks
+            blocks.find(module)
+            # The hooks of DDP's reducer hang on autograd's nodes, where a replayed block does not reach them.
+            blocks.called = set()
+            blocks.may_replay = passes.replays_blocks and not isinstance(module, DistributedDataParallel)
+            try:
+                return call(module, *args, **kwargs)
+            finally:
+                blocks.called = None
+
+        def is_recording() -> bool:
+            return hasattr(thread, "passes") and thread.passes.player.device.writing is not None
+
+        def recorded(group: SimulatedGroup, /, *args: Any, **kwargs: Any) -> Any:
+            return thread.passes.player.meet(meet, group, *args, **kwargs)
+
+        with (
+            replaced(nn.Module, {"__call__": outermost}, is_outermost),
+            replaced(SimulatedGroup, {"_meet": recorded}, is_recording),
+            _rare_full_collections(),
+        ):
+            yield
+
+    @contextmanager
+    def of_rank(self, rank: int) -> Iterator[None]:
+        """Let the calling thread's rank replay until the context ends. Equal devices share recordings."""
+        if not self.applies:
+            yield
+            return
+        library = self._libraries.setdefault(id(self._machine.compute_of(rank)), Library())
+        passes = ReplayedPasses(
+            Blocks(Player(rank, current_world(), self._reserves), library, self._give_up, self._replays)
+        )
+        self.ranks.append(passes)
+        self._thread.passes = passes
+        try:
+            with decided_by(passes):
+                yield
+        finally:
+            del self._thread.passes
+
+    def _give_up(self, why: str) -> NoReturn:
+        self.gave_up = why
+        self._machine.engine.fail(f"replay has given up: {why}")

@@ -1,0 +1,136 @@
+"""Tells which modules do the same work: those whose code, settings, hooks and tensors' shapes are equal."""
+
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import ExitStack, contextmanager
+from enum import Enum
+from functools import partial
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import nn
+
+from hardware.simulated.prediction.replay.tape import NotRepeatable
+from hardware.simulated.prediction.replay.tensors import Like
+from harness.environment.torch_private import FakeTensor
+
+POSITION = "layer_idx"  # the attribute in which the blocks of transformers differ, although few of them read it
+_PLAIN = (int, float, str, bytes, type(None), Enum, range, torch.dtype, torch.device, torch.memory_format)
+_CODE = (type, BuiltinFunctionType, ModuleType, torch._ops.OpOverload, torch._ops.OpOverloadPacket)
+_HOOKS = ("_forward_pre_hooks", "_forward_hooks", "_backward_pre_hooks", "_backward_hooks")
+_OF_EVERY_MODULE = {*vars(nn.Module())} - {"training", "_parameters", "_buffers", "_modules"}
+_MOST_OBJECTS = 2000  # a block that refers to more, as to a whole model or to FSDP's state, is not compared
+
+
+class Signature:
+    """Describes objects by their content.
+
+    Args:
+        position: returns the position of a process group among those of the rank.
+    """
+
+    def __init__(self, position: Callable[[dist.ProcessGroup], int | None]) -> None:
+        self._position = position
+        self._seen: dict[int, tuple[int, object]] = {}  # keeps objects alive, so that their ids stay theirs
+
+    def of_forward(self, module: nn.Module, forward: Callable[..., Any]) -> Hashable:
+        """Describe a module without its own hooks, which run outside of `forward`.
+
+        Raises:
+            NotRepeatable: if it refers to something whose content cannot be compared.
+        """
+        self._seen[id(module)] = 0, module
+        return self._module(module, {"forward"}), self.of(forward)
+
+    def of(self, thing: Any) -> Hashable:
+        """Describe an object; see `of_forward`."""
+        if isinstance(thing, _PLAIN):
+            return type(thing), thing
+        if isinstance(thing, _CODE):
+            return thing
+        if isinstance(thing, list | tuple):
+            return type(thing), *[self.of(each) for each in thing]
+        if isinstance(thing, dict):
+            return dict, *[(self.of(key), self.of(each)) for key, each in thing.items()]
+        if isinstance(thing, set | frozenset):
+            return frozenset([self.of(each) for each in thing])
+        if id(thing) in self._seen:
+            return "again", self._seen[id(thing)][0]
+        if len(self._seen) > _MOST_OBJECTS:
+            raise NotRepeatable("it refers to too many objects")
+        self._seen[id(thing)] = len(self._seen), thing
+        return self._object(thing)
+
+    def _object(self, thing: Any) -> Hashable:
+        if isinstance(thing, FakeTensor):
+            like = Like.of(thing)  # parameters may lie anywhere in one flat vector
+            return like._replace(offset=0, storage_bytes=0) if isinstance(thing, nn.Parameter) else like
+        if isinstance(thing, nn.Module):
+            return self._module(thing, set()), *[self.of([*getattr(thing, name).values()]) for name in _HOOKS]
+        if isinstance(thing, dist.ProcessGroup):
+            return dist.ProcessGroup, self._position(thing), thing.size()
+        if isinstance(thing, partial):
+            return self.of((thing.func, thing.args, thing.keywords))
+        if isinstance(thing, MethodType):
+            return self.of((thing.__func__, thing.__self__))
+        if isinstance(thing, FunctionType):
+            cells = [cell.cell_contents for cell in thing.__closure__ or () if not repr(cell).endswith("empty>")]
+            return thing.__code__, self.of((cells, thing.__defaults__, thing.__kwdefaults__))
+        if isinstance(thing, torch.Tensor) or type(thing).__module__.startswith("torch.distributed"):
+            raise NotRepeatable(f"it refers to a {type(thing).__name__}")
+        if hasattr(thing, "__dict__") and not hasattr(type(thing), "__slots__"):
+            return type(thing), self.of(vars(thing))
+        return _Same(thing)
+
+    def _module(self, module: nn.Module, left_out: set[str]) -> Hashable:
+        own = sorted(vars(module).keys() - _OF_EVERY_MODULE - left_out - {POSITION})
+        kind: Any = type(module)
+        if left_out and is_sharded(module):  # FSDP gives it a class of its own and state, which only its hooks use
+            kind, own = kind.__bases__[-1], [name for name in own if not name.startswith("__composable")]
+        children = [*module._modules.values()]  # the names of a Sequential's children are their positions
+        values = [children if name == "_modules" else vars(module)[name] for name in own]
+        return kind, *own, self.of(values)
+
+
+class _Same:
+    """An object that equals only itself."""
+
+    def __init__(self, thing: object) -> None:
+        self.thing = thing
+
+    def __hash__(self) -> int:
+        return id(self.thing)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Same) and other.thing is self.thing
+
+
+def is_sharded(module: nn.Module) -> bool:
+    """Return whether `fully_shard` has been applied to a module."""
+    return any(kind.__name__ == "FSDPModule" for kind in type(module).__mro__)  # importing it takes a second
+
+
+def positions(module: nn.Module) -> tuple:
+    """Return the values of `POSITION` in a module, which signatures leave out."""
+    return tuple(vars(each)[POSITION] for each in module.modules() if POSITION in vars(each))
+
+
+@contextmanager
+def positions_read(module: nn.Module) -> Iterator[list[nn.Module]]:
+    """Yield a list of the submodules whose `POSITION` is read in a block."""
+    readers: list[nn.Module] = []
+
+    def read(reader: nn.Module) -> Any:
+        readers.append(reader)
+        return vars(reader)[POSITION]
+
+    spy = property(read, lambda owner, value: vars(owner).update({POSITION: value}))
+    with ExitStack() as stack:
+        for kind in {type(each) for each in module.modules() if POSITION in vars(each)}:
+            if POSITION in vars(kind):
+                readers.append(module)
+            else:
+                setattr(kind, POSITION, spy)
+                stack.callback(delattr, kind, POSITION)
+        yield readers

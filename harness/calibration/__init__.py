@@ -1,0 +1,15 @@
+"""Measures this machine, so that the simulator can predict it: `twinclock calibrate`.
+
+everything.py      all constants that hardware=sim_here needs, in about three minutes
+rounds.py          one round of all measurements that are repeated, and the order of the fits
+memory.py          caches, sockets and locks, on two cores at a time, with the compiled loops of probes.py
+core.py            matmuls, memory and native kernels, on one core
+bandwidth.py       the bandwidth of caches, and of all cores together
+operators.py       the extra cost of single torch operators, from the calls of operator_calls.py
+steps.py           the cost of any operator, of a batch and of torch's libraries, from the loops of step_kinds.py
+messages.py        the cost of gloo's messages and collectives, from the loops of exchange_kinds.py
+waking.py          the time that workers need to start, to leave a barrier and to answer
+loops.py, twins.py run loops and other programs on this machine and on a simulated one
+fit.py             fits constants, so that a model predicts the measured times
+files.py           writes the constants; `harness/records/stored_calibration.py` reads them
+"""

@@ -1,0 +1,63 @@
+"""Measures how fast a core reads its caches, and how fast all cores together read memory."""
+
+import time
+from collections.abc import Iterator, Sequence
+from threading import Barrier
+
+import torch
+
+from harness.calibration import probes
+from harness.calibration.constant import Constant
+from harness.calibration.core import warm_s
+from harness.calibration.memory import cache_size
+
+LEVELS = {2: "second", 3: "third"}  # the names of cache levels
+AT_LEAST = 1 << 22  # elements to move for one measured time
+LARGE, PASSES = 1 << 25, 8  # elements of all cores together, and passes of each core over its own
+
+
+def constants(cpus: Sequence[int]) -> Iterator[Constant]:
+    """Measure `cached_bytes_per_s` and `host_bytes_per_s` once.
+
+    Args:
+        cpus: a hardware thread of each core.
+    """
+    for level, name in LEVELS.items():
+        if size := cache_size(cpus[0], level):
+            yield from _cached(cpus[0], size, name)
+    yield from _together(cpus)
+
+
+def _cached(cpu: int, size: int, name: str) -> Iterator[Constant]:
+    """Measure a cache of this size, half filled: a program keeps more in it than the operands of one operator."""
+    seconds: list[float] = []
+    length = size // 16  # float32, as many read as written
+    probes.on_cores([cpu], [lambda: seconds.extend((_negative_s(length), _negative_s(1)))])
+    moved_s = max(seconds[0] - seconds[1], 1e-9)
+    how = f"the negative of numbers in half the cache of the {name} level"
+    yield Constant(f"cached_bytes_per_s.{size}", 8 * length / moved_s, how)
+
+
+def _negative_s(length: int) -> float:
+    """Return the seconds to negate a tensor with this many elements."""
+    torch.set_num_threads(1)
+    numbers, times = torch.ones(length), min(1000, -(-AT_LEAST // length))
+    result = torch.empty_like(numbers)
+    return warm_s(lambda: [torch.neg(numbers, out=result) for _ in range(times)]) / times
+
+
+def _together(cpus: Sequence[int]) -> Iterator[Constant]:
+    """Measure all cores at once, each on its own tensor."""
+    length, barrier, rates = max(AT_LEAST, LARGE // len(cpus)), Barrier(len(cpus)), list[float]()
+
+    def body() -> None:
+        torch.set_num_threads(1)
+        numbers = torch.ones(length)
+        barrier.wait()
+        begin_s = time.perf_counter()
+        for _ in range(PASSES):
+            torch.neg(numbers, out=numbers)
+        rates.append(8 * length * PASSES / (time.perf_counter() - begin_s))
+
+    probes.on_cores(cpus, [body] * len(cpus))
+    yield Constant("host_bytes_per_s", sum(rates), f"{len(cpus)} cores at once, each on {length >> 20} M numbers")

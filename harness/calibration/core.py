@@ -1,0 +1,155 @@
+"""The constants of the simulator's `Roofline`, and what kernels add to `SharedMemory`, measured on one core.
+
+The kernel is the sparse logistic one, in float32, on rows with the shape of RCV1. The rows are larger than a core's own
+caches, and the model is smaller.
+"""
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache, partial
+
+import numpy as np
+import torch
+
+from hardware.simulated.shared_memory.core_cache import CoreCache
+from harness.calibration import probes
+from harness.calibration.constant import LOW, Constant, repeated
+from harness.kernels.access import Access, lock_words
+from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
+from harness.problems.synthetic import sparse_rows
+
+SAMPLES, FEATURES, NONZEROS = 200_000, 47_236, 75.0  # rows of 120 MB, a model of 189 KB
+FEWER = 40_000  # samples, for models that are larger than a cache
+CHUNK = 8192  # samples in a call, as in a usual run
+TRIALS, REPETITIONS = 3, 15
+SIDE = 1024  # rows and columns of the matrices whose product is timed
+LITTLE, LITTLES = 8, 2000  # elements of the smallest operator, and how many of them are timed
+LARGE = 1 << 25  # elements of the largest operator that is timed
+
+
+def constants(cpu: int) -> Iterator[Constant]:
+    """Measure all constants of one core, in a few seconds.
+
+    Yields:
+        the constants of Roofline, then those of SharedMemory.
+    """
+    yield from repeated(partial(peaks, cpu), TRIALS)
+    yield from repeated(kernels(cpu), REPETITIONS)
+
+
+def peaks(cpu: int) -> list[Constant]:
+    """Measure the speed of torch's largest and smallest operators on a CPU."""
+    return _on(cpu, _operators)
+
+
+def kernels(cpu: int) -> Callable[[], list[Constant]]:
+    """Make rows, and return a function that measures the cost of native kernels on them."""
+    return partial(_on, cpu, partial(_passes, *_cases()))
+
+
+def _on(cpu: int, measure: Callable[[], Iterator[Constant]]) -> list[Constant]:
+    found: list[Constant] = []
+    probes.on_cores([cpu], [lambda: found.extend(measure())])
+    return found
+
+
+def _operators() -> Iterator[Constant]:
+    """Measure the cost of torch's operators."""
+    threads = torch.get_num_threads()
+    torch.set_num_threads(1)
+    try:
+        for dtype in (torch.float32, torch.float64):
+            matrix = torch.randn(SIDE, SIDE, dtype=dtype)
+            name = str(dtype).removeprefix("torch.")
+            flops = 2 * SIDE**3 / warm_s(partial(torch.mm, matrix, matrix))
+            yield Constant(f"flops_per_s.{name}", flops, f"a matmul of size {SIDE} x {SIDE}")
+        large = torch.ones(LARGE)
+        moved = 2 * LARGE * 4 / warm_s(lambda: torch.neg(large, out=large))
+        yield Constant("memory_bytes_per_s", moved, f"the negative of {LARGE >> 20} M numbers, in place")
+        little = torch.ones(LITTLE)
+        each_s = warm_s(lambda: [torch.neg(little) for _ in range(LITTLES)]) / LITTLES
+        yield Constant("operator_overhead_s", each_s, f"the negative of {LITTLE} numbers")
+    finally:
+        torch.set_num_threads(threads)
+
+
+def _cases() -> tuple[SparseLinearKernel, dict[str, tuple[torch.Tensor, Access]]]:
+    """Return a kernel, and the orders and locks to time it with."""
+    rows, labels = sparse_rows(SAMPLES, FEATURES, NONZEROS, label_noise=0.05, seed=0)
+    kernel = SparseLinearKernel(rows.to(torch.float32), labels.float(), LOGISTIC)
+    spin = Access("global_spin", lock_words("global_spin", FEATURES))
+    random = torch.from_numpy(np.random.default_rng(0).permutation(SAMPLES).astype(np.int32))
+    cases = {"random": (random, Access()), "stored": (torch.arange(SAMPLES, dtype=torch.int32), Access())}
+    cases["locked"] = (random, spin)
+    return kernel, cases
+
+
+def _passes(kernel: SparseLinearKernel, cases: dict[str, tuple[torch.Tensor, Access]]) -> Iterator[Constant]:
+    """Time the kernel in all cases in turn."""
+    each_s = {case: _pass_s(kernel, order, access) for case, (order, access) in cases.items()}
+    nonzeros = len(kernel.rows.values)
+    how = f"sparse logistic, float32, {NONZEROS:g} nonzeros a row"
+    yield Constant("nonzero_s", each_s["random"] / nonzeros, f"{how}, random rows prefetched")
+    ratio = min(1.0, each_s["stored"] / each_s["random"])
+    yield Constant("sequential_rows", ratio, "rows visited as stored, against random ones")
+    lock_s = max(0.0, (each_s["locked"] - each_s["random"]) / SAMPLES)
+    yield Constant("lock_s", lock_s, "an update under an uncontended spin lock, less one without")
+
+
+def throughput_together(cpus: Sequence[int]) -> float:
+    """Return the work of two hardware threads of a core, relative to that of one of them alone."""
+    kernel, cases = _cases()
+    order, times = cases["random"][0], np.zeros((3, TRIALS + 1))
+    probes.on_cores(cpus[:1], [partial(_time_passes, kernel, order, times[0])])
+    probes.on_cores(cpus, [partial(_time_passes, kernel, order, each) for each in times[1:]])
+    alone_s, *together_s = np.quantile(times[:, 1:], LOW, axis=1)
+    return min(2.0, 2 * float(alone_s / max(together_s)))
+
+
+def forgotten_s(cpu: int, cache_bytes: int, line_bytes: int) -> float:
+    """Return the seconds by which a pass is longer for each line of the model that has left the core's own cache.
+
+    Args:
+        cache_bytes: the size of that cache. It holds one model, an eighth of its size, and half of another one.
+    """
+    order = torch.from_numpy(np.random.default_rng(0).permutation(FEWER).astype(np.int32))
+    seconds, misses = [], []
+    for num_features in (cache_bytes // 8 // 4, 2 * cache_bytes // 4):
+        kernel, times, cache = _uniform(FEWER, num_features), np.zeros(TRIALS + 1), CoreCache(cache_bytes, line_bytes)
+        probes.on_cores([cpu], [partial(_time_passes, kernel, order, times)])
+        seconds.append(float(np.quantile(times[1:], LOW)))
+        model = torch.zeros(num_features)
+        passes = [int(cache.misses(model, kernel, order).sum()) for _ in range(2)]
+        misses.append(passes[-1])
+    return (seconds[1] - seconds[0]) / (misses[1] - misses[0])
+
+
+@lru_cache(maxsize=2)
+def _uniform(num_samples: int, num_features: int) -> SparseLinearKernel:
+    """Return a kernel on rows whose features are all equally frequent."""
+    rows, labels = sparse_rows(num_samples, num_features, NONZEROS, label_noise=0.05, seed=0, popularity="uniform")
+    return SparseLinearKernel(rows.to(torch.float32), labels.float(), LOGISTIC)
+
+
+def _time_passes(kernel: SparseLinearKernel, order: torch.Tensor, times: np.ndarray) -> None:
+    """Write the seconds of passes over `order` to `times`."""
+    for turn in range(len(times)):
+        times[turn] = _pass_s(kernel, order, Access())
+
+
+def _pass_s(kernel: SparseLinearKernel, order: torch.Tensor, access: Access) -> float:
+    weights = torch.zeros(kernel.num_coordinates)
+    kernel.warm_up(weights, access)
+    chunks = order.split(CHUNK)
+    begin_s = time.perf_counter()
+    for chunk in chunks:
+        kernel(weights, chunk, 0.1, access)
+    return time.perf_counter() - begin_s
+
+
+def warm_s(call: Callable[[], object]) -> float:
+    """Return the seconds of a call that has been made before."""
+    call()
+    begin_s = time.perf_counter()
+    call()
+    return time.perf_counter() - begin_s

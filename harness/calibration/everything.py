@@ -1,0 +1,98 @@
+"""Measures everything that decides the time of a run on this machine, in about three minutes, and stores it."""
+
+import datetime
+import fcntl
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from hardware.real.machine import RealMachine
+from harness.calibration import files, memory, twins
+from harness.calibration.constant import Constant, warning
+from harness.calibration.rounds import Rounds
+from harness.records import stored_calibration
+from harness.terminal.progress import Progress
+
+SEATS = ("sockets", "cores_per_socket", "cores")
+LEAST_ROUNDS = 3
+MEASURING_S = 115.0  # no further round begins after this time
+FITTING_S = 30.0  # the approximate time of the fits
+
+
+class Calibration:
+    """A calibration in progress. It begins with the sizes of the machine, in some seconds.
+
+    Attributes:
+        rounds: measures all else, a round at a time.
+    """
+
+    def __init__(self) -> None:
+        machine = twins.real(None)
+        self._sizes = [*memory.layout(machine.topology), *seats(machine)]
+        self.rounds = Rounds(machine.topology, machine.workers_offered)
+
+    def write(self) -> list[Constant]:
+        """Fit the constants, write them to the file that `hardware=sim_here` reads, and return them."""
+        found = self.rounds.constants(self._sizes)
+        files.write_all(
+            stored_calibration.path(), f"{stored_calibration.processor()}, measured {datetime.date.today()}", found
+        )
+        return found
+
+
+def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda constant: None) -> list[Constant]:
+    """Measure everything, and write it to the file that `hardware=sim_here` reads.
+
+    Args:
+        progress: shows the progress.
+        show: called with each constant.
+
+    Raises:
+        UserError: if that file cannot be written or this system cannot be measured, before anything is measured.
+    """
+    memory.check_system()
+    files.check_folder(stored_calibration.path().parent, stored_calibration.VARIABLE)
+    begin_s = time.monotonic()
+    with progress.phase("calibrating this machine", 100, of="%", rate="") as update:
+        update(0)
+        calibration = Calibration()
+        while len(calibration.rounds.times) < LEAST_ROUNDS or time.monotonic() < begin_s + MEASURING_S:
+            update(min(99, int(100 * (time.monotonic() - begin_s) / (MEASURING_S + FITTING_S))))
+            calibration.rounds.measure()
+        found = calibration.write()
+        update(100)
+    for constant in found:
+        show(constant)
+    if notice := warning(found):
+        progress.say(notice)
+    return found
+
+
+def calibrate_once(progress: Progress) -> None:
+    """Calibrate this machine if that has not been done; wait if another process is doing it."""
+    if stored_calibration.path().is_file():
+        return
+    memory.check_system()
+    files.check_folder(stored_calibration.path().parent, stored_calibration.VARIABLE)
+    with _alone():
+        if not stored_calibration.path().is_file():
+            progress.say("note: the simulator calibrates this machine first, once, in about three minutes")
+            calibrate(progress)
+
+
+@contextmanager
+def _alone() -> Iterator[None]:
+    """Let only one process at a time into this block, since two that measure at once would disturb each other."""
+    with stored_calibration.path().with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def seats(machine: RealMachine) -> Iterator[Constant]:
+    """Yield the numbers of sockets, cores per socket and cores that workers use. Unequal sockets count as one."""
+    workers, sockets = machine.workers_offered, machine.topology.num_sockets
+    sockets = 1 if workers % sockets else sockets
+    how = f"for the {workers} workers of hardware=cpu"
+    yield from (
+        Constant(name, count, how) for name, count in zip(SEATS, (sockets, workers // sockets, workers), strict=True)
+    )

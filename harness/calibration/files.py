@@ -1,0 +1,182 @@
+"""Writes device files of this machine, with every constant and how it was measured."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from pathlib import Path
+
+from harness.calibration.constant import Constant
+from harness.errors import UserError
+from harness.records.stored_calibration import VARIABLE
+
+MEMORY = {  # fields of SharedMemory and their comments, in the order of the file; empty if `Constant.how` is enough
+    "sockets": "",
+    "cores_per_socket": "",
+    "line_bytes": "bytes of a cache line",
+    "cache_bytes": "bytes of a core's own cache",
+    "shared_cache_bytes": "bytes of the cache that the cores of a socket share",
+    "same_socket_s": "s to fetch a line from the cache of another core of the socket",
+    "cross_socket_s": "s to fetch a line from a cache of another socket",
+    "shared_cache_s": "s to fetch a line from the cache that the cores of a socket share",
+    "local_memory_s": "s to fetch a line from the memory of the core's own socket",
+    "remote_memory_s": "s to fetch a line from another socket's memory",
+    "outstanding_misses": "cache misses that a core has in flight at once",
+    "outstanding_clashes": "concurrent misses on lines that another core took between a read and its write",
+    "outstanding_atomics": "the same for atomic operations",
+    "migrates": "whether a read of a line that another core wrote also gives the right to write it",
+    "atomic_s": "s of an atomic operation on a line in the core's own cache",
+    "lock_s": "s that an uncontended lock adds to an update",
+    "spin_s": "s for which a worker polls a spin lock without pause",
+    "yield_s": "s between its polls after that",
+    "wake_s": "s to wake a thread that sleeps on a mutex",
+    "sleep_s": "s from then until the woken thread runs",
+    "doze_s": "s from finding a mutex held until the thread sleeps",
+    "futex_s": "s of a system call for a mutex on which no thread sleeps yet",
+    "local_bytes_per_s": "bytes/s that a core reads from its own socket's memory",
+    "remote_bytes_per_s": "bytes/s that a core reads from another socket's memory",
+    "sequential_rows": "cost of a nonzero when rows are read sequentially, relative to random order",
+    "threads_per_core": "hardware threads of a core",
+    "siblings_throughput": "throughput of a core with two busy hardware threads, relative to one",
+}
+CORE = {  # fields of Roofline
+    "memory_bytes_per_s": "bytes/s",
+    "operator_overhead_s": "s of one eager torch operator",
+    "nonzero_s": "s per nonzero of the sparse kernel",
+}
+MACHINE = {  # fields of Simulated itself
+    "cores": "",
+    "start_s": "s until a worker begins once the clock has started",
+    "meeting_s": "s from the arrival of the last worker at a barrier until all continue",
+}
+UNITS = {  # comments on all constants that `hardware=sim_here` needs
+    **MEMORY,
+    **CORE,
+    **MACHINE,
+    "backward_overhead_s": "s that an operator of a backward pass takes beyond operator_overhead_s",
+    "batch_overhead_s": "s that a batch takes on top of its operators",
+    "backward_start_s": "s that a backward pass takes on top of its operators",
+    "warm_up_s": "s that a worker's first backward pass takes beyond later ones",
+    "view_s": "s to make a view of a tensor",
+    "phase_s": "s that a phase of FSDP and the like takes on top of its operators",
+    "host_bytes_per_s": "bytes/s of all cores together",
+    "latency_s": "s from worker to worker",
+    "bandwidth_bytes_per_s": "bytes/s of a worker, in each direction",
+    "call_s": "s in which a rank's core begins a collective, a send or a receive",
+    "skew": "fraction of its compute time for which a rank waits at the next collective, as cores differ in speed",
+    "after_computing_s": "extra s of a collective or send/recv on a rank that has computed since its last one",
+    "slice_s": "time slice: longest time in s that a worker's background activity waits for the core",
+    "core_share": "fraction of a collective's time for which it needs the cores of its ranks",
+    "message_share": "the same of a message's time",
+}
+
+
+def write(folder: Path, name: str, machine: str, found: Sequence[Constant]) -> list[Path]:
+    """Write hardware/memory/<name>.yaml and hardware/compute/<name>.yaml into a folder for --config-dir.
+
+    Args:
+        machine: the name of the machine, and the date, for a comment.
+
+    Raises:
+        UserError: if the files cannot be written.
+    """
+    known = {constant.name: constant for constant in found}
+    memory = [
+        f"# Sockets, caches and locks of {machine}",
+        "_target_: hardware.simulated.shared_memory.memory.SharedMemory",
+        *(_line(known[field], unit) for field, unit in MEMORY.items()),
+        "pin_policy: spread  # workers round robin over the sockets; fill: all cores of one socket before the next's; "
+        "siblings: both hardware threads of one core before the next",
+        "memory_policy: interleave  # default NUMA policy of tensors: first_touch, interleave or bind:<socket>",
+    ]
+    flops = {dtype: known[f"flops_per_s.{dtype}"] for dtype in ("float32", "float64")}
+    as_float32 = Constant("", flops["float32"].value, "assumed: as float32")
+    core = [
+        f"# One core of {machine}",
+        "_target_: hardware.simulated.costs.compute.Roofline",
+        "jitter: none  # random factor of every charge: none, exponential or lognormal(<sigma>), of mean 1",
+        "streams: false  # a CPU, which computes or waits",
+        "flops_per_s:  # by dtype, flop/s",
+        *(f"  {_line(as_float32, 'flop/s', dtype)}" for dtype in ("float16", "bfloat16")),
+        *(f"  {_line(constant, 'flop/s', dtype)}" for dtype, constant in flops.items()),
+        *(_line(known[field], unit) for field, unit in CORE.items()),
+        "matmul_precision: null  # a name above, at whose rate all matmuls run, whatever their dtype",
+        "kernel_latency_s: 0.0  # s; a CPU has no device to start a kernel on",
+        "backward_overhead_s: 0.0  # s; none beyond operator_overhead_s",
+        "attention_efficiency: 1.0  # assumed: as matmuls",
+    ]
+    groups = {"memory": memory, "compute": core}
+    return [_put(folder / "hardware" / group / f"{name}.yaml", lines) for group, lines in groups.items()]
+
+
+def write_all(path: Path, machine: str, found: Sequence[Constant]) -> None:
+    """Write the constants of a machine, by group, as `harness.records.stored_calibration` reads them.
+
+    Args:
+        machine: the name of the machine, and the date, for a comment.
+
+    Raises:
+        UserError: if the file cannot be written; an earlier one is then unchanged.
+    """
+    groups: dict[str, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
+    for constant in found:
+        group, _, name = full_name(constant.name).partition(".")
+        parent, _, key = name.rpartition(".")
+        groups[group][parent].append(_line(constant, UNITS.get(name, ""), key))
+    lines = [f"# Everything that decides how long a run takes on {machine}"]
+    for group, parents in groups.items():
+        lines.append(f"{group}:")
+        for parent, rows in parents.items():
+            lines += [f"  {parent}:"] * bool(parent)
+            lines += [f"{'    ' if parent else '  '}{row}" for row in rows]
+    partial = _put(path.with_suffix(".partial"), lines, VARIABLE)
+    partial.replace(path)
+
+
+def full_name(name: str) -> str:
+    """Return the name of a constant with its group.
+
+    >>> full_name("lock_s"), full_name("flops_per_s.float32"), full_name("network.latency_s")
+    ('memory.lock_s', 'compute.flops_per_s.float32', 'network.latency_s')
+    """
+    if name.startswith(("network.", "protocol.")):
+        return name
+    if name in MACHINE:
+        return f"machine.{name}"
+    return f"{'memory' if name in MEMORY else 'compute'}.{name}"
+
+
+def check_folder(folder: Path, field: str = "--output") -> None:
+    """Refuse a folder that cannot be written to.
+
+    Args:
+        field: the option that names the folder.
+
+    Raises:
+        UserError: naming both.
+    """
+    _put(folder / ".probe", [], field).unlink()
+
+
+def _line(constant: Constant, unit: str, name: str = "") -> str:
+    comment = f"{unit}; {constant.how}" if unit else constant.how
+    return f"{name or constant.name}: {_text(constant.value)}  # {comment}{_mark(constant)}"
+
+
+def _mark(constant: Constant) -> str:
+    """Return the spread of a constant's repetitions, and the error of its fit, in words."""
+    spread = "" if constant.spread is None else f"; half of the repetitions within {100 * constant.spread:.0f} %"
+    return spread + ("" if constant.misfit is None else f"; usually off by {100 * constant.misfit:.0f} %")
+
+
+def _text(value: float | bool) -> str:
+    if isinstance(value, bool):
+        return str(value).lower()
+    return str(value) if isinstance(value, int) else f"{value:.3e}"
+
+
+def _put(path: Path, lines: Sequence[str], field: str = "--output") -> Path:
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text("\n".join(lines) + "\n")
+    except OSError as error:
+        raise UserError(f"{field} {path}: cannot be written ({error.strerror}): name another folder") from None
+    return path

@@ -1,0 +1,122 @@
+"""Fits the constants of a model to measured times.
+
+The model is any function from constants to the seconds of some cases: a formula, or the simulated twins of runs. No
+constant is negative, and errors are relative, so that a case of microseconds counts as much as one of seconds: the fit
+minimises the sum of (log predicted - log measured)^2.
+"""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+from scipy.optimize import least_squares
+
+from harness.calibration.constant import Constant, middle_half
+
+Seconds = Mapping[str, float]  # by case
+Model = Callable[[Mapping[str, float]], Seconds]  # predicts the cases' seconds from constants by name
+Usual = Callable[[np.ndarray], np.ndarray]  # from times of shape (rounds, cases) to one time for each case
+
+STALLED = 2.0  # a round's time is capped at this multiple of the case's median
+NUDGE = 0.1  # finite-difference step of a constant, relative to a usual value
+NOTHING = 1e-3  # a constant below this fraction of its usual value counts as 0
+
+
+@dataclass(frozen=True)
+class Fit:
+    """The result of a fit.
+
+    Args:
+        constants: the fitted values, by name.
+        spreads: the spread of each constant over the rounds of measurements, as in `Constant.spread`.
+        errors: predicted / measured - 1, by case.
+    """
+
+    constants: dict[str, float]
+    spreads: dict[str, float | None]
+    errors: dict[str, float]
+
+    @property
+    def usual_error(self) -> float:
+        """The median of the absolute errors."""
+        return float(np.median(np.abs([*self.errors.values()])))
+
+    @property
+    def worst(self) -> str:
+        """The case with the largest error."""
+        return max(self.errors, key=lambda case: abs(np.log1p(self.errors[case])))
+
+    def described(self) -> Iterator[Constant]:
+        """Yield the constants, each with the quality of the fit."""
+        cases = f"{len(self.errors)} case{'s' * (len(self.errors) > 1)}"
+        how = f"fitted to {cases}, at worst {self.errors[self.worst]:+.0%} ({self.worst})"
+        for name, value in self.constants.items():
+            yield Constant(name, value, how, self.spreads[name], self.usual_error)
+
+
+def means(measured: np.ndarray) -> np.ndarray:
+    """Return the mean time of each case: a run lasts through a machine's slow moments as well as its quick ones."""
+    return np.minimum(measured, STALLED * np.median(measured, axis=0)).mean(axis=0)
+
+
+def fit(
+    rounds: Sequence[Seconds],
+    model: Model,
+    start: Mapping[str, float],
+    most: Mapping[str, float] | None = None,
+    usual: Usual = means,
+) -> Fit:
+    """Find the constants with which the model predicts the usual times of some rounds of measurements.
+
+    Args:
+        rounds: seconds > 0 of the model's cases, and perhaps of others, measured several times over.
+        start: a usual value of every constant, > 0.
+        most: the upper limits of some constants.
+    """
+    names, cases, scale = [*start], [*model(start)], np.array([*start.values()])
+    measured = np.array([[each[case] for case in cases] for each in rounds])  # (rounds, cases)
+    limits = np.array([(most or {}).get(name, np.inf) for name in names]) / scale
+
+    def constants(at: np.ndarray) -> dict[str, float]:
+        return dict(zip(names, (at * scale).tolist(), strict=True))
+
+    def errors(at: np.ndarray, wanted: np.ndarray) -> np.ndarray:
+        predicted = model(constants(at))
+        return np.log(np.maximum([predicted[case] for case in cases], np.finfo(float).tiny)) - wanted
+
+    found, *of_rounds = (
+        least_squares(errors, np.ones(len(names)), bounds=(0.0, limits), args=(wanted,))
+        for wanted in np.log([usual(measured), *measured])
+    )
+    apart = map(middle_half, np.transpose([each.x for each in of_rounds]))
+    spreads = {
+        name: half / float(at) if at > NOTHING else None for name, half, at in zip(names, apart, found.x, strict=True)
+    }
+    return Fit(
+        constants(np.where(found.x > NOTHING, found.x, 0.0)),
+        spreads,
+        dict(zip(cases, np.expm1(found.fun).tolist(), strict=True)),
+    )
+
+
+def linear(model: Model, around: Mapping[str, float], usual: Mapping[str, float]) -> Model:
+    """Return a model that is linear in its constants, and equals the given one near some values of them.
+
+    It asks the given model only once for each constant, which a fit would do many times over.
+
+    Args:
+        usual: a usual value of each constant, > 0. Slopes are taken towards it, so that no limit is passed.
+    """
+    here_s, slopes = model(around), {}
+    for name, value in around.items():
+        change = NUDGE * usual[name] * (1 if value <= usual[name] else -1)
+        there_s = model({**around, name: value + change})
+        slopes[name] = {case: (there_s[case] - here_s[case]) / change for case in here_s}
+
+    def summed(constants: Mapping[str, float]) -> Seconds:
+        return {
+            case: seconds + sum((constants[name] - around[name]) * slopes[name][case] for name in around)
+            for case, seconds in here_s.items()
+        }
+
+    return summed

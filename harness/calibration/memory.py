@@ -1,0 +1,388 @@
+"""The constants of the simulator's `SharedMemory`, measured on this machine, two cores at a time.
+
+Each is measured under the conditions that the simulator assumes: if it lets misses overlap, the constant comes from
+misses that overlap in the same way. None is fitted to an algorithm.
+
+Two cores in step, each of whose updates reads k random lines out of n and then writes them, touch q = 1 - (1 - 1/n)^k
+of the lines in an update, d = n q / k lines for every one they ask for. By the simulator's rules a line read was last
+touched by the other core with probability 1 / (2 - q), a *miss*, and taken by it before it is written with probability
+q, a *clash*. So for each line that is asked for, updates of shared lines take longer than updates of a core's own lines
+by d / (2 - q) misses and d q clashes: two equations at two n (`HOT` and `WARM`) give the cost of both. The cost of a
+clash for an atomic addition comes from a third n in between (`MIXED`), since misses there cost the same.
+"""
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from itertools import combinations
+from pathlib import Path
+
+import numpy as np
+import torch
+
+from hardware.real.cores.placement import allocate
+from hardware.real.cores.topology import Topology
+from hardware.simulated.shared_memory.memory import THREADS
+from harness.calibration import core, probes
+from harness.calibration.constant import LOW, Constant, repeated
+from harness.environment.system import may_pin, require_linux
+from harness.errors import UserError
+from harness.kernels.access import lock_words, open_mutex
+from harness.kernels.native import SPINS
+
+TOUCHED = 64  # lines that an update reads, then writes
+HOT, MIXED, WARM = (
+    64,
+    512,
+    4096,
+)  # lines that two cores share, from always to seldom contended; a core's cache holds them
+UPDATES = 128  # in a round
+ROUNDS = 60
+IN_A_ROW = 6  # rounds of one case before the next case, a divisor of ROUNDS; the first fills the caches
+LEAST_S = 1e-10  # the cost of a line that is too cheap to measure; less than a clock cycle
+REPETITIONS = 7  # repetitions of every measurement except that of main memory
+MEMORY_BYTES = 1 << 30  # more than a core's own caches
+HELD_NS, TURNS = 200, 200_000  # a permanently contended mutex, held about as long as by updates
+LONG_NS, QUICK = 700, 3  # releasing it takes longer if it wakes a thread; quick: below 3 medians
+DOZE_NS, DOZE_ROUNDS = 1_000, 240  # the longest time to hold a mutex while the other core falls asleep on it
+MOST_CLAIMS = 16  # the most invalidations that a core is assumed to overlap; faster writes need none
+MOST_MISSES = 24  # the most cache misses that a core is assumed to overlap
+NUMBERS_PER_LINE = 16  # float32
+ONE_CORE = "not measured, since there is one core"
+Pair = tuple[int, int]  # CPUs
+_SYSFS = Path("/sys/devices/system/cpu")
+
+
+def constants(topology: Topology) -> Iterator[Constant]:
+    """Measure all constants of caches, memory and locks, in a few seconds.
+
+    Raises:
+        UserError: on a machine with one core, or one that cannot be measured.
+    """
+    pairs(topology)
+    yield from layout(topology)
+    yield from repeated(partial(between_cores, topology), REPETITIONS)
+    yield from repeated(partial(mutexes, topology), REPETITIONS)
+
+
+def check_system() -> None:
+    """Refuse a system on which threads cannot be bound to the cores that they are to measure."""
+    instead = "use hardware=sim_cpu, or name the calibration of another machine in TWINCLOCK_CALIBRATION"
+    require_linux("calibrating this machine", instead)
+    if not may_pin():
+        raise UserError(f"calibrating this machine needs sched_setaffinity, which this system denies: {instead}")
+
+
+def layout(topology: Topology) -> Iterator[Constant]:
+    """Yield the constants that are measured only once: sockets, cores, sizes of caches, and main memory."""
+    check_system()
+    near, far = pairs(topology) if topology.num_cores > 1 else (topology.cores[0].cpus, None)
+    here, there = topology.cores[0].node, topology.cores[-1].node
+    cores = -(-topology.num_cores // topology.num_sockets)
+    yield Constant("sockets", topology.num_sockets, "NUMA nodes")
+    yield Constant("cores_per_socket", cores, "physical cores that this process may use")
+    yield Constant("line_bytes", _word(near[0], 0, "coherency_line_size"), "reported by the kernel")
+    cache_bytes = _word(near[0], 2, "size")
+    yield Constant("cache_bytes", cache_bytes, "second level, the last of a core's own, reported by the kernel")
+    yield Constant("shared_cache_bytes", cache_size(near[0], 3), "third level, reported by the kernel")
+    yield from _siblings(topology)
+    local_s, local_bytes_per_s = from_memory(near[0], here)
+    yield Constant("local_memory_s", local_s, f"pointers followed through {MEMORY_BYTES >> 20} MiB")
+    yield Constant("local_bytes_per_s", local_bytes_per_s, "a sum over as much memory")
+    remote_s, remote_bytes_per_s = from_memory(near[0], there) if far else (local_s, local_bytes_per_s)
+    across = "the same, in another socket's memory" if far else "as local, since there is one socket"
+    yield Constant("remote_memory_s", max(remote_s, local_s), across)
+    yield Constant("remote_bytes_per_s", min(remote_bytes_per_s, local_bytes_per_s), across)
+
+
+def _siblings(topology: Topology) -> Iterator[Constant]:
+    """Measure the throughput of two hardware threads of a core."""
+    pair = next((core.cpus[:THREADS] for core in topology.cores if len(core.cpus) >= THREADS), None)
+    yield Constant("threads_per_core", 1 if pair is None else THREADS, "reported by the kernel")
+    throughput = 1.0 if pair is None else core.throughput_together(pair)
+    how = "cores have one hardware thread" if pair is None else "the kernel on two threads of a core, and on one"
+    yield Constant("siblings_throughput", throughput, how)
+
+
+def between_cores(topology: Topology) -> Iterator[Constant]:
+    """Measure once the constants that take milliseconds: caches, atomic operations and spin locks."""
+    if topology.num_cores == 1:
+        yield from (Constant(f"{where}_socket_s", 0.0, ONE_CORE) for where in ("same", "cross"))
+        yield from (Constant(f"outstanding_{kind}", 1.0, ONE_CORE) for kind in ("misses", "clashes", "atomics"))
+        yield Constant("migrates", False, ONE_CORE)
+        yield from _within_core(topology.cores[0].cpus[0], overlap=1.0)
+        return
+    near, far = pairs(topology)
+    transfer_s, write_s = transfer(near)
+    yield Constant("same_socket_s", transfer_s, "pointers followed through lines that another core has written")
+    across = "the same, across sockets" if far else "as same_socket_s, since there is one socket"
+    yield Constant("cross_socket_s", transfer(far)[0] if far else transfer_s, across)
+    miss_s, clash_s, atomic_clash_s = contention(near)
+    overlap = float(np.clip(transfer_s / miss_s, 1, MOST_MISSES))
+    yield Constant("outstanding_misses", overlap, f"{_ns(miss_s)} per cache miss, in updates of {WARM} shared lines")
+    yield Constant(
+        "outstanding_clashes",
+        max(1.0, transfer_s / clash_s),
+        f"{_ns(clash_s)} per line lost, in updates of {HOT} shared lines",
+    )
+    yield Constant(
+        "outstanding_atomics",
+        max(1.0, transfer_s / atomic_clash_s),
+        f"{_ns(atomic_clash_s)} per line lost, in atomic updates of {MIXED} shared lines",
+    )
+    migrates = bool(write_s < max(miss_s / 2, transfer_s / MOST_CLAIMS))
+    yield Constant("migrates", migrates, f"{_ns(write_s)} to write a line just read from another core's cache")
+    yield from _within_core(near[0], overlap)
+
+
+def _within_core(cpu: int, overlap: float) -> Iterator[Constant]:
+    """Measure the constants that need no second core, given how many cache misses overlap."""
+    beyond_s = core.forgotten_s(cpu, _word(cpu, 2, "size"), _word(cpu, 0, "coherency_line_size"))
+    how = f"{_ns(beyond_s)} per miss of the kernel, on a model twice as large as the core's own cache"
+    yield Constant("shared_cache_s", max(0.0, beyond_s) * overlap, how)
+
+    yield Constant("atomic_s", atomic(cpu), "additions to the core's own lines, atomic less plain")
+    spin_s, yield_s = spin(cpu)
+    yield Constant("spin_s", spin_s, f"{SPINS} polls of a waiting worker")
+    yield Constant("yield_s", yield_s, "one of the following polls, with sched_yield")
+
+
+def mutexes(topology: Topology) -> Iterator[Constant]:
+    """Measure the constants of mutexes once."""
+    if topology.num_cores == 1:
+        yield from (Constant(name, 0.0, ONE_CORE) for name in ("wake_s", "sleep_s", "doze_s", "futex_s"))
+        return
+    wake_s, sleep_s, doze_s, futex_s = mutex(pairs(topology)[0])
+    yield Constant("wake_s", wake_s, "to release a contended mutex on which a core sleeps")
+    yield Constant("sleep_s", sleep_s, "from then until that core tries again")
+    yield Constant("doze_s", doze_s, "after which a core that waits for a mutex had to be woken")
+    yield Constant("futex_s", futex_s, "to release it before that, or to try again")
+
+
+def pairs(topology: Topology) -> tuple[Pair, Pair | None]:
+    """Return two cores of one socket, if possible, and two cores of different sockets, if there are several.
+
+    Raises:
+        UserError: if there are no two cores.
+    """
+    found: dict[bool, Pair] = {}
+    for one, other in combinations(topology.cores, 2):
+        if one.cpus != other.cpus:
+            found.setdefault(one.node != other.node, (one.cpus[0], other.cpus[0]))
+    if not found:
+        raise UserError("calibrating memory needs two cores, and this process may use one: give it more")
+    return found.get(False) or found[True], found.get(True)
+
+
+def transfer(cpus: Pair) -> tuple[float, float]:
+    """Return the seconds to read one line from another core's cache, and to write it then, when writes overlap."""
+    memory, tour = probes.ring(256)
+    flag, last, times = np.zeros(1, np.int64), np.zeros(1, np.int64), np.zeros((ROUNDS, 2))
+    bodies = [
+        lambda: probes.dirty(flag, memory, tour, ROUNDS),
+        lambda: probes.dirty_ns(flag, memory, tour, ROUNDS, times, last),
+    ]
+    probes.on_cores(cpus, bodies)
+    reads_ns, writes_ns = np.quantile(times, LOW, axis=0)
+    return 1e-9 * reads_ns, 1e-9 * writes_ns
+
+
+def contention(cpus: Pair) -> tuple[float, float, float]:
+    """Return the seconds of a miss, of a clash, and of a clash of an atomic addition, each as part of an update.
+
+    None is less than `LEAST_S`: two virtual CPUs may be threads of one core, for which shared lines cost nothing.
+    """
+    sizes = ((HOT, False), (WARM, False), (MIXED, True))
+    seconds = interleaved(cpus, [(lines, shared, atomic) for lines, atomic in sizes for shared in (True, False)])
+    stalls_s = seconds[0::2] - seconds[1::2]
+    miss_s, clash_s = np.linalg.solve([_misses_and_clashes(lines) for lines in (HOT, WARM)], stalls_s[:2])
+    misses, clashes = _misses_and_clashes(MIXED)
+    atomic_clash_s = (stalls_s[2] - misses * miss_s) / clashes
+    miss, clash, atomic_clash = (max(LEAST_S, float(np.median(each))) for each in (miss_s, clash_s, atomic_clash_s))
+    return miss, clash, atomic_clash
+
+
+def _misses_and_clashes(lines: int) -> tuple[float, float]:
+    """Return misses and clashes per requested line, for two cores in step that share this many lines."""
+    touched = 1 - (1 - 1 / lines) ** TOUCHED
+    distinct = lines * touched / TOUCHED
+    return distinct / (2 - touched), distinct * touched
+
+
+def stall(cpus: Pair, lines: int, atomic: bool) -> float:
+    """Return the extra seconds per line if two cores update the same lines instead of their own."""
+    shared_s, own_s = interleaved(cpus, [(lines, shared, atomic) for shared in (True, False)])
+    return float(np.median(shared_s - own_s))
+
+
+def together(cpus: Pair, lines: int, shared: bool, atomic: bool) -> float:
+    """Return the seconds per line of updates by two cores at once, on the same lines or each on its own."""
+    return float(np.median(interleaved(cpus, [(lines, shared, atomic)])))
+
+
+def interleaved(cpus: Pair, cases: Sequence[tuple[int, bool, bool]]) -> np.ndarray:
+    """Time updates by two cores at once, in passes over several cases, without a pause.
+
+    A hypervisor moves a virtual CPU that has been idle, which can make a shared line ten times as expensive. So only
+    the times of one pass, which takes milliseconds, can be subtracted from each other.
+
+    Args:
+        cases: the number of lines, whether the cores share them, and whether additions are atomic.
+
+    Returns:
+        the seconds per line, shape (cases, passes).
+    """
+    sizes, shared, atomic = (np.array(column) for column in zip(*cases, strict=True))
+    models = np.zeros((len(cases), 2, sizes.max() * NUMBERS_PER_LINE), np.float32)
+    shape = (len(cases), ROUNDS // IN_A_ROW, IN_A_ROW)
+    flags, times = np.zeros((*shape[:2], 1), np.int64), np.zeros((2, *shape, 2))
+    bodies = []
+    for index in range(2):
+        coordinates = np.stack([_coordinates(lines, index) for lines in sizes]).reshape(*shape, -1)
+        mine = np.where(shared, 0, index)
+        bodies.append(partial(probes.interleaved_ns, flags, models, mine, coordinates, TOUCHED, atomic, times[index]))
+    probes.on_cores(cpus, bodies)
+    rounds_ns = times[..., 1].max(axis=0) - times[..., 0].min(axis=0)
+    return 1e-9 * np.quantile(rounds_ns, LOW, axis=2) / (UPDATES * TOUCHED)
+
+
+def atomic(cpu: int) -> float:
+    """Return the extra seconds of an atomic addition to the core's own lines."""
+    model, times = np.zeros(WARM * NUMBERS_PER_LINE, np.float32), np.zeros((2, ROUNDS))
+    coordinates = _coordinates(WARM, 0)
+    for atomically in (False, True):
+        body = partial(probes.additions_ns, model, coordinates, atomically, times[int(atomically)])
+        probes.on_cores([cpu], [body])
+    plain_ns, atomic_ns = np.quantile(times, LOW, axis=1)
+    return 1e-9 * max(0.0, float(atomic_ns - plain_ns))
+
+
+def spin(cpu: int) -> tuple[float, float]:
+    """Return how long a worker polls a spin lock without pause, and the time between later polls, in seconds."""
+    words, times = lock_words("global_spin", 0).numpy(), np.zeros((ROUNDS, 2))
+
+    def body() -> None:
+        for turn in range(ROUNDS):
+            times[turn] = SPINS * probes.polls_ns(words, 0, SPINS), probes.polls_ns(words, SPINS, SPINS)
+
+    probes.on_cores([cpu], [body])
+    spin_ns, yield_ns = np.quantile(times, LOW, axis=0)
+    return 1e-9 * float(spin_ns), 1e-9 * float(yield_ns)
+
+
+def mutex(cpus: Pair) -> tuple[float, float, float, float]:
+    """Measure the cost of a mutex that another core has found held.
+
+    The time to wake a core depends on how it sleeps, and that on how long it usually sleeps. So two cores contend for
+    the mutex as they do in kernels. A woken core finds the mutex held again, and has to be woken again: if there are
+    only quick turns of one core between two such times, the second is `sleep_s` after the first.
+
+    Returns:
+        seconds to wake a sleeping core; from then until it has the mutex; from finding it held until it sleeps; and the
+        seconds of a system call before that.
+    """
+    wake_ns, sleep_ns = woken(*contended(cpus))
+    gone, had = handed_over(cpus, np.linspace(0, DOZE_NS, DOZE_ROUNDS, dtype=np.int64))
+    waited_ns, left_ns = gone[:, 0] - had[:, 0], gone[:, 1] - gone[:, 0]
+    asked, asleep = waited_ns > 0, left_ns > LONG_NS
+    if not (asked & ~asleep).any():
+        raise UserError("a core that found a mutex held slept at once, which cannot be: measure when nothing else runs")
+    doze_ns = float(np.quantile(waited_ns[asked], 1 - asleep[asked].mean()))  # as many are below as were not asleep
+    awake = asked & ~asleep
+    futex_ns = float(np.median([left_ns[awake], (had[:, 1] - had[:, 0])[awake]]))
+    return 1e-9 * wake_ns, 1e-9 * sleep_ns, 1e-9 * doze_ns, 1e-9 * futex_ns
+
+
+def woken(owner: np.ndarray, times: np.ndarray) -> tuple[float, float]:
+    """Return the time to wake the other core, and until it runs, in ns, from the turns of two contending cores.
+
+    Args:
+        owner: the core of each turn, in the order of turns, shape (turns,).
+        times: when it had the mutex, began to release it and had released it, in ns, shape (turns, 3).
+
+    Raises:
+        UserError: if none of them slept.
+    """
+    left_ns = times[:, 2] - times[:, 1]
+    quick_ns = np.median(left_ns)  # turns that wake no core
+    long = np.flatnonzero(left_ns > LONG_NS)
+    quick = left_ns < QUICK * quick_ns
+    same = np.r_[True, owner[1:] == owner[:-1]]
+    broken = np.cumsum(~same | ~(quick | (left_ns > LONG_NS)))  # by a turn of the other core, or by an unclear one
+    again = broken[long[1:]] == broken[long[:-1]]
+    if not again.any():
+        raise UserError("no core slept on a mutex that two wanted all the time: measure when nothing else runs")
+    slept_ns = times[long[1:], 1] - times[long[:-1], 2]
+    return float(left_ns[long].mean()), float(slept_ns[again].mean())
+
+
+def contended(cpus: Pair) -> tuple[np.ndarray, np.ndarray]:
+    """Return the turns of two cores that want a mutex all the time, while both do; see `woken`."""
+    words = lock_words("global_mutex", 0)
+    open_mutex(words)
+    flag, times = np.zeros(1, np.int64), np.zeros((2, TURNS, 3))
+    bodies = [partial(probes.contend_for_mutex_ns, flag, words.numpy(), HELD_NS, mine) for mine in times]
+    probes.on_cores(cpus, bodies)
+    owner, turns = np.repeat((0, 1), TURNS), times.reshape(-1, 3)
+    order = np.argsort(turns[:, 0])
+    order = order[turns[order, 0] < times[:, -1, 0].min()]
+    return owner[order], turns[order]
+
+
+def handed_over(cpus: Pair, held_ns: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Measure rounds in which one core holds a mutex for a while, and another one asks for it meanwhile.
+
+    Returns:
+        when the one began to release it and had done so, and when the other asked for it and had it, in ns, shape
+        (rounds, 2) each.
+    """
+    words = lock_words("global_mutex", 0)
+    open_mutex(words)
+    rounds = len(held_ns)
+    flag, gone, had = np.zeros(1, np.int64), np.zeros((rounds, 2)), np.zeros((rounds, 2))
+    bodies = [
+        lambda: probes.hold_mutex_ns(flag, words.numpy(), rounds, held_ns, gone),
+        lambda: probes.take_mutex_ns(flag, words.numpy(), rounds, had),
+    ]
+    probes.on_cores(cpus, bodies)
+    return gone, had
+
+
+def from_memory(cpu: int, node: int) -> tuple[float, float]:
+    """Return the seconds per line that a core reads one by one from a node's memory, and its bytes per second."""
+    count = MEMORY_BYTES // 8
+    tensor, _ = allocate((count,), torch.int64, f"bind:{node}", [node])
+    memory, times, kept = tensor.numpy(), np.zeros(2), np.zeros(1, np.int64)
+    probes.lay_ring(memory)
+
+    def body() -> None:
+        times[:] = probes.chase_ns(memory, 1 << 17, kept), probes.stream_ns(memory, kept)
+
+    probes.on_cores([cpu], [body])
+    return 1e-9 * times[0], 8e9 / times[1]
+
+
+def _coordinates(lines: int, seed: int) -> np.ndarray:
+    """Return the coordinates of updates, int32, shape (ROUNDS, UPDATES * TOUCHED): the first one of random lines."""
+    random = np.random.default_rng(seed)
+    return (random.integers(0, lines, (ROUNDS, UPDATES * TOUCHED)) * NUMBERS_PER_LINE).astype(np.int32)
+
+
+def cache_size(cpu: int, level: int) -> int:
+    """Return the bytes of the first cache of a CPU from a level on; 0 if there is none."""
+    return _word(cpu, level, "size", 0)
+
+
+def _word(cpu: int, level: int, name: str, missing: int | None = None) -> int:
+    """Return what the kernel reports about a cache of this level, or of any level for 0."""
+    for folder in sorted((_SYSFS / f"cpu{cpu}" / "cache").glob("index*")):
+        kind, own = (folder / "type").read_text().strip(), int((folder / "level").read_text())
+        if kind != "Instruction" and own >= level and (folder / name).exists():
+            text = (folder / name).read_text().strip()
+            return int(text.rstrip("K")) * (1024 if text.endswith("K") else 1)
+    if missing is not None:
+        return missing
+    raise UserError(f"the kernel does not report the caches of CPU {cpu} ({_SYSFS}): measure on another machine")
+
+
+def _ns(seconds: float) -> str:
+    return f"{1e9 * seconds:.2g} ns"

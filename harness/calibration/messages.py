@@ -1,0 +1,113 @@
+"""Measures gloo's messages and collectives between workers of this machine, by size and number of workers.
+
+They are timed as runs use them: one after the other, between steps of a small model, and overlapped with such steps.
+Messages and all-reduces give the constants that all exchanges have in common. Each other kind of collective then gets a
+setup of its own.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+
+from hardware.simulated.machine import Simulated
+from harness.calibration import exchange_kinds, loops, step_kinds, steps, twins
+from harness.calibration.constant import Constant
+from harness.calibration.fit import NOTHING, Fit, Seconds
+
+SIZES_BYTES = (8192, 131_072, 1_048_576)
+MANY_STEPS = 6  # steps between two collectives, in the case that measures how far workers drift apart
+MOST_WORKERS = 8  # a fit simulates them often, so that more would take minutes
+COMMON = ("swap", "push", "ask", "ask_server", "swap_beside", "all_reduce", "all_reduce_beside")
+OTHERS = ("all_gather", "reduce_scatter", "broadcast", "reduce", "barrier")
+STEP, BYTE = "step_s", "byte_s"  # constants of the fit alone, in which times are linear
+BANDWIDTH = "network.bandwidth_bytes_per_s"
+SHARES = {"protocol.core_share": 0.5, "protocol.message_share": 0.5}
+GUESS = {STEP: 3e-4, BYTE: 3e-10, "network.latency_s": 2e-5, "protocol.call_s": 2e-5, "protocol.skew": 0.05}
+GUESS |= {"protocol.after_computing_s": 5e-5, **SHARES}
+
+
+def crews(num_cores: int) -> list[int]:
+    """Return the numbers of workers to measure: two, and a pair for every two cores, up to `MOST_WORKERS`."""
+    return sorted({2, max(2, min(num_cores // 2 * 2, MOST_WORKERS))})
+
+
+def cases(
+    num_workers: int, kinds: Sequence[str] = COMMON + OTHERS, stepping: loops.Loop | None = None
+) -> dict[str, loops.Loop]:
+    """Return the loops of some kinds of `Exchanges`, by name.
+
+    Args:
+        stepping: the steps between exchanges; None for those of a small model.
+    """
+    stepping = stepping or _small_steps()
+    found = step_cases(num_workers, stepping) if "swap" in kinds else {}
+    for kind in kinds:
+        for size_bytes, num_steps in _variants(kind, num_workers):
+            name = f"{kind} of {size_bytes:,} bytes among {num_workers} with {num_steps} step{'s' * (num_steps != 1)}"
+            turn = getattr(exchange_kinds.Exchanges, kind)
+            found[name] = partial(exchange_kinds.loop, turn, size_bytes, num_steps, stepping)
+    return found
+
+
+def step_cases(num_workers: int, stepping: loops.Loop | None = None) -> dict[str, loops.Loop]:
+    """Return those of `cases` that only take steps."""
+    return {f"steps among {num_workers}, {number}": stepping or _small_steps() for number in range(3)}
+
+
+def _small_steps() -> loops.Loop:
+    return partial(step_kinds.loop, step_kinds.whole, twins.small_network(1, steps.UNITS))
+
+
+def _variants(kind: str, num_workers: int) -> list[tuple[int, int]]:
+    """Return the sizes of a kind of exchange that are measured, each with the number of steps for an exchange."""
+    small, large = SIZES_BYTES[0], SIZES_BYTES[-1]
+    if kind == "barrier":
+        return [(small, 1)]
+    if num_workers > 2:
+        return [(small, 1), (large, 1)] if kind in ("swap", "all_reduce", *OTHERS) else []
+    alone = [] if kind.endswith("beside") else [(small, 0)]
+    seldom = [(small, MANY_STEPS // 2), (small, MANY_STEPS)] if kind == "all_reduce" else []
+    return [*alone, *((size, 1) for size in SIZES_BYTES), *seldom]
+
+
+def fitted(rounds: Sequence[Seconds], crews: Sequence[int], cores: int | None = None) -> Iterator[Constant]:
+    """Find the constants with which simulated exchanges take as long as some rounds of real ones."""
+
+    def fit(kinds: Sequence[str], guess: Mapping[str, float], known: Mapping[str, float]) -> Fit:
+        def simulated(costs: Mapping[str, float]) -> Seconds:
+            machines = {crew: replace(_twin(crew, {**known, **costs}), cores=cores) for crew in crews}
+            found = (loops.seconds(twin, cases(crew, kinds, _batches)) for crew, twin in machines.items())
+            return {case: seconds for each in found for case, seconds in each.items()}
+
+        return loops.fitted(rounds, simulated, guess, most=dict.fromkeys(SHARES, 1.0))
+
+    common = fit(COMMON, GUESS | _own("all_reduce"), {})
+    for each in common.described():
+        if each.name != STEP:
+            yield replace(each, name=BANDWIDTH, value=_rate(each.value)) if each.name == BYTE else each
+    for kind in OTHERS:
+        yield from fit([kind], _own(kind), common.constants).described()
+
+
+def _own(kind: str) -> dict[str, float]:
+    """Return a guess of the constants that a kind of collective has for itself."""
+    return {f"protocol.own_setup_s.{kind}": 5e-5} | (
+        {} if kind == "barrier" else {f"protocol.own_byte_s.{kind}": 1e-10}
+    )
+
+
+def _twin(num_workers: int, costs: Mapping[str, float]) -> Simulated:
+    """Return a machine on which a batch takes as long as a real step, so that a fit need not compute any."""
+    own = dict(costs)
+    own |= {BANDWIDTH: _rate(own.pop(BYTE)), "seconds_per_sample": own.pop(STEP) / loops.BATCH}
+    return twins.changed(twins.simulated(num_workers, twins.FREE), own)
+
+
+def _rate(byte_s: float) -> float:
+    """Return bytes per second, also if a fit to disturbed times has found that bytes take no time."""
+    return 1 / max(byte_s, NOTHING * GUESS[BYTE])
+
+
+def _batches(bench: loops.Bench) -> loops.Turn:
+    """Prepare a loop that only takes batches. Reading the clock pays for each."""
+    return partial(bench.take, lambda batch: bench.worker.clock.now())

@@ -1,0 +1,163 @@
+"""Records the operators of typical layers and of arithmetic on flat models, and times them in their order.
+
+An operator that is repeated alone finds its code and data in the caches, which it does not in a pass through a model.
+"""
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, ClassVar
+
+import numpy as np
+import torch
+from torch import nn
+from torch.nn.functional import cross_entropy, scaled_dot_product_attention
+from typing_extensions import override
+
+from algorithms.base import Algorithm, Baseline
+from hardware.simulated.costs.compute import Roofline
+from hardware.simulated.torch_backend.operators import ALIAS, ALLOCATE, Operators
+from harness.calibration import twins
+from harness.core.worker import Worker
+from harness.problems.base import Problem
+
+DENSE = ((8, 24), (24, 96), (24, 384), (384, 48), (256, 256))  # samples and features
+IMAGES = ((4, 4, 6), (24, 12, 6), (16, 12, 16), (8, 48, 16))  # samples, channels, and pixels of a side
+# samples, positions, and features of a head
+SEQUENCES = ((2, 8, 8), (12, 24, 12), (8, 48, 6), (6, 16, 64), (4, 96, 16), (2, 128, 48))
+SLICES = ((2, 6, 6), (512, 6, 3), (512, 3, 6), (64, 12, 24), (16, 6, 384))  # shapes
+VECTORS = (512, 16_384, 262_144)  # numbers
+HEADS = 4
+UNTIMED, TIMED = 2, 4  # repetitions of a pass in a round
+
+
+@dataclass(frozen=True)
+class Call:
+    """A recorded call of an operator."""
+
+    operator: Any
+    inputs: tuple
+    options: dict[str, Any]
+    output: Any
+
+    @property
+    def name(self) -> str:
+        """The operator's name in torch, as `Roofline` uses it."""
+        return self.operator.overloadpacket.__name__
+
+    def timed(self) -> float:
+        """Repeat the call, and return its seconds."""
+        begin_s = time.perf_counter()
+        self.operator(*self.inputs, **self.options)
+        return time.perf_counter() - begin_s
+
+    def seconds(self, compute: Roofline) -> float:
+        """Return the seconds that the model predicts for it, without its launch."""
+        return compute.operator_s(self.operator, self.inputs, self.options, self.output)
+
+
+Pass = dict[str, Call]  # calls in their order, each by a name of its own
+
+
+class _Recorder(Operators):
+    """Records the operators of a block, except those that neither move nor compute anything."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.calls: list[Call] = []
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        output = func(*args, **(kwargs or {}))
+        call = Call(func, args, kwargs or {}, output)
+        if func.namespace == "aten" and not func.is_view and func not in ALIAS and call.name not in ALLOCATE:
+            self.calls.append(call)
+        return output
+
+
+def recorded() -> list[Pass]:
+    """Return the operators of all passes."""
+    passes = []
+    for number, run in enumerate(_runs()):
+        with _Recorder() as noting:
+            run()
+        passes.append({f"{call.name} {number}.{place}": call for place, call in enumerate(noting.calls)})
+    return passes
+
+
+@dataclass(frozen=True)
+class Repeating(Algorithm):
+    """Records the passes, and measures each of their calls."""
+
+    synchronous: ClassVar[bool] = True
+    compared_with: ClassVar[Baseline] = "nothing"
+
+    @override
+    def train(self, worker: Worker, problem: Problem) -> None:
+        for calls in recorded():
+            with torch.no_grad():
+                timed = [[call.timed() for call in calls.values()] for _ in range(UNTIMED + TIMED)][UNTIMED:]
+            for case, mean_s in zip(calls, np.mean(timed, axis=0).tolist(), strict=True):
+                worker.measure(f"{case} on {worker.rank}", mean_s)
+
+
+def seconds(passes: Sequence[Pass]) -> dict[str, float]:
+    """Return the mean seconds of each call, on the slower of two workers that compute at the same time."""
+    found = twins.measured(twins.real(2), Repeating(1.0, 1), twins.small_network(0, 1))
+    workers = [{case: found[f"{case} on {rank}_mean"] for calls in passes for case in calls} for rank in range(2)]
+    return max(workers, key=lambda times: sum(times.values()))
+
+
+def _runs() -> Iterator[Callable[[], None]]:
+    for layer, inputs in _layers():
+        yield partial(_pass, layer, inputs, torch.arange(len(inputs)), torch.zeros(len(inputs), dtype=torch.int64))
+    for length in VECTORS:
+        yield partial(_arithmetic, torch.randn(length), torch.randn(length))
+    for outer, inner, length in SLICES:
+        yield partial(_sliced, torch.randn(outer, inner, 2 * length)[..., :length], torch.randn(outer, 1, length))
+
+
+def _pass(layer: nn.Module, inputs: torch.Tensor, samples: torch.Tensor, classes: torch.Tensor) -> None:
+    cross_entropy(layer(inputs[samples]).flatten(1), classes).backward()
+
+
+def _arithmetic(weights: torch.Tensor, gradient: torch.Tensor) -> None:
+    """Do what algorithms do with flat models: take steps, copy, compress, and draw random numbers."""
+    change = (weights - gradient).add_(gradient, alpha=0.5).mul_(1.0).div_(1.0)
+    torch.cat([weights.clone().copy_(gradient).zero_(), gradient.sign()])
+    change.abs().topk(len(change) // 20, sorted=False)
+    torch.multinomial(torch.ones(4), 1)
+    torch.randn(weights.shape)
+    torch.rand(weights.shape).normal_().uniform_().bernoulli_()
+
+
+def _sliced(part: torch.Tensor, broadcast: torch.Tensor) -> None:
+    """Compute with a tensor whose rows lie apart."""
+    torch.cat([part * broadcast, part + broadcast, part.contiguous()], dim=-1)
+
+
+def _layers() -> Iterator[tuple[nn.Module, torch.Tensor]]:
+    """Yield typical layers, each with its input."""
+    for samples, width in DENSE:
+        activations = (nn.ReLU(), nn.GELU(), nn.SiLU(), nn.Tanh(), nn.Sigmoid())
+        layers = nn.LayerNorm(width), nn.Linear(width, width), *activations, nn.RMSNorm(width)
+        yield nn.Sequential(nn.Embedding(samples, width), *layers), torch.arange(samples)
+    for samples, channels, side in IMAGES:
+        first, second = (nn.Conv2d(channels, channels, 3, padding=1) for _ in range(2))
+        model = nn.Sequential(first, nn.GroupNorm(4, channels), nn.MaxPool2d(2), second)
+        yield model, torch.randn(samples, channels, side, side)
+    for samples, positions, features in SEQUENCES:
+        yield _Attention(HEADS * features), torch.randn(samples, positions, HEADS * features)
+
+
+class _Attention(nn.Module):
+    """Causal attention."""
+
+    def __init__(self, width: int) -> None:
+        super().__init__()
+        self._all = nn.Linear(width, 3 * width, bias=False)
+
+    def forward(self, inputs: torch.Tensor) -> torch.Tensor:
+        """Map shape (batch, positions, width) to the same shape."""
+        queries, keys, values = self._all(inputs).unflatten(-1, (3, HEADS, -1)).permute(2, 0, 3, 1, 4)
+        return scaled_dot_product_attention(queries, keys, values, is_causal=True).transpose(1, 2).flatten(2)

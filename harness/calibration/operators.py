@@ -1,0 +1,98 @@
+"""Fits the cost of each torch operator: its launch overhead, and its time per flop, byte and row."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+
+import numpy as np
+
+from hardware.simulated.costs.compute import Roofline
+from hardware.simulated.costs.counts import rows
+from hardware.simulated.costs.counts.flops import counted
+from harness.calibration.constant import Constant
+from harness.calibration.fit import Seconds, fit
+from harness.calibration.operator_calls import Call, Pass
+
+USUAL = 0.5  # quantile of all operators' launch times that counts as usual
+MATTERS = 0.5  # an operator gets its own launch time if that exceeds the usual one by this fraction
+NOTICED = 0.05  # a constant is kept if it explains this fraction of a call's time
+LARGE_BYTES = 32_768  # if no call of an operator moves this much, all its time counts as launch overhead
+FAST = 1e30  # a rate at which the time is practically zero
+PLAIN = {"efficiency": 1.0, "byte_s": 0.0, "row_s": 0.0}
+ALONG_ROWS = ("attention", "softmax", "layer_norm")  # parts of the names of operators with a cost of their own for rows
+ROW_GUESS_S = 1e-8
+
+
+def fitted(rounds: Sequence[Seconds], passes: Sequence[Pass], compute: Roofline) -> Iterator[Constant]:
+    """Fit the cost of each operator, and yield the constants that differ from the usual ones.
+
+    Args:
+        rounds: seconds of each call, measured several times over.
+        compute: with the peak and the bandwidths of the machine, and no constants of single operators.
+    """
+    own: dict[str, Pass] = defaultdict(dict)
+    for calls in passes:
+        for case, call in calls.items():
+            own[call.name][case] = call
+    common = _Cost(rounds, own["mul"], compute, has_rows=True).found  # the elementwise operator with the most calls
+    of_row = next(each for each in common.described() if each.name == "row_s")
+    yield replace(of_row, name=f"operator_row_s.{rows.ELEMENTWISE}")
+    compute = replace(compute, operator_row_s={rows.ELEMENTWISE: of_row.value})
+    costs = {
+        name: _Cost(rounds, calls, compute, has_rows=any(part in name for part in ALONG_ROWS))
+        for name, calls in own.items()
+    }
+    usual_s = float(np.quantile([cost.found.constants["launch_s"] for cost in costs.values()], USUAL))
+    for name, cost in costs.items():
+        constant = partial(Constant, misfit=cost.found.usual_error)
+        values, spreads = cost.found.constants, cost.found.spreads
+        if (more_s := values["launch_s"] - usual_s) > MATTERS * usual_s:
+            yield constant(
+                f"operator_launch_s.{name}", more_s, f"beyond the {usual_s:.2g} s of others", spreads["launch_s"]
+            )
+        for field in filter(cost.is_noticed, PLAIN):
+            yield constant(
+                f"operator_{field}.{name}", values[field], f"fitted to {len(own[name])} calls", spreads[field]
+            )
+
+
+class _Cost:
+    """The fitted time of an operator's calls. Only for matmuls can flops and bytes be told apart.
+
+    Args:
+        has_rows: whether the cost of a row is fitted too, instead of taken from `compute`.
+    """
+
+    def __init__(self, rounds: Sequence[Seconds], calls: Mapping[str, Call], compute: Roofline, has_rows: bool) -> None:
+        self._rows = {case: rows.count(call.operator, call.inputs, call.output) for case, call in calls.items()}
+        self._known_row_s = compute.operator_row_s.get(rows.kind(next(iter(calls.values())).operator), 0.0)
+        compute = replace(compute, operator_row_s={})
+        moving = replace(compute, flops_per_s=dict.fromkeys(compute.flops_per_s, FAST))
+        computing = replace(compute, memory_bytes_per_s=FAST, cached_bytes_per_s={})
+        counting = replace(moving, memory_bytes_per_s=1.0, cached_bytes_per_s={})
+        self._work = {case: [*map(call.seconds, (moving, computing, counting))] for case, call in calls.items()}
+        guess = {"launch_s": min(rounds[0][case] for case in calls)}
+        if max(size_bytes for _, _, size_bytes in self._work.values()) >= LARGE_BYTES:
+            guess["byte_s"] = 1e-10
+        if any(counted(call.operator) for call in calls.values()):
+            guess["efficiency"] = 0.5
+        if has_rows:
+            guess["row_s"] = ROW_GUESS_S
+        self.found = fit(rounds, self._seconds, guess, most={"efficiency": 1.0})
+
+    def is_noticed(self, field: str) -> bool:
+        """Return whether a constant of `PLAIN` was found to change the time of any call."""
+        found, plain = self._seconds(self.found.constants), self._seconds(self.found.constants | {field: PLAIN[field]})
+        return any(abs(found[case] / plain[case] - 1) > NOTICED for case in found)
+
+    def _seconds(self, costs: Mapping[str, float]) -> dict[str, float]:
+        own = {**PLAIN, **costs}
+        row_s = self._known_row_s + own["row_s"]
+        return {
+            case: own["launch_s"]
+            + max(moved_s, computed_s / own["efficiency"])
+            + size_bytes * own["byte_s"]
+            + self._rows[case] * row_s
+            for case, (moved_s, computed_s, size_bytes) in self._work.items()
+        }

@@ -1,0 +1,64 @@
+"""Measures the cost of cache line contention for native kernels, with two workers on one small model.
+
+The probes of memory.py do nothing but read and write. A kernel also computes and fetches rows, and part of its waits
+for lines pass meanwhile. No problem of conf/ has a model of these sizes.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import cache, partial
+
+import numpy as np
+import torch
+
+from algorithms.base import Algorithm
+from hardware.base import Hardware
+from hardware.simulated.machine import Simulated
+from harness.calibration import loops, twins
+from harness.calibration.constant import Constant
+from harness.calibration.fit import NOTHING, Seconds
+from harness.problems.base import Problem
+
+ROWS = ((1024, "uniform"), (8192, "uniform"), (16_384, "zipf"))  # their features, and how frequent these are
+SAMPLES = 60_000
+GUESS = {"outstanding_clashes": 0.4, "outstanding_atomics": 0.8}  # reciprocals, in which times are nearly linear
+
+
+def seconds(machine: Hardware) -> dict[str, float]:
+    """Return the seconds of a pass of each case on a machine's workers."""
+    return {
+        f"{features:,} shared weights, {popularity}, locking={locking}": twins.executed(
+            machine, _hogwild(locking), _rows(SAMPLES, features, popularity), SAMPLES
+        ).run_s
+        for features, popularity in ROWS
+        for locking in ("none", "atomic")
+    }
+
+
+def fitted(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[Constant]:
+    """Fit how many misses on contended lines overlap, on a simulated machine that knows all other costs of memory."""
+
+    def simulated(parts: Mapping[str, float]) -> Seconds:
+        return seconds(twins.changed(twin, {name: _at_once(part) for name, part in parts.items()}))
+
+    medians = partial(np.median, axis=0)  # like those of the latencies, which these constants divide
+    for each in loops.fitted(rounds, simulated, GUESS, dict.fromkeys(GUESS, 1.0), medians).described():
+        yield replace(each, value=_at_once(each.value))
+
+
+def _at_once(part: float) -> float:
+    """Return the lines in flight if each costs this part of its latency."""
+    return 1 / max(part, NOTHING)
+
+
+@cache
+def _hogwild(locking: str) -> Algorithm:
+    return twins.option("algorithm/hogwild", learning_rate=0.1, locking=locking)
+
+
+@cache
+def _rows(samples: int, features: int, popularity: str) -> Problem:
+    sizes = {"synthetic_samples": samples, "synthetic_features": features}
+    problem = twins.option("problem/logistic_regression", synthetic_popularity=popularity, **sizes)
+    problem.gather(torch.arange(1))  # otherwise every worker would make the rows
+    return problem

@@ -1,0 +1,65 @@
+"""Measures what steps of training cost besides their operators: passes, batches, and phases of torch's own libraries.
+
+Two workers of `hardware=cpu` take steps of several kinds on models of several depths. Their matmuls are so
+small that dispatch and Python take nearly all the time. No problem of conf/ has a model of these sizes.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+
+from algorithms.parts.pipeline.schedules import GPipe, OneFOneB
+from hardware.simulated.costs.phases import LABELS
+from hardware.simulated.machine import Simulated
+from harness.calibration import loops, step_kinds, twins
+from harness.calibration.constant import Constant
+from harness.calibration.fit import Seconds
+
+UNITS = 48  # the width of each hidden layer
+Kinds = Mapping[str, tuple[step_kinds.Kind, Sequence[int]]]  # by name: a kind of step, and the layers of its models
+PLAIN: Kinds = {
+    "forward passes": (step_kinds.forward, (1, 2, 5)),
+    "steps": (step_kinds.whole, (1, 2, 3, 5)),
+    "steps with views": (step_kinds.viewed, (1, 3)),
+}
+OPTIMIZER: Kinds = {"steps of an optimizer": (step_kinds.optimized, (1, 3))}
+LIBRARIES: Kinds = {
+    **OPTIMIZER,
+    "steps of FSDP": (step_kinds.sharded, (1, 3)),
+    "steps of DDP": (step_kinds.replicated, (1, 3)),
+    "steps of 1F1B with 2 micro-batches": (partial(step_kinds.piped, OneFOneB(), 2), (3,)),
+    "steps of 1F1B with 4 micro-batches": (partial(step_kinds.piped, OneFOneB(), 4), (2,)),
+    "steps of GPipe with 1 micro-batch": (partial(step_kinds.piped, GPipe(), 1), (3,)),
+    "steps of GPipe with 4 micro-batches": (partial(step_kinds.piped, GPipe(), 4), (2,)),
+}
+FORWARD, BACKWARD = "operator_overhead_s", "backward_overhead_s"
+
+
+def cases(kinds: Kinds) -> dict[str, loops.Loop]:
+    """Return the loops of some kinds of steps, by name."""
+    return {
+        f"{name}, depth {layers}": partial(step_kinds.loop, kind, twins.small_network(layers - 1, UNITS))
+        for name, (kind, depths) in kinds.items()
+        for layers in depths
+    }
+
+
+def plain(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[Constant]:
+    """Fit the costs of operators, views, passes and batches on a simulated machine that knows its operators."""
+
+    def simulated(costs: Mapping[str, float]) -> Seconds:  # the fit has the whole cost of a backward operator
+        alone = replace(twin, num_workers=1)
+        return loops.seconds(twins.changed(alone, {**costs, BACKWARD: costs[BACKWARD] - costs[FORWARD]}), cases(PLAIN))
+
+    guess = {FORWARD: 1e-5, BACKWARD: 1e-5, "view_s": 3e-6, "backward_start_s": 3e-5, "batch_overhead_s": 3e-5}
+    found = loops.fitted(rounds, simulated, guess)
+    for each in found.described():
+        yield replace(each, value=each.value - found.constants[FORWARD]) if each.name == BACKWARD else each
+
+
+def phases(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[Constant]:
+    """Fit the costs of the libraries' phases on a simulated machine that knows all other costs."""
+    guess = dict.fromkeys(["phase_s", *(f"own_phase_s.{kind}" for kind in LABELS if kind != "fsdp")], 1e-4)
+    return loops.fitted(
+        rounds, lambda costs: loops.seconds(twins.changed(twin, costs), cases(LIBRARIES)), guess
+    ).described()

@@ -1,0 +1,89 @@
+"""Runs programs for calibration, on this machine's cores or on a simulated machine."""
+
+from collections import defaultdict
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import cache
+from typing import Any
+
+import torch
+from omegaconf import DictConfig, OmegaConf
+
+from algorithms.base import Algorithm
+from hardware.base import Execution, Hardware
+from hardware.real.machine import RealMachine
+from hardware.simulated.costs.compute import Compute, Fixed
+from hardware.simulated.machine import Simulated
+from hardware.simulated.network.protocol import Protocol
+from hardware.simulated.network.topologies import Switch
+from harness.calibration.files import full_name
+from harness.core.worker.program import Program
+from harness.problems.base import Problem
+from harness.sampling.policies import Partitioned
+from harness.settings.build import build
+from harness.settings.folders import CONF
+
+LOOPBACK = Switch({}, {}, latency_s=1e-5, bandwidth_bytes_per_s=1e9)  # a guess
+FREE = Fixed("none", streams=False, seconds_per_sample=1e-12)  # for measurements in which computing should take no time
+
+
+def option(name: str, **changes: Any) -> Any:
+    """Return the component of a YAML file of conf/, such as "problem/digits_mlp", with other values for some fields."""
+    group = name.rpartition("/")[0]
+    node = OmegaConf.merge(OmegaConf.load(CONF / f"{name}.yaml"), changes)
+    assert isinstance(node, DictConfig)
+    for default in node.pop("defaults", ()):
+        for field, chosen in () if default == "_self_" else default.items():
+            node[field] = OmegaConf.load(CONF / group / field / f"{chosen}.yaml")
+    return build(node, group.partition("/")[0])
+
+
+def real(num_workers: int | None) -> RealMachine:
+    """Return the hardware of `hardware=cpu` with this many workers; None for its default."""
+    return option("hardware/cpu", num_workers=num_workers)
+
+
+def simulated(num_workers: int, compute: Compute) -> Simulated:
+    """Return a simulated machine, with a guess of its connections."""
+    return Simulated(num_workers, compute, LOOPBACK, _gloo(), None, {}, {}, {})
+
+
+@cache  # a fit makes hundreds of machines
+def _gloo() -> Protocol:
+    return option("hardware/protocol/gloo_loopback")
+
+
+def changed(machine: Simulated, constants: Mapping[str, float]) -> Simulated:
+    """Return a machine with other constants of its cores, memory, network or protocol, by their `Constant.name`."""
+    parts: dict[str, dict[str, Any]] = defaultdict(dict)
+    for name, value in constants.items():
+        part, field, *key = full_name(name).split(".")
+        before = parts[part].get(field, getattr(getattr(machine, part), field))
+        parts[part][field] = {**before, key[0]: value} if key else value
+    return replace(machine, **{part: replace(getattr(machine, part), **fields) for part, fields in parts.items()})
+
+
+def measured(machine: Hardware, algorithm: Algorithm, problem: Problem, samples: int = 1) -> dict[str, Any]:
+    """Run an algorithm, and return what it has measured and concluded."""
+    return executed(machine, algorithm, problem, samples).metrics
+
+
+def executed(machine: Hardware, algorithm: Algorithm, problem: Problem, samples: int) -> Execution:
+    """Run an algorithm on so many samples.
+
+    Raises:
+        TwinclockError: if the run failed.
+    """
+    program = Program(algorithm, problem, Partitioned("index"), seed=0, budget_samples=samples, milestones=[samples])
+    done = machine.execute(program, lambda samples: None)
+    if done.failure is not None:
+        raise done.failure
+    return done
+
+
+@cache
+def small_network(hidden_layers: int, units: int) -> Problem:
+    """Return a problem whose data are loaded once."""
+    problem = option("problem/digits_mlp", hidden_sizes=[units] * hidden_layers)
+    problem.gather(torch.arange(1))  # otherwise every worker would load them
+    return problem

@@ -1,0 +1,100 @@
+"""Measures how long workers take to start, to warm up, to leave a barrier, and to answer in the background."""
+
+import threading
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import partial
+from statistics import mean, median
+from typing import ClassVar
+
+import torch
+import torch.distributed as dist
+from typing_extensions import override
+
+from algorithms.base import Algorithm, Baseline
+from hardware.base import Hardware
+from harness.calibration import loops, step_kinds, steps, twins
+from harness.calibration.constant import Constant
+from harness.core.worker import Worker
+from harness.problems.base import Problem
+
+MEETINGS, ANSWERS = 50, 15
+WARM = 16  # steps at the beginning, which take longer
+
+
+@dataclass(frozen=True)
+class Beginning(Algorithm):
+    """An algorithm that times its start, its first and later steps, and barriers."""
+
+    synchronous: ClassVar[bool] = True
+    compared_with: ClassVar[Baseline] = "nothing"
+
+    @override
+    def train(self, worker: Worker, problem: Problem) -> None:
+        worker.measure("start_s", start_s := worker.clock.now())
+        step = step_kinds.loop(step_kinds.whole, problem, loops.Bench(worker, problem))
+        _timed(worker, step, WARM)
+        first_s = worker.clock.now() - start_s
+        worker.measure("warm_up_s", max(0.0, first_s - sum(_timed(worker, step, WARM))))
+        worker.barrier()
+        worker.measure("meeting_s", mean(_timed(worker, worker.barrier, MEETINGS)))
+
+
+@dataclass(frozen=True)
+class Answers(Algorithm):
+    """Worker 1 times how long worker 0's background activity takes to answer, while that waits and computes."""
+
+    synchronous: ClassVar[bool] = True
+    compared_with: ClassVar[Baseline] = "nothing"
+
+    @override
+    def train(self, worker: Worker, problem: Problem) -> None:
+        number, answered = torch.zeros(1), threading.Event()
+        compute = partial(step_kinds.whole(worker, problem), torch.arange(loops.BATCH))
+
+        def answer() -> None:
+            for _ in range(ANSWERS):
+                dist.recv(number, 1)
+                dist.send(number, 1)
+            answered.set()
+
+        def ask() -> None:
+            dist.send(number, 0)
+            dist.recv(number, 0)
+
+        for state in ("waits", "computes"):
+            worker.barrier()
+            if worker.rank == 1:
+                worker.measure(f"{state}_s", median(_timed(worker, ask, ANSWERS)))
+                continue
+            answered.clear()
+            worker.asynchronous.background(answer)
+            while state == "computes" and not answered.is_set():
+                compute()
+            answered.wait()
+
+
+def found(machine: Hardware) -> Iterator[Constant]:
+    """Yield the mean times of a machine's workers."""
+    measured = twins.measured(machine, Beginning(1.0, 1), twins.small_network(1, steps.UNITS), loops.ENDLESS)
+    yield Constant("start_s", measured["start_s_mean"], "mean, of processes asleep when the clock starts")
+    yield Constant("meeting_s", measured["meeting_s_mean"], "mean, of processes that arrive at once")
+    yield Constant("warm_up_s", measured["warm_up_s_mean"], f"a small model and {WARM} steps, less the next {WARM}")
+
+
+def answers() -> Iterator[Constant]:
+    """Measure how long a worker of this machine keeps its core from its background activity."""
+    measured = twins.measured(twins.real(2), Answers(1.0, 1), twins.small_network(1, steps.UNITS))
+    waits_s, computes_s = measured["waits_s_mean"], measured["computes_s_mean"]
+    how = f"answers take {computes_s:.2g} s from a worker that computes, {waits_s:.2g} s from one that waits"
+    yield Constant("protocol.slice_s", max(0.0, computes_s - waits_s), how)
+
+
+def _timed(worker: Worker, turn: loops.Turn, times: int) -> list[float]:
+    """Return the seconds of each of several iterations."""
+    times_s = []
+    for _ in range(times):
+        begin_s = worker.clock.now()
+        turn()
+        times_s.append(worker.clock.now() - begin_s)
+    return times_s

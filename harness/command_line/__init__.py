@@ -1,1 +1,0 @@
-"""The commands that users type, and how they end. Nothing here imports torch before `--help` is answered."""

@@ -1,0 +1,98 @@
+"""python -m harness.calibrate: measure this machine, for the simulator."""
+
+import argparse
+import datetime
+import os
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from harness.calibration.constant import Constant, warning
+from harness.errors import TwinclockError, require
+from harness.records import stored_calibration
+from harness.terminal.commands import typed
+
+DESCRIPTION = """\
+Measure this machine, so that the simulator can predict it.
+
+everything  all that decides the time of a run, in about three minutes: caches, locks, native kernels, torch's
+            operators, and gloo's messages between workers. hardware=sim_here uses it.
+memory      only caches, sockets, locks and native kernels, in some seconds, as device files in a folder.
+
+Measure while the machine does nothing else. If you may use it, `chrt -f 50` before the command keeps other programs off
+the cores."""
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run the command and return the exit status."""
+    known = _parser().parse_args(arguments)
+    try:
+        return _memory(known.output or Path("calibrated"), known.name) if known.what == "memory" else _all(known.output)
+    except KeyboardInterrupt:
+        print("interrupted: nothing was written", file=sys.stderr)
+        return 130
+    except TwinclockError as error:
+        print(f"error: {error}", file=sys.stderr)
+        return 1
+
+
+def _all(output: Path | None) -> int:
+    """Calibrate for `hardware=sim_here`."""
+    from harness.calibration.everything import calibrate  # noqa: PLC0415 - imports torch, which --help must not wait for
+    from harness.terminal.console import Terminal  # noqa: PLC0415
+    from harness.terminal.progress import Progress  # noqa: PLC0415
+
+    if output is not None:
+        os.environ[stored_calibration.VARIABLE] = str(output)
+    calibrate(Progress(Terminal()), _show)
+    named = "" if output is None else f"{stored_calibration.VARIABLE}={output} "
+    print(f"\nwrote {stored_calibration.path()}; to compare a run with its prediction:")
+    sweep = "algorithm=all_reduce,gossip problem=digits_mlp hardware=cpu,sim_here hardware.num_workers=2"
+    print(f"  {named}{typed('run')} -m {sweep}")
+    return 0
+
+
+def _memory(output: Path, name: str) -> int:
+    """Write device files of memory and of a core."""
+    require(name.isidentifier(), "--name", "must be a name of letters, digits and underscores", name)
+    from hardware.real.cores.topology import read_topology  # noqa: PLC0415 - imports torch, which --help must not wait for
+    from harness.calibration import core, memory  # noqa: PLC0415
+    from harness.calibration.files import check_folder, write  # noqa: PLC0415
+
+    check_folder(output)  # before anything is measured
+    topology, found = read_topology(), list[Constant]()
+    for part in (memory.constants(topology), core.constants(topology.cores[0].cpus[0])):
+        for constant in part:
+            found.append(constant)
+            _show(constant)
+    paths = write(output, name, f"{stored_calibration.processor()}, measured {datetime.date.today()}", found)
+    if notice := warning(found):
+        print(f"\n{notice}", file=sys.stderr)
+    print(f"\nwrote {' and '.join(str(path) for path in paths)}; to use them:")
+    sockets = next(constant.value for constant in found if constant.name == "sockets")
+    machine = "sim_cpu" if sockets == 1 else "sim_numa2"  # the former is one socket, whatever the file says
+    chosen = f"hardware={machine} hardware.num_workers=2 hardware/memory={name} hardware/compute={name}"
+    print(f"  {typed('run')} --config-dir {output} algorithm=hogwild {chosen}")
+    return 0
+
+
+def _show(constant: Constant) -> None:
+    value = constant.value if isinstance(constant.value, int) else f"{constant.value:.3g}"
+    spread = "" if constant.spread is None else f"{100 * constant.spread:.0f} %"
+    print(f"{constant.name:22s} {value!s:>10s} {spread:>6s}  {constant.how}", flush=True)
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        typed("calibrate"), description=DESCRIPTION, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    add = parser.add_argument
+    add("what", nargs="?", choices=["everything", "memory"], default="everything", help="what to measure")
+    where = "the file to write (default: one in your cache); for memory, a folder for --config-dir"
+    add("--output", type=Path, help=where)
+    add("--name", default="this_machine", help="for memory, the name of the device files (default: %(default)s)")
+    return parser
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,172 @@
+"""Lay runs side by side: python -m harness.compare RUNS... (see docs/compare.md)."""
+
+import math
+import sys
+from argparse import ArgumentParser, Namespace, RawDescriptionHelpFormatter
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from pathlib import Path
+
+from harness.compare.assertions import departures, unequal
+from harness.compare.records import read_records, records, require_known, write_csv, write_json
+from harness.compare.runs import Run, Skipped, read_runs, with_readable_rows
+from harness.compare.table import show
+from harness.errors import UserError
+from harness.terminal.commands import typed
+from harness.terminal.console import Terminal, status_of
+
+DESCRIPTION = "Lay runs side by side: which is faster, and why, and was the simulator right? (see docs/compare.md)"
+EXAMPLES = """examples:
+  {command} runs/sweeps/2026-01-31_12-00-00-000000
+  {command} runs/2026-01-31/*hogwild* runs/2026-01-31/*sgd* --html report.html
+  {command} --assert-equal runs/before runs/after
+"""
+
+
+def write_timeline(runs: Sequence[Run], path: Path) -> None:
+    """Write the timelines of two runs into one file, and print where their steps differ."""
+    from harness.compare import timelines  # noqa: PLC0415 - imports numpy, which the table must not wait for
+
+    timelines.write(runs, path, Terminal())
+
+
+def write_figures(runs: Sequence[Run], folder: Path, metrics: Sequence[str]) -> None:
+    """Write every figure as PDF, SVG and PNG into a folder."""
+    from harness.compare import export  # noqa: PLC0415 - imports Plotly, which the table must not wait for
+
+    export.write_figures(runs, folder, metrics)
+
+
+def write_html(runs: Sequence[Run], path: Path, metrics: Sequence[str], skipped: Sequence[Skipped]) -> None:
+    """Write the tables and figures as one file that works offline."""
+    from harness.compare.report import html  # noqa: PLC0415 - imports Plotly, which the table must not wait for
+
+    path.write_text(html(runs, skipped, metrics), encoding="utf-8")
+
+
+Write = Callable[[Sequence[Run], Path], None]
+
+
+def parser() -> ArgumentParser:
+    """Return the parser of the command line, with one option for each output."""
+    command = typed("compare")
+    found = ArgumentParser(
+        command,
+        description=DESCRIPTION,
+        epilog=EXAMPLES.format(command=command),
+        formatter_class=RawDescriptionHelpFormatter,
+    )
+    found.add_argument("runs", nargs="*", metavar="RUNS", help="folders of runs or sweeps, or patterns (default: runs)")
+    found.add_argument(
+        "--html", type=Path, metavar="FILE", help="write tables and figures as one page, to read offline"
+    )
+    found.add_argument("--figures", type=Path, metavar="FOLDER", help="write each figure as PDF, SVG and PNG")
+    found.add_argument("--wandb", action="store_true", help="make the comparison a run on Weights & Biases")
+    found.add_argument(
+        "--metric",
+        action="append",
+        default=[],
+        metavar="KEY",
+        help="also show this key of summary.json, such as eval/accuracy; may be repeated",
+    )
+    found.add_argument("--csv", type=Path, metavar="FILE", help="write the table, a line for each row")
+    found.add_argument("--json", type=Path, metavar="FILE", help="write the table, an object for each row")
+    found.add_argument(
+        "--timeline",
+        type=Path,
+        metavar="OUT.json.gz",
+        help="write the timelines of two runs into one file for ui.perfetto.dev, and print where their steps differ",
+    )
+    found.add_argument(
+        "--assert-equal",
+        nargs=2,
+        metavar=("A", "B"),
+        help="exit with 1 unless losses, samples and bytes of two runs or sweeps are exactly equal",
+    )
+    found.add_argument(
+        "--assert-within",
+        nargs=2,
+        metavar=("FRACTION", "TABLE.json"),
+        help="exit with 1 if numbers differ from an earlier table of --json by more than a fraction such as 0.1",
+    )
+    return found
+
+
+def compare(arguments: Namespace) -> int:
+    """Write the outputs that the options ask for; return the exit status.
+
+    Raises:
+        UserError: if there is nothing to compare, or a file cannot be read or written.
+    """
+    if arguments.assert_equal:
+        return _assert_equal(*arguments.assert_equal)
+    runs, skipped = read_runs(arguments.runs or ["runs"])
+    if arguments.assert_within:
+        return _assert_within(runs, *arguments.assert_within)
+    require_known(arguments.metric, runs, "--metric ")
+    if arguments.html or arguments.figures or arguments.wandb:  # curves need the rows; the table does not
+        runs, broken = with_readable_rows(runs)
+        skipped += broken
+    show(runs, skipped, Terminal(), arguments.metric)
+    outputs: dict[str, Write] = {
+        "html": partial(write_html, metrics=arguments.metric, skipped=skipped),
+        "csv": partial(write_csv, metrics=arguments.metric),
+        "json": partial(write_json, metrics=arguments.metric),
+        "figures": partial(write_figures, metrics=arguments.metric),
+        "timeline": write_timeline,
+    }
+    for option, write in outputs.items():
+        if runs and (path := getattr(arguments, option)) is not None:
+            _write(write, runs, path)
+            if option != "timeline":  # which says more
+                print(f"wrote {path}")
+    if runs and arguments.wandb:
+        from harness.compare.upload import upload  # noqa: PLC0415 - imports Plotly and wandb, as above
+
+        print(f"W&B: {upload(runs)}")
+    return 0 if runs else 1
+
+
+def _assert_equal(*paths: str) -> int:
+    (first, skipped), (second, also_skipped) = (read_runs([path]) for path in paths)
+    broken = [f"{each.directory}: {each.reason}" for each in (*skipped, *also_skipped)]
+    return _report(
+        [*broken, *unequal(first, second)], f"exactly equal in losses, samples, updates and bytes: {len(first)} run(s)"
+    )
+
+
+def _assert_within(runs: Sequence[Run], fraction: str, table: str) -> int:
+    tolerance = _fraction(fraction)
+    try:
+        then = read_records(Path(table))
+    except (OSError, ValueError) as error:
+        raise UserError(f"--assert-within: {table} cannot be read ({error}): write it with --json") from error
+    return _report(departures(records(runs), then, tolerance), f"{len(then)} rows within {tolerance:.3g}")
+
+
+def _fraction(text: str) -> float:
+    try:
+        fraction = float(text)
+    except ValueError:
+        fraction = math.nan
+    if not 0 <= fraction < math.inf:
+        raise UserError(f"--assert-within must begin with a fraction such as 0.1, got {text}")
+    return fraction
+
+
+def _report(sentences: Iterable[str], success: str) -> int:
+    found = list(sentences)
+    print("\n".join(found) or success)
+    return int(bool(found))
+
+
+def _write(write: Write, runs: Sequence[Run], path: Path) -> None:
+    try:
+        write(runs, path)
+    except OSError as error:
+        reason = f"cannot be written ({error.strerror}): name a file in a folder that you may write"
+        raise UserError(f"{path} {reason}") from error
+
+
+if __name__ == "__main__":
+    sys.exit(status_of(lambda: compare(parser().parse_args())))

@@ -1,0 +1,58 @@
+"""The command `twinclock`, whose first argument names a module of this folder. It imports nothing heavy."""
+
+import os
+import sys
+from difflib import get_close_matches
+from importlib import import_module
+from runpy import run_module, run_path
+
+from twinclock_imports import ROOT
+from twinclock_imports.shared_names import claim
+
+COMMANDS = {  # word: module, and its description
+    "run": ("run", "train, for real or in virtual time"),
+    "compare": ("harness.commands.compare", "compare runs: which is faster, and why, and was the simulator right"),
+    "plan": ("harness.commands.plan", "find the fastest layout in which a model fits on a cluster of GPUs"),
+    "calibrate": ("harness.commands.calibrate", "measure this machine, so that the simulator can predict it"),
+    "fidelity": ("harness.commands.fidelity", "measure the simulator's error on this machine"),
+    "launch": ("harness.commands.launch", "run your own script for torchrun, on a simulated cluster or for real"),
+    "dashboard": ("harness.commands.dashboard", "make a workspace on W&B for a real run and its simulated twin"),
+    "lecture": ("experiments.lectures", "run a sweep that shows one thing, such as Amdahl's law"),
+}
+
+
+def main() -> int:
+    """Run the command that the first argument names; return the exit status."""
+    word = sys.argv[1] if len(sys.argv) > 1 else "--help"
+    if word in COMMANDS:
+        del sys.argv[1]
+        _run(COMMANDS[word][0])
+        return 0
+    if word in ("-h", "--help"):
+        print(_page())
+        return 0
+    if word in ("-V", "--version"):
+        from importlib.metadata import version  # noqa: PLC0415 - no other command waits for it
+
+        print(f"twinclock {version('twinclock')}")
+        return 0
+    meant = "run " + " ".join(sys.argv[1:]) if "=" in word else (get_close_matches(word, COMMANDS) or ["--help"])[0]
+    print(f"error: {word} is not a command: did you mean `twinclock {meant}`?", file=sys.stderr)
+    return 1
+
+
+def _run(module: str) -> None:
+    import_module("harness.terminal.commands")  # notes how the command was typed
+    if module == "run":  # by its path, since workers import it again, and the user may have a run.py too
+        run_path(os.path.join(ROOT, "run.py"), run_name="__main__")
+    else:
+        claim(module.partition(".")[0])
+        run_module(module, run_name="__main__", alter_sys=True)
+
+
+def _page() -> str:
+    words = [f"  twinclock {word:<12}{what}" for word, (_, what) in COMMANDS.items()]
+    return "\n".join(["Parallel and distributed training, for real and in virtual time.", "", *words, "", END])
+
+
+END = "`twinclock run --help` says what to type first; every command has its own --help."

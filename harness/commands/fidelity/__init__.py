@@ -1,0 +1,6 @@
+"""Measures how far off the simulator is on this machine: `python -m harness.fidelity` (see docs/calibrate.md).
+
+suites.py     the cases
+measuring.py  runs them for real and on `hardware=sim_here`
+errors.py     prints the errors
+"""

@@ -1,0 +1,111 @@
+"""Runs the cases of a suite for real and on the simulated twin of this machine.
+
+Cases take turns, so that what disturbs the machine for a while affects all equally. Each is predicted twice:
+with the stored calibration, as any run of `hardware=sim_here` is, and with one whose rounds take turns with the real
+runs. The second error is that of the model. The first one also has how much the machine has changed its speed.
+"""
+
+import io
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, cast
+
+from omegaconf import OmegaConf
+from rich.console import Console
+
+from harness.calibration import everything
+from harness.commands.fidelity.errors import Result
+from harness.commands.fidelity.suites import Case, Suite
+from harness.records.accuracy import TWIN
+from harness.records.metrics import Summary
+from harness.runner.check import check
+from harness.runner.run import recorded
+from harness.runner.setup import compose, run_info
+from harness.settings.composing import composed
+from harness.terminal.progress import Progress
+
+SPARE = 1.3  # safety factor when the time of the next round is estimated from the last one
+
+
+class Runs:
+    """The runs of one case on one kind of hardware, which share their data.
+
+    Args:
+        folder: the parent of the runs' folders.
+        number: the index of the case in its suite.
+
+    Attributes:
+        summaries: the summaries of the runs so far.
+    """
+
+    def __init__(self, case: Case, hardware: str, folder: Path, number: int) -> None:
+        own = f"hardware={hardware}", "tracking=files", f"runs_dir={folder}"
+        config = composed([*case.overrides(), *own], as_hydra=True)
+        self.setup, self._notices = check(compose(config))
+        settings = OmegaConf.masked_copy(config, [str(key) for key in config if key != "hydra"])
+        self._config = cast(dict[str, Any], OmegaConf.to_container(settings, resolve=True))
+        self._folder = folder / f"{number}-{case.algorithm}"
+        self.summaries: list[Summary] = []
+
+    def add(self) -> Summary:
+        """Do one more run, without printing anything, and return its summary."""
+        info, folder = run_info(self.setup, self._config, None), self._folder / str(len(self.summaries))
+        outcome = recorded(self.setup, info, self._notices, folder, Progress(Console(file=io.StringIO())))
+        if outcome.failure is not None:
+            raise outcome.failure
+        self.summaries.append(outcome.summary)
+        return outcome.summary
+
+
+def measure(suite: Suite, folder: Path, progress: Progress, begin_s: float) -> list[Result]:
+    """Run a suite, and leave the runs in `real`, `stored` and `meanwhile` of a folder.
+
+    Args:
+        begin_s: the `time.monotonic` from which the suite's time counts, apart from a first calibration.
+    """
+    real = [Runs(case, "cpu", folder / "real", number) for number, case in enumerate(suite.cases)]
+    left_s = suite.limit_s - (time.monotonic() - begin_s) - everything.FITTING_S
+    everything.calibrate_once(progress)
+    begin_s = time.monotonic()
+    stored = _predicted(suite.cases, folder / "stored", progress)
+    until_s = begin_s + left_s - SPARE * (time.monotonic() - begin_s)
+    calibration = everything.Calibration()
+    _take_turns(suite, real, calibration, until_s, progress)
+    with stored_calibration.at(folder / "calibration.yaml"):
+        progress.say("fitting the calibration that was measured meanwhile")
+        calibration.write()
+        meanwhile = _predicted(suite.cases, folder / "meanwhile", progress)
+    rows = zip(suite.cases, real, stored, meanwhile, strict=True)
+    return [
+        Result(case, runs.setup.num_workers, runs.summaries, {"stored": one, "meanwhile": other})
+        for case, runs, one, other in rows
+    ]
+
+
+def _predicted(cases: Sequence[Case], folder: Path, progress: Progress) -> list[Summary]:
+    found = []
+    with progress.phase(f"predicting ({folder.name})", len(cases), of="cases", rate="") as update:
+        update(0)
+        for number, case in enumerate(cases):
+            found.append(Runs(case, TWIN, folder, number).add())
+            update(number + 1)
+    return found
+
+
+def _take_turns(
+    suite: Suite, real: Sequence[Runs], calibration: everything.Calibration, until_s: float, progress: Progress
+) -> None:
+    """Run all cases and a round of the calibration in turn, as often as there is time."""
+    begin_s = time.monotonic()
+    with progress.phase("running for real", 100, of="%", rate="") as update:
+        update(0)
+        for done in range(1, suite.most_runs + 1):
+            calibration.rounds.measure()
+            for runs in real:
+                runs.add()
+            each_s = (time.monotonic() - begin_s) / done
+            possible = min(suite.most_runs, max(suite.least_runs, done, int((until_s - begin_s) / each_s)))
+            update(100 * done // possible)
+            if done == possible:
+                break

@@ -1,0 +1,116 @@
+"""The cases in which real runs are compared with their predictions."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from hydra._internal.core_plugins.basic_sweeper import BasicSweeper
+from hydra.core.override_parser.overrides_parser import OverridesParser
+
+from harness.errors import require
+from harness.settings.composing import quoted
+
+CALIBRATED = ("sgd", "all_reduce", "ddp", "fsdp", "pipeline", "model_parallel")  # like the calibration's own loops
+
+
+@dataclass(frozen=True)
+class Case:
+    """A run without its hardware.
+
+    Args:
+        algorithm, problem: the options.
+        epochs: its budget, for which a real run takes a few tenths of a second.
+        settings: others, as key=value; of two values for a key the last one counts.
+    """
+
+    algorithm: str
+    epochs: float = 10
+    problem: str = "digits_mlp"
+    settings: tuple[str, ...] = ()
+
+    @property
+    def is_calibrated(self) -> bool:
+        """Whether the calibration takes steps like these, though on models of other sizes."""
+        if self.algorithm == "hogwild":
+            return self.problem == ROWS
+        return self.algorithm in CALIBRATED and self.problem in ("digits_mlp", ROWS) and WIDE not in self.settings
+
+    @property
+    def detail(self) -> str:
+        """The problem, and the settings that change a run's time."""
+        return " ".join([self.problem, *(each.split(".", 1)[-1] for each in self.settings if each != SPEEDUP)])
+
+    def overrides(self) -> list[str]:
+        """Return the arguments of `run.py`."""
+        own = f"algorithm={self.algorithm}", f"problem={self.problem}", f"budget.epochs={self.epochs}"
+        return [*own, "baseline=none", "budget.observations=10", *self.settings]
+
+
+@dataclass(frozen=True)
+class Suite:
+    """A set of cases, each of which is run for real several times.
+
+    Args:
+        least_runs, most_runs: bounds on the number of real runs of each case.
+        limit_s: the time of the whole command, unless the least number of runs takes longer.
+    """
+
+    cases: Sequence[Case]
+    least_runs: int
+    most_runs: int
+    limit_s: float
+
+    def changed(self, settings: Sequence[str]) -> "Suite":
+        """Return the suite with a user's settings, each of which may have several values, as in a sweep.
+
+        Raises:
+            UserError: for a setting that the suite has to make itself.
+        """
+        (jobs,) = BasicSweeper.split_arguments(OverridesParser.create().parse_overrides([*map(quoted, settings)]), None)
+        return replace(self, cases=[*dict.fromkeys(case for job in jobs for case in self._cases(job))])
+
+    def _cases(self, settings: Sequence[str]) -> list[Case]:
+        given = {key: value for key, _, value in (each.partition("=") for each in settings)}
+        for key in ("hardware", "tracking", "runs_dir"):
+            require(key not in given, key, "is chosen by this command: leave it out", given.get(key))
+        cases, others = (
+            self.cases,
+            [each for each in settings if each.partition("=")[0] not in ("algorithm", "problem")],
+        )
+        if name := given.get("algorithm"):
+            known = [case for case in EVERY_ALGORITHM if case.algorithm == name]
+            cases = [case for case in cases if case.algorithm == name] or known or [Case(name)]
+        return [
+            replace(case, problem=given.get("problem", case.problem), settings=(*case.settings, *others))
+            for case in cases
+        ]
+
+
+ROWS, WIDE, SPEEDUP = "logistic_regression", "problem.hidden_sizes=[512,512]", "baseline=auto"
+_EPOCHS = {  # each algorithm's budget on digits_mlp
+    **dict.fromkeys(("ddp", "local_sgd", "diloco", "zero1_plain", "parallel_3d", "gossip", "choco_sgd", "ad_psgd"), 10),
+    **dict.fromkeys(("stochastic_gradient_push", "ensemble", "hyperparameter_search"), 10),
+    **dict.fromkeys(("parameter_server", "elastic_averaging", "federated", "fedbuff"), 5),
+    **dict.fromkeys(("zero1", "pipedream", "tensor_parallel"), 5),
+    **{"fsdp_plain": 3, "model_parallel": 3, "fsdp": 2, "pipeline": 1},
+}
+EVERY_ALGORITHM = [
+    Case("all_reduce", settings=(SPEEDUP,)),
+    *(Case(name, epochs) for name, epochs in _EPOCHS.items()),
+    Case("hogwild", 5, ROWS, (SPEEDUP,)),
+    *(Case(name, 5, ROWS) for name in ("sgd", "svrg", "coordinate_descent")),
+    Case("sgld", 2, ROWS),
+    Case("dual_coordinate_descent", 5, ROWS, ("problem.l2=1e-4",)),
+]
+OTHER_SIZES = [
+    Case("all_reduce", 5, settings=("hardware.num_workers=1",)),
+    Case("hogwild", 1),
+    *(Case(name, 3, settings=(WIDE,)) for name in ("all_reduce", "local_sgd", "gossip")),
+    *(Case(name, 1, settings=(WIDE,)) for name in ("fsdp", "parameter_server")),
+    Case("all_reduce", 5, "cnn"),
+    Case("all_reduce", 0.5, "transformer"),
+]
+_FEW = {"all_reduce": 5, "ddp": 5, "local_sgd": 5, "gossip": 5, "ad_psgd": 5, "parameter_server": 3, "fsdp": 1}
+SUITES = {
+    "quick": Suite([*(Case(name, epochs) for name, epochs in _FEW.items()), Case("pipeline", 0.5)], 3, 10, 180.0),
+    "full": Suite(EVERY_ALGORITHM + OTHER_SIZES, 10, 40, 1200.0),
+}

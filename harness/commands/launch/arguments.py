@@ -1,0 +1,192 @@
+"""Read the command line of `twinclock launch`. It imports nothing heavy."""
+
+import argparse
+import re
+from collections.abc import Sequence
+from itertools import product
+from pathlib import Path
+from typing import Literal
+
+from hardware.launcher.common.options import Options
+from harness.commands.launch import torchrun_flags
+from harness.errors import UserError, require
+from harness.terminal.commands import typed
+
+DESCRIPTION = """\
+Run a script that uses torch.distributed, unmodified, on a simulated machine or under torchrun on this one, and record
+its step times, time shares, bytes, peak memory and the losses that it logs to W&B.
+
+On simulated hardware each rank is a process with the environment that torchrun would give it. Process groups use the
+simulated network, the script reads virtual time, and on simulated GPUs it finds torch.cuda. Lists such as
+--num-workers 1,2,4 or --hardware cpu,sim_here run every combination, and compare the runs. See docs/launcher.md."""
+FAKE_STEPS = 4  # the first is not measured, and DistributedDataParallel rebuilds its buckets in the second
+SETTINGS = ("hardware", "tracking", "runs_dir")  # what overrides may change
+_SWITCHES = {
+    "-h",
+    "--help",
+    "--fake",
+    *(one for name in torchrun_flags.SWITCHES for one in torchrun_flags.spellings(name)),
+}
+
+Layout = tuple[int | None, int | None, int | Literal["auto"] | None]  # ranks, nodes, ranks of a node
+
+
+def launches(arguments: Sequence[str]) -> list[Options]:
+    """Return the options of each run that a command line asks for; those with fewer ranks come first.
+
+    An argument with an `=` before the script overrides a setting of the hardware or of tracking.
+
+    Raises:
+        UserError: naming the flag, its value and the fix.
+    """
+    flags, overrides, rest = _split(arguments)
+    given = _parser().parse_args(flags)
+    if not rest:
+        _parser().error("name a script")
+    _check(given, overrides)
+    steps = FAKE_STEPS if given.fake and given.steps is None else given.steps
+    agent, seeds = torchrun_flags.agent_of(given), _numbers("--seed", given.seed, least=0)
+    found = [
+        Options(
+            hardware=hardware,
+            config_dir=given.config_dir,
+            overrides=overrides,
+            num_workers=num_workers,
+            log_rank=_shown(given),
+            timeline=given.timeline,
+            seed=seed,
+            script=Path(rest[0]),
+            arguments=rest[1:],
+            is_module=given.module and not given.run_path,
+            num_nodes=num_nodes,
+            ranks_per_node=ranks_per_node,
+            steps=steps,
+            fake=given.fake,
+            scaling=given.scaling,
+            agent=agent,
+        )
+        for seed, (num_workers, num_nodes, ranks_per_node), hardware in product(
+            seeds, _layouts(given, overrides), dict.fromkeys(given.hardware.split(","))
+        )
+    ]
+    if found[0].source() is None:
+        if found[0].is_module:
+            raise UserError(f"-m {rest[0]}: there is no such module to run, in this folder or installed")
+        raise UserError(f"script {rest[0]} does not exist: name a Python file")
+    if given.timeline and len(found) > 1:
+        raise UserError(f"--timeline names one file for {len(found)} runs: leave it out, each run's folder has its own")
+    return found
+
+
+def _check(given: argparse.Namespace, overrides: Sequence[str]) -> None:
+    for override in overrides:
+        if re.split(r"[./=@]", override.lstrip("+~"))[0] not in SETTINGS:
+            raise UserError(
+                f"{override} is not a hardware setting: overrides begin with hardware, tracking or runs_dir, and "
+                "arguments of the script come after its name"
+            )
+        if override.startswith("hardware="):
+            raise UserError(f"write --hardware {override.partition('=')[2]} for {override}")
+    if given.config_dir is not None and not given.config_dir.is_dir():
+        raise UserError(f"--config-dir {given.config_dir}: there is no such folder")
+    if ".yaml" in given.hardware:
+        raise UserError(
+            f"--hardware must be a name without .yaml, got {given.hardware}: a file of your own is "
+            "DIR/hardware/mine.yaml for --config-dir DIR --hardware mine"
+        )
+    require(all(given.hardware.split(",")), "--hardware", "must be a name such as sim_dgx, or a list", given.hardware)
+    rule = "must be >= 2, since the first step is not measured"
+    require(given.steps is None or given.steps >= 2, "--steps", rule, given.steps)
+
+
+def _layouts(given: argparse.Namespace, overrides: Sequence[str]) -> list[Layout]:
+    """Return the numbers of ranks as far as the command line gives them."""
+    counts = {"--num-workers": given.num_workers, "--nproc-per-node": given.nproc_per_node, "--nnodes": given.nnodes}
+    named = [flag for flag, value in counts.items() if value is not None]
+    is_overridden = any(one.lstrip("+").startswith("hardware.num_workers=") for one in overrides)
+    if named and is_overridden:
+        raise UserError(f"{named[0]} and hardware.num_workers both set the number of ranks: give one of them")
+    if given.num_workers is not None:
+        if named[1:]:
+            raise UserError(
+                f"--num-workers and {named[1]} both set the number of ranks: give --nnodes and --nproc-per-node"
+            )
+        return [
+            (n, 1, n) if given.standalone else (n, None, None) for n in _numbers("--num-workers", given.num_workers)
+        ]
+    if is_overridden or not (named or given.standalone):
+        return [(None, None, None)]
+    nodes = _numbers("--nnodes", re.sub(r"(?<![^,])\d+:", "", given.nnodes or "1"))  # all of MIN:MAX are there
+    if given.nproc_per_node in ("auto", "gpu", "cpu"):
+        return [(None, each, "auto") for each in nodes]
+    sizes = product(nodes, _numbers("--nproc-per-node", given.nproc_per_node or "1"))
+    return sorted((num_nodes * per_node, num_nodes, per_node) for num_nodes, per_node in sizes)
+
+
+def _shown(given: argparse.Namespace) -> str:
+    flag, ranks = (
+        ("--log-rank", given.log_rank) if given.log_rank else ("--local-ranks-filter", given.local_ranks_filter)
+    )
+    if ranks and not re.fullmatch(r"all|[0-9]{1,9}(,[0-9]{1,9})*", ranks):
+        raise UserError(f"{flag} must be a rank or all, got {ranks}")
+    return ranks or "0"
+
+
+def _numbers(flag: str, text: str, least: int = 1) -> list[int]:
+    """Return the whole numbers of a list, in increasing order.
+
+    >>> _numbers("--num-workers", "4,1,2")
+    [1, 2, 4]
+    """
+    if not re.fullmatch(r"-?[0-9]{1,18}(,-?[0-9]{1,18})*", text):
+        raise UserError(f"{flag} must be a whole number, or a list such as 1,2,4, got {text}")
+    found = sorted({*map(int, text.split(","))})
+    require(found[0] >= least, flag, f"must be >= {least}", found[0])
+    return found
+
+
+def _split(arguments: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
+    """Split the arguments into flags with their values, overrides, and the script with its arguments.
+
+    >>> _split(["--seed", "1", "hardware.num_workers=2", "-m", "train", "--lr=1"])
+    (['--seed', '1', '-m'], ['hardware.num_workers=2'], ['train', '--lr=1'])
+    """
+    flags, overrides, rest = list[str](), list[str](), list(arguments)
+    while rest and (rest[0].startswith("-") or "=" in rest[0]):
+        first = rest.pop(0)
+        if first == "--":
+            break
+        if not first.startswith("-"):
+            overrides.append(first)
+            continue
+        flags.append(first)
+        if rest and "=" not in first and first not in _SWITCHES:
+            flags.append(rest.pop(0))
+    return flags, overrides, rest
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        typed("launch"),
+        description=DESCRIPTION,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        usage="%(prog)s [options] [hardware.key=value ...] [tracking=none] script.py [arguments of the script ...]",
+        allow_abbrev=False,
+    )
+    add, default = parser.add_argument, "(default: %(default)s)"
+    add("--hardware", default="sim_ethernet", metavar="NAME", help=f"cpu, gpus, or sim_* of conf/hardware {default}")
+    add("--config-dir", type=Path, metavar="DIR", help="DIR/hardware/mine.yaml is --config-dir DIR --hardware mine")
+    add("--num-workers", metavar="N", help="number of ranks, or a list (default: that of the hardware's file)")
+    add("--fake", action="store_true", help="predict time and memory at full size: large tensors are fake tensors")
+    add("--steps", type=int, metavar="N", help=f"stop after N optimizer steps (default: {FAKE_STEPS} with --fake)")
+    add(
+        "--scaling",
+        choices=("weak", "strong"),
+        default="weak",
+        help=f"for speedups: whether each rank adds a batch to a step, or ranks divide one {default}",
+    )
+    add("--log-rank", metavar="RANKS", help="ranks whose output is shown, or all; pdb stops in the first (default: 0)")
+    add("--timeline", metavar="FILE", help="also write the timeline for ui.perfetto.dev there; '' for none at all")
+    add("--seed", default="0", help=f"seed of jitter, and of random numbers that the script does not seed {default}")
+    torchrun_flags.add_flags(parser)
+    return parser

@@ -1,0 +1,156 @@
+"""Execute the runs of a script, and leave a record and a W&B run of each."""
+
+import shlex
+import sys
+import time
+from collections.abc import Callable, Sequence
+from datetime import datetime
+from math import inf
+from pathlib import Path
+from typing import Any
+
+from hardware.launcher.common.attempt import Attempt
+from hardware.launcher.common.options import Options
+from hardware.launcher.common.output import OutputClosed
+from hardware.launcher.real import run as real
+from hardware.launcher.simulated import restarts
+from hardware.real.signals import deferred
+from hardware.simulated.machine import Simulated
+from harness.commands.launch import metrics
+from harness.commands.launch.setup import ScriptSetup, set_up
+from harness.commands.launch.summary import show, show_curve
+from harness.compare import table
+from harness.compare.runs import read_runs
+from harness.errors import TwinclockError, UserError
+from harness.records.canonical import digest
+from harness.records.index import RunIndex
+from harness.records.manifest import manifest
+from harness.records.metrics import Row, Summary
+from harness.records.record import Record, Status
+from harness.settings.folders import shown
+from harness.terminal.commands import typed
+from harness.terminal.console import Terminal
+
+TIMELINE = "timeline.pt.trace.json.gz"
+
+
+def launch_all(asked: Sequence[Options]) -> None:
+    """Check all runs, and execute them one by one. Several runs are a sweep, which is compared at its end.
+
+    Raises:
+        TwinclockError: if a run fails. A sweep does its other runs first.
+        KeyboardInterrupt: once the record of the interrupted run is written.
+    """
+    now, console = datetime.now(), Terminal(file=sys.stderr)  # the script has the standard output
+    sweep = f"{now:%Y-%m-%d_%H-%M-%S-%f}" if asked[1:] else None
+    setups = [set_up(options, sweep) for options in asked]
+    if sweep is None:
+        (setup,) = setups
+        folder = "-".join([f"{now:%H-%M-%S-%f}", *setup.info.tags[:2]]).replace("/", "_")
+        if failure := launch(setup, setup.runs_dir / f"{now:%Y-%m-%d}" / folder, console)[1]:
+            raise failure
+    else:
+        _sweep(setups, setups[0].runs_dir / "sweeps" / sweep, console)
+
+
+def _sweep(setups: Sequence[ScriptSetup], directory: Path, console: Terminal) -> None:
+    """Execute runs; each is compared with the first run of its hardware and seed that has a step time."""
+    is_curve = len({(s.options.hardware, s.info.num_workers) for s in setups}) > len(
+        {s.options.hardware for s in setups}
+    )
+    baselines: dict[tuple[str, int], Summary] = {}
+    done: list[tuple[str, Summary]] = []
+    for number, setup in enumerate(setups):
+        key, folder = (setup.options.hardware, setup.options.seed), f"{number}-{setup.info.name}".replace("/", "_")
+        summary, failure = launch(setup, directory / folder, console, baselines.get(key, {}) if is_curve else None)
+        if failure is None:
+            done.append((setup.options.hardware, summary))
+            baselines |= {key: summary} if key not in baselines and summary.get(metrics.STEP) else {}
+        else:
+            console.say(f"{getattr(failure, 'details', '')}{setup.info.name} failed: {failure}")
+    if done and setups[0].tracking.writes_files:
+        table.show(read_runs([directory])[0], [], console)
+    show_curve(console, done)
+    if done and setups[0].tracking.writes_files:
+        console.say(f"\nfigures: {typed('compare')} {shlex.quote(shown(directory))} --html report.html")
+    if failed := len(setups) - len(done):
+        raise TwinclockError(f"{failed} of {len(setups)} runs failed")
+
+
+def launch(
+    setup: ScriptSetup, directory: Path, console: Terminal, baseline: Summary | None = None
+) -> tuple[Summary, BaseException | None]:
+    """Execute one run, record it in a folder and print its summary; return the summary, and its failure if any.
+
+    Args:
+        baseline: the summary of the run to compute a speedup against; empty for the run itself, None for no speedup.
+    """
+    info, options, began_s = setup.info, setup.options, time.perf_counter()
+    record = Record(directory) if setup.tracking.writes_files else None
+    for notice in setup.notices:
+        console.say(f"note: {notice}")
+    if record is not None:
+        record.start(manifest(info, setup.notices))
+    attempts = _execute(setup)
+    last = attempts[-1]
+    with deferred() as heard:
+        rows = metrics.history(attempts, has_values=not options.fake)
+        summary = metrics.summary(attempts, rows, options, info.num_workers)
+        summary |= {"run/id": info.id, "run/name": info.name, "run/kind": info.kind, "run/tags": info.tags[3:]}
+        summary |= {"time/clock": info.clock_kind, "time/wall_s": time.perf_counter() - began_s}
+        if baseline is not None and last.failure is None:
+            summary |= metrics.speedup(summary, baseline or summary, options.scaling)
+        if record is not None:
+            _keep(setup, record, last, rows, summary)
+    if heard:
+        raise KeyboardInterrupt
+    if isinstance(last.failure, OutputClosed):
+        raise last.failure
+    with setup.tracking.open(info) as tracker:  # only now: ranks are forked, and the script may use W&B itself
+        tracker.log(rows)
+        tracker.finish(summary, exit_code=int(last.failure is not None))
+    for note in last.notes:
+        console.say(f"note: {note}")
+    timeline, unwritten = _write_timeline(last, options.timeline)
+    if last.failure is None or rows[1:] or summary.get("predicted/reads"):
+        show(console, summary, timeline, shown(directory) if record else "", tracker.hint)
+    if isinstance(last.failure, KeyboardInterrupt):
+        raise last.failure
+    return summary, last.failure or unwritten
+
+
+def _execute(setup: ScriptSetup) -> list[Attempt]:
+    hardware, info = setup.hardware, setup.info
+    try:
+        if not isinstance(hardware, Simulated):
+            return real.execute(hardware, setup.options)
+        identity = {"run_id": info.id, "name": info.name, "hardware": setup.options.hardware, "clock": info.clock_kind}
+        return restarts.execute(hardware, setup.options, identity)
+    except (TwinclockError, KeyboardInterrupt) as failure:
+        return [Attempt(failure=failure)]
+
+
+def _keep(setup: ScriptSetup, record: Record, last: Attempt, rows: Sequence[Row], summary: Summary) -> None:
+    record.rewrite(rows)
+    record.amend({"facts": last.facts, "notices": [*setup.notices, *last.notes]})
+    is_interrupted = isinstance(last.failure, KeyboardInterrupt | OutputClosed)
+    status: Status = "finished" if last.failure is None else "interrupted" if is_interrupted else "failed"
+    record.finish(summary, status, str(last.failure or ""))
+    if last.timeline is not None and setup.options.timeline != "":
+        record.attach(TIMELINE, last.timeline)
+    RunIndex(setup.runs_dir).add(digest({"script run": setup.info.id}), record)  # no other run can replace it
+
+
+def _write_timeline(last: Attempt, path: str | None) -> tuple[str, UserError | None]:
+    """Write the file of --timeline; return a line about it, and the error if it cannot be written."""
+    write: Callable[[Path], Any] | None = last.timeline
+    if not path or write is None:
+        return "", None
+    try:
+        written = write(Path(path))
+    except OSError as error:
+        return "", UserError(
+            f"--timeline {path} cannot be written ({error.strerror}): free disk space, or choose another"
+        )
+    part = "" if written.until_s == inf else f", only those that begin before {written.until_s:.6g} s"
+    return f"{path}: {written.events} events{part}, for ui.perfetto.dev", None

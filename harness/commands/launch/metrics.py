@@ -1,0 +1,121 @@
+"""Compute the history and the summary of a script's run, with the keys that docs/launcher.md defines."""
+
+import math
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import pairwise
+from statistics import fmean, median
+
+from hardware.launcher.common.attempt import Attempt, Logged, measured
+from hardware.launcher.common.options import Options
+from harness.records.metrics import Row, Summary, summarise
+
+STEP = "perf/step_s"
+LOSSES = {  # our key -> the keys under which scripts log it; the first that a script uses counts
+    "train/loss": ("train/loss", "train_loss", "loss", "train_loss_step", "loss/train", "loss_metrics/global_avg_loss"),
+    "eval/loss": ("eval/loss", "val/loss", "eval_loss", "val_loss", "valid/loss", "validation/loss", "loss/val"),
+}
+STRONG = 0.7  # a rank that computes for less than this fraction of the baseline's step suggests strong scaling
+
+
+def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
+    """Return a row for the start and for each step, with what the script has logged before its next step.
+
+    A key that is logged twice between two steps begins a further row. Values that are not finite are left out.
+
+    Args:
+        has_values: whether logged numbers mean anything.
+    """
+    keys = {key for attempt in attempts for logged in attempt.logged for key in logged.values}
+    losses = {
+        ours: found for ours, theirs in LOSSES.items() if (found := next(filter(keys.__contains__, theirs), None))
+    }
+    rows: list[Row] = [{"progress/update": 0, "time/run_s": 0.0}]
+    for attempt in attempts:
+        before, logs = rows[-1]["progress/update"], defaultdict[int, list[Logged]](list)
+        for logged in attempt.logged if has_values else ():
+            logs[logged.step].append(logged)
+        for step, (begin_s, end_s) in enumerate(pairwise([0.0, 0.0, *attempt.steps_s])):
+            if step:
+                rows.append({"progress/update": before + step, "time/run_s": attempt.start_s + end_s})
+                rows[-1] |= {STEP: end_s - begin_s} if step > 1 else {}
+            for logged in logs[step]:
+                values = dict(_renamed(logged.values, losses))
+                if values.keys() & rows[-1].keys():
+                    time_s = max(rows[-1]["time/run_s"], attempt.start_s + logged.time_s)
+                    rows.append({"progress/update": before + step, "time/run_s": time_s})
+                rows[-1] |= values
+    return rows
+
+
+def _renamed(values: Mapping[str, float], losses: Mapping[str, str]) -> Iterator[tuple[str, float]]:
+    finite = {key: value for key, value in values.items() if math.isfinite(value)}
+    yield from ((f"script/{key}", value) for key, value in finite.items())
+    yield from ((ours, finite[theirs]) for ours, theirs in losses.items() if theirs in finite)
+
+
+def summary(attempts: Sequence[Attempt], rows: Sequence[Row], options: Options, num_ranks: int) -> Summary:
+    """Return the whole run in one row. Fractions of time, bytes of a step and memory are those of the last attempt."""
+    last = attempts[-1]
+    begin_s, end_s = measured(last.steps_s, last.end_s)
+    span = {"progress/sample": 0, "progress/update": max(0, len(last.steps_s) - 1), "time/run_s": end_s - begin_s}
+    found = {key: value for key, value in summarise(last, [span], 1, num_ranks, None).items() if key not in span}
+    found |= {key: value for row in rows for key, value in row.items()}
+    found["time/run_s"] = last.start_s + last.end_s
+    found["comm/bytes_total"] = sum(attempt.metrics.get("comm/bytes_total", 0) for attempt in attempts)
+    if not found["comm/bytes_total"]:
+        del found["comm/bytes_total"]
+    if steps_s := [row[STEP] for row in rows if STEP in row]:
+        found |= {STEP: median(steps_s), f"{STEP}_mean": fmean(steps_s), f"{STEP}_max": max(steps_s)}
+    if options.fake:
+        found.pop("mem/worker_peak_bytes_max", None)  # meaningless: fake tensors take no memory
+        predicted = {"predicted/step_s": STEP, "predicted/peak_memory_bytes_max": "mem/device_peak_bytes_max"}
+        found |= {key: found[source] for key, source in predicted.items() if source in found}
+    if attempts[1:]:
+        found["run/restarts"] = [
+            {"time_s": later.start_s, "error": str(earlier.failure or "")} for earlier, later in pairwise(attempts)
+        ]
+    if warning := _warning(attempts, options):
+        found["run/warning"] = warning
+    return found
+
+
+def _warning(attempts: Sequence[Attempt], options: Options) -> str:
+    last = attempts[-1]
+    for logged in () if options.fake else last.logged:
+        for key in LOSSES["train/loss"]:
+            if not math.isfinite(logged.values.get(key, 0.0)):
+                return f"the script logged {key} = {logged.values[key]} after step {logged.step}"
+    if last.failure is None and options.steps is not None and len(last.steps_s) < options.steps:
+        return f"the script ended after {len(last.steps_s)} of the {options.steps} optimizer steps of --steps"
+    return ""
+
+
+def speedup(summary: Summary, baseline: Summary, scaling: str) -> Summary:
+    """Return how much more work a run does in a second than the same script with fewer ranks; empty without steps.
+
+    >>> one, four = ({"run/num_workers": n, "run/id": "", "run/name": "", "run/kind": ""} for n in (1, 4))
+    >>> [speedup(four | {STEP: 0.5}, one | {STEP: 1.0}, kind)["speedup/throughput"] for kind in ("weak", "strong")]
+    [8.0, 2.0]
+    """
+    if not (summary.get(STEP) and baseline.get(STEP)):
+        return {}
+    more = summary["run/num_workers"] / baseline["run/num_workers"]
+    ratio = baseline[STEP] / summary[STEP] * (more if scaling == "weak" else 1)
+    found: Summary = {
+        f"speedup/baseline_{key}": baseline[f"run/{key}"] for key in ("id", "name", "kind", "num_workers")
+    }
+    if "perf/disturbed_frac" in baseline:
+        found["speedup/baseline_disturbed_frac"] = baseline["perf/disturbed_frac"]
+    own_s, baseline_s = (each.get("perf/compute_frac", 0.0) * each[STEP] for each in (summary, baseline))
+    if scaling == "weak" and more > 1 and 0 < own_s < STRONG * baseline_s:
+        found["speedup/advice"] = (
+            f"a rank computes for {own_s / baseline_s:.0%} as long in a step as in the baseline: if ranks divide the "
+            "work of a step, this speedup is too high, and --scaling strong gives the right one"
+        )
+    return found | {
+        "speedup/throughput": ratio,
+        "speedup/throughput_over": "run",
+        "speedup/parallel_efficiency": ratio / more,
+        "speedup/scaling": scaling,
+    }

@@ -1,0 +1,144 @@
+"""Build and check the hardware and the tracking of a script's run, and give the run its identity."""
+
+import hashlib
+import os
+import re
+import shlex
+import sys
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, cast
+
+from omegaconf import DictConfig, OmegaConf
+
+from hardware.base import Hardware
+from hardware.launcher.common.options import Options
+from hardware.launcher.real import run as real
+from hardware.launcher.simulated import run as simulated
+from hardware.simulated.machine import Simulated
+from harness.environment import torch_versions
+from harness.errors import UserError, require
+from harness.records.canonical import digest
+from harness.records.manifest import RunInfo, new_run_id, run_name
+from harness.records.stored_calibration import REFERENCE
+from harness.records.tracking import Tracking
+from harness.settings.build import build
+from harness.settings.composing import composed
+from harness.terminal.console import Terminal
+from harness.terminal.progress import Progress
+
+PROBLEM = "scripts"  # stands where other runs name their problem, so that all scripts are compared in one table
+MAX_RANKS = 4096  # each is a process of this machine
+
+
+@dataclass(frozen=True)
+class ScriptSetup:
+    """One run of a script, ready to start.
+
+    Args:
+        options: the run's options, with `--nproc-per-node auto` resolved to a number.
+        runs_dir: the folder of all runs.
+        notices: one line for each difference from what was asked for.
+    """
+
+    options: Options
+    hardware: Hardware
+    tracking: Tracking
+    info: RunInfo
+    runs_dir: Path
+    notices: list[str]
+
+
+def set_up(options: Options, sweep: str | None = None) -> ScriptSetup:
+    """Build and check what a run needs.
+
+    Args:
+        sweep: the name of the sweep that the run belongs to, or None.
+
+    Raises:
+        UserError, and Hydra's errors of `MISTAKES`: if the run cannot work.
+    """
+    config = composed([f"hardware={options.hardware}", *options.overrides], options.config_dir)
+    require(bool(config.runs_dir), "runs_dir", "must name a folder", config.runs_dir)
+    _calibrate_for(config.hardware)
+    if "id" in config.tracking and not any(each.startswith("tracking.id=") for each in options.overrides):
+        config.tracking.id = None  # WANDB_RUN_ID names the script's own run
+    options = _laid_out(config.hardware, options)
+    hardware, tracking = build(config.hardware, "hardware"), build(config.tracking, "tracking")
+    _check(options, hardware.workers_offered)
+    notices = simulated.check(hardware, options) if isinstance(hardware, Simulated) else real.check(hardware, options)
+    ignored = [f"{flag} has no effect: --log-rank chooses the output to show" for flag in options.agent.ignored]
+    info = _info(options, hardware, config, sweep)
+    notices = [*torch_versions.notes(), *notices, *ignored]
+    return ScriptSetup(options, hardware, tracking, info, Path(config.runs_dir).absolute(), notices)
+
+
+def _calibrate_for(hardware: DictConfig) -> None:
+    if REFERENCE in str(OmegaConf.to_container(hardware, resolve=False)):
+        from harness.calibration.everything import calibrate_once  # noqa: PLC0415 - compiles loops
+
+        calibrate_once(Progress(Terminal(file=sys.stderr)))
+
+
+def _laid_out(hardware: DictConfig, options: Options) -> Options:
+    """Put the numbers of ranks into the hardware's settings, and return the options with these numbers."""
+    if "pinning" in hardware and not any(each.startswith("hardware.pinning=") for each in options.overrides):
+        hardware.pinning = False  # as under torchrun
+    per_host, per_node = OmegaConf.select(hardware, "network.devices_per_host"), options.ranks_per_node
+    if per_node == "auto":
+        is_cluster = "network" in hardware and hardware.get("memory") is None
+        per_node = (per_host or 1) if is_cluster else build(hardware, "hardware").workers_offered
+        options = replace(options, ranks_per_node=per_node, num_workers=per_node * (options.num_nodes or 1))
+    if options.num_workers is not None:
+        hardware.num_workers = options.num_workers
+    if isinstance(per_node, int) and isinstance(per_host, int):
+        rule = f"must be at most hardware.network.devices_per_host={per_host}: raise that, or --nnodes"
+        require(per_node <= per_host, "--nproc-per-node", rule, per_node)
+        if options.num_nodes != 1:
+            hardware.network.devices_per_host = per_node
+    return options
+
+
+def _check(options: Options, num_ranks: int) -> None:
+    rule = f"must be at most {MAX_RANKS}, since each rank of a script is a process of this machine"
+    require(num_ranks <= MAX_RANKS, "the number of ranks", rule, num_ranks)
+    if max(options.shown(num_ranks)) >= num_ranks:
+        raise UserError(f"--log-rank must be below the number of ranks, {num_ranks}, or all, got {options.log_rank}")
+    path = Path(options.timeline or "").resolve()
+    if options.timeline and (path.is_dir() or not os.access(path if path.exists() else path.parent, os.W_OK)):
+        raise UserError(f"--timeline {options.timeline} cannot be written: name a file in a folder that is writable")
+
+
+def _info(options: Options, hardware: Hardware, config: DictConfig, sweep: str | None) -> RunInfo:
+    """Return the identity of a run. The script stands where other runs name their algorithm."""
+    source, num_ranks = options.source(), hardware.workers_offered
+    assert source is not None
+    name = re.sub(r"[^\w.+-]", "_", str(options.script) if options.is_module else source.stem)[:48]
+    script = {"source": hashlib.sha256(source.read_bytes()).hexdigest()[:8], "arguments": shlex.join(options.arguments)}
+    plain = {key: cast(Any, OmegaConf.to_container(config[key], resolve=True)) for key in ("hardware", "tracking")}
+    plain |= {
+        "algorithm": script | {"fake": options.fake},
+        "budget": {"steps": options.steps},
+        "script": {"path": str(source.absolute()), "folder": os.getcwd(), "scaling": options.scaling},
+        "torchrun": {
+            "nnodes": options.num_nodes,
+            "nproc_per_node": options.ranks_per_node,
+            "flags": options.agent.flags,
+        },
+        "seed": options.seed,
+        "runs_dir": config.runs_dir,
+    }
+    return RunInfo(
+        id=new_run_id(),
+        name=run_name(hardware.kind, name, options.hardware, num_ranks, options.seed),
+        kind=hardware.kind,
+        clock_kind=hardware.clock_kind,
+        num_workers=num_ranks,
+        seed=options.seed,
+        pair_id=digest({"script": script, "num_workers": num_ranks, "seed": options.seed}),
+        problem_id=digest({"script": script, "seed": options.seed}),
+        group=sweep,
+        tags=[name, options.hardware, PROBLEM, *["fake"] * options.fake],
+        config=plain,
+        varied={"hardware": options.hardware, "hardware.num_workers": num_ranks, "seed": options.seed} if sweep else {},
+    )

@@ -1,0 +1,143 @@
+"""Print the summary of a script's run, and the scaling curve of several runs."""
+
+from collections.abc import Iterator, Sequence
+
+from rich.console import Console
+from rich.table import Table
+from rich.text import Text
+
+from harness.commands.launch.metrics import STEP
+from harness.compare.table import BYTES
+from harness.records.metrics import Summary
+from harness.terminal.summary import is_disturbed, seconds, written
+
+SCALINGS = {
+    "weak": "each rank adds a batch to a step (--scaling weak)",
+    "strong": "ranks divide the work of a step (--scaling strong)",
+}
+LISTED = 5  # operators, and places that read values, that are printed; summary.json has all
+
+
+def show(console: Console, summary: Summary, timeline: str, files: str, tracking: str) -> None:
+    """Print the summary of a run; a line whose keys are absent is left out.
+
+    Args:
+        timeline: a line about the file of --timeline, or "".
+        files: the run's folder, or "".
+        tracking: how to look at the run in W&B, or "".
+    """
+    lines = [
+        ("steps", _steps(summary)),
+        ("time", _shares(summary)),
+        ("sent", _sent(summary)),
+        ("memory", _memory(summary)),
+        ("losses", ", ".join(f"{key} {summary[key]:.4g}" for key in ("train/loss", "eval/loss") if key in summary)),
+        *(
+            ("restart", f"at {seconds(one['time_s'], summary)}: {one['error']}")
+            for one in summary.get("run/restarts", ())
+        ),
+        *(
+            ("died", f"rank {one['rank']} at {seconds(one['time_s'], summary)}")
+            for one in summary.get("run/deaths", ())
+        ),
+        *(("no value", line) for line in _reads(summary)),
+        ("unpriced", _unpriced(summary)),
+        ("speedup", _speedup(summary)),
+        ("doubt", summary.get("speedup/advice", "")),
+        ("warning", summary.get("run/warning", "")),
+        ("disturbed", _disturbed(summary)),
+        ("timeline", timeline),
+        ("files", files),
+        ("W&B", tracking),
+    ]
+    console.print(Text(f"\n{summary['run/name']}", style="bold"), soft_wrap=True)
+    for name, text in lines:
+        if text:
+            console.print(Text.assemble("  ", (f"{name:<10}", "bold"), "  ", text), soft_wrap=True)
+
+
+def show_curve(console: Console, runs: Sequence[tuple[str, Summary]]) -> None:
+    """Print step time and speedup over the number of ranks.
+
+    Args:
+        runs: the hardware and the summary of each run.
+    """
+    table = Table("hardware", box=None, padding=(0, 2, 0, 0), pad_edge=False, header_style="dim")
+    for header in ("ranks", "step", "speedup", "efficiency"):
+        table.add_column(header, justify="right")
+    curve = [(hardware, summary) for hardware, summary in runs if "speedup/throughput" in summary]
+    for hardware, summary in sorted(curve, key=lambda run: (run[0], run[1]["run/num_workers"])):
+        ratios = f"{summary['speedup/throughput']:.3g}x", f"{summary['speedup/parallel_efficiency']:.0%}"
+        table.add_row(Text(hardware), str(summary["run/num_workers"]), seconds(summary[STEP], summary), *ratios)
+    if curve:
+        console.print(Text(f"\nscaling, if {SCALINGS[curve[0][1]['speedup/scaling']]}", style="bold"), soft_wrap=True)
+        console.print(table)
+
+
+def _steps(summary: Summary) -> str:
+    count, whole = summary["progress/update"], seconds(summary["time/run_s"], summary)
+    if summary["time/clock"] == "virtual":
+        whole += f" ({summary['time/wall_s']:.3g} s of this machine)"
+    if STEP not in summary:
+        return f"{count or 'no'} optimizer step{'s' * (count != 1)} in {whole}"
+    return f"{seconds(summary[STEP], summary)} a step (median, without the first); {count:,} steps in {whole}"
+
+
+def _shares(summary: Summary) -> str:
+    rest = "waiting for the host to issue work" if summary["time/clock"] == "virtual" else "other"
+    names = {"compute": "compute", "comm": "communication", "idle": "idle", "other": rest}
+    names["overlap"] = "of communication hidden behind computing"
+    shares = {name: summary.get(f"perf/{key}_frac", 0.0) for key, name in names.items()}
+    return ", ".join(f"{share:.0%} {name}" for name, share in shares.items() if share >= 0.005)
+
+
+def _sent(summary: Summary) -> str:
+    sizes = {"a step": "comm/bytes_per_update", "in all": "comm/bytes_total"}
+    sent = ", ".join(f"{_bytes(summary[key])} {words}" for words, key in sizes.items() if key in summary)
+    if sent and "sim/busiest_link" in summary:
+        sent += (
+            f"; busiest link {summary['sim/busiest_link']}, in use {summary['sim/busiest_link_frac']:.0%} of the time"
+        )
+    return sent
+
+
+def _bytes(count: float) -> str:
+    unit, size = next((unit, size) for unit, size in BYTES.items() if count >= size or unit == "B")
+    return f"{written(count / size)} {unit}"
+
+
+def _memory(summary: Summary) -> str:
+    for key, words in (("device", "of tensors on a GPU"), ("worker", "in the process of a rank")):
+        if peak_bytes := summary.get(f"mem/{key}_peak_bytes_max"):
+            return f"at most {peak_bytes / 2**30:.4g} GiB {words}"
+    return ""
+
+
+def _reads(summary: Summary) -> Iterator[str]:
+    reads = summary.get("predicted/reads", ())
+    for read in reads[:LISTED]:
+        yield f"{read['place']} was given {read['given']} ({read['count']:,} time{'s' * (read['count'] > 1)})"
+    if reads[LISTED:]:
+        yield f"{len(reads) - LISTED} more places: see predicted/reads in summary.json"
+
+
+def _unpriced(summary: Summary) -> str:
+    calls = [f"{name} ({count:,})" for name, count in summary.get("sim/unpriced_operators", {}).items()]
+    more = f" and {len(calls) - LISTED} more" if calls[LISTED:] else ""
+    return (
+        f"calls without a price of their own, timed by their bytes: {', '.join(calls[:LISTED])}{more}" if calls else ""
+    )
+
+
+def _speedup(summary: Summary) -> str:
+    if summary.get("speedup/baseline_id", summary["run/id"]) == summary["run/id"]:
+        return ""
+    against = f"{summary['speedup/throughput']:.3g}x throughput against {summary['speedup/baseline_name']}"
+    return f"{against}, if {SCALINGS[summary['speedup/scaling']]}"
+
+
+def _disturbed(summary: Summary) -> str:
+    if not is_disturbed(summary):
+        return ""
+    lost = summary["perf/disturbed_frac"]
+    return f"other programs took a rank's core for {lost:.0%} of this run: repeat it on idle cores"

@@ -1,0 +1,93 @@
+"""torchrun's flags, as `torch.distributed.run` of torch 2.15 has them; importing that would make --help wait."""
+
+import math
+import os
+from argparse import SUPPRESS, ArgumentParser, Namespace
+
+from hardware.launcher.common.options import Agent
+from harness.errors import UserError, require
+
+SWITCHES = ("standalone", "module", "no-python", "run-path", "virtual-local-rank")
+HELP = {
+    "nproc-per-node": "ranks on each node, or auto, gpu or cpu for all that a node has; or a list",
+    "nnodes": "number of nodes, or MIN:MAX; or a list",
+    "standalone": "one node",
+    "module": "run a module, as python -m does",
+    "max-restarts": "restarts of all ranks after failures (default: 0)",
+}
+UNUSED = (  # flags that mean nothing on simulated hardware, and are passed on to a real torchrun
+    *("rdzv-conf", "node-rank", "local-addr", "start-method", "event-log-handler", "logs-specs", "numa-binding"),
+    "signals-to-handle",
+)
+OF_LOG_FILES = (
+    *("log-dir", "redirects", "duplicate-stdout-filters", "duplicate-stderr-filters"),
+    "log-line-prefix-template",
+)
+OF_AGENTS = (
+    *("max-restarts", "monitor-interval", "shutdown-timeout", "role", "standalone", "virtual-local-rank"),
+    *("rdzv-backend", "rdzv-endpoint", "rdzv-id", "master-addr", "master-port", *UNUSED),
+)
+FLAGS = (*dict.fromkeys((*HELP, *SWITCHES, *OF_AGENTS, *OF_LOG_FILES, "tee", "local-ranks-filter")),)
+_SHORT = {"module": ["-m"], "redirects": ["-r"], "tee": ["-t"]}
+
+
+def spellings(name: str) -> list[str]:
+    """Return the ways to write a flag.
+
+    >>> spellings("rdzv-id"), spellings("module")
+    (['--rdzv-id', '--rdzv_id'], ['-m', '--module'])
+    """
+    return [*_SHORT.get(name, ()), *dict.fromkeys((f"--{name}", f"--{name.replace('-', '_')}"))]
+
+
+def add_flags(parser: ArgumentParser) -> None:
+    """Add all flags to a parser. As in torchrun, variables such as PET_NNODES give their defaults."""
+    group = parser.add_argument_group("torchrun's flags", "All are accepted, with hyphens or underscores; among them:")
+    for name in FLAGS:
+        default, words = os.environ.get(f"PET_{name.upper().replace('-', '_')}"), HELP.get(name, SUPPRESS)
+        if name in SWITCHES:
+            group.add_argument(*spellings(name), action="store_true", default=default not in (None, "0"), help=words)
+        else:
+            group.add_argument(*spellings(name), default=default, metavar="N", help=words)
+
+
+def agent_of(given: Namespace) -> Agent:
+    """Return the settings of the agents.
+
+    Raises:
+        UserError: for a value that torchrun would refuse, and for a program that is not Python's.
+    """
+    if given.no_python and not given.run_path:
+        raise UserError("--no-python starts a program that cannot be simulated or measured: name a Python file, or -m")
+    usual, values = Agent(), {name: getattr(given, name.replace("-", "_")) for name in OF_AGENTS}
+    host, _, port = ("" if given.standalone else given.rdzv_endpoint or "").partition(":")
+    flags = [f"--{name}" if value is True else f"--{name}={value}" for name, value in values.items() if value]
+    interval_s = _number("--monitor-interval", given.monitor_interval, usual.monitor_interval_s)
+    require(interval_s > 0, "--monitor-interval", "must be > 0", interval_s)
+    master_port = _number("--master-port", given.master_port, usual.master_port)
+    is_static = (given.rdzv_backend or "static") == "static" and not given.standalone
+    return Agent(
+        max_restarts=int(_number("--max-restarts", given.max_restarts, usual.max_restarts)),
+        monitor_interval_s=interval_s,
+        shutdown_timeout_s=_number("--shutdown-timeout", given.shutdown_timeout, int(usual.shutdown_timeout_s)),
+        is_elastic=not is_static,
+        role=given.role or usual.role,
+        run_id=given.rdzv_id or usual.run_id,
+        master_addr=(host if is_static else "") or given.master_addr or usual.master_addr,
+        master_port=int(port if is_static and port.isdecimal() else master_port),
+        virtual_local_rank=given.virtual_local_rank,
+        flags=tuple(flags),
+        ignored=tuple(
+            f"--{name}" for name in OF_LOG_FILES if getattr(given, name.replace("-", "_")) not in (None, "0")
+        ),
+    )
+
+
+def _number(flag: str, text: str | None, default: float) -> float:
+    """Return a value of the type of its default."""
+    try:
+        value = default if text is None else type(default)(text)
+    except ValueError:
+        value = math.nan
+    require(0 <= value < 1e9, flag, f"must be a {'whole ' * isinstance(default, int)}number >= 0", text)
+    return value

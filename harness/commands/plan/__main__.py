@@ -1,0 +1,98 @@
+"""Find the fastest layout that fits: python -m harness.plan --global-batch 512 problem=transformer_8b."""
+
+import argparse
+import json
+import math
+import os
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from rich.console import Console
+
+from harness.errors import UserError, require
+from harness.terminal.commands import typed
+from harness.terminal.console import Terminal, status_of
+
+MOST_SAMPLES = 2**20  # the largest global batch
+_EPILOG = """Settings are those of `twinclock run`; the defaults are hardware=sim_dgx and algorithm=megatron,
+which is AdamW in mixed precision.
+A setting of the layout, such as algorithm.mesh.pipeline=1 or algorithm.checkpointing=false, is not
+searched. All times are virtual: predictions of the simulator. See docs/plan.md."""
+
+
+def _parser() -> argparse.ArgumentParser:
+    about = "Search data, tensor and pipeline degrees, sharding, micro-batch size and activation checkpointing."
+    parser = argparse.ArgumentParser(typed("plan"), description=about, epilog=_EPILOG, allow_abbrev=False)
+    add = parser.add_argument
+    add("settings", nargs="*", metavar="KEY=VALUE", help="such as problem=transformer_8b hardware.num_workers=64")
+    add("--global-batch", type=int, required=True, metavar="N", help="samples of a step, over all GPUs")
+    add("--micro-batch", type=int, metavar="N", help="samples of a micro-batch, instead of searching them")
+    add("--top", type=int, default=5, metavar="N", help="how many layouts to print (default: 5)")
+    add("--all", action="store_true", help="simulate every layout that may fit, not only the promising ones")
+    add("--tokens", type=float, metavar="N", help="tokens of the whole training, such as 15e12, to print its days")
+    add("--price", type=float, metavar="P", help="price of one GPU for an hour, to print the cost; needs --tokens")
+    add("--json", type=Path, metavar="FILE", help="write the simulated layouts that fit, best first")
+    add("--html", type=Path, nargs="?", const=Path("plan.html"), metavar="FILE", help="plot time against memory")
+    add("--config-dir", type=Path, metavar="DIR", help="a folder with your own problems or hardware")
+    return parser
+
+
+def _parsed() -> argparse.Namespace:
+    """Return the arguments, once all that can be checked without torch has been."""
+    given = _parser().parse_intermixed_args()
+    if given.html is not None and "=" in given.html.name + str(given.html.parent) and given.html.suffix != ".html":
+        given.settings.append(str(given.html))  # a setting after a bare --html
+        given.html = Path("plan.html")
+    for name in ("global_batch", "micro_batch", "top", "tokens", "price"):
+        value = getattr(given, name)
+        require(value is None or 0 < value < math.inf, f"--{name.replace('_', '-')}", "must be above 0", value)
+    require(
+        given.global_batch <= MOST_SAMPLES,
+        "--global-batch",
+        f"counts samples, at most {MOST_SAMPLES}",
+        given.global_batch,
+    )
+    rule = f"must divide --global-batch {given.global_batch}"
+    require(given.global_batch % (given.micro_batch or 1) == 0, "--micro-batch", rule, given.micro_batch)
+    require(given.price is None or given.tokens is not None, "--price", "needs --tokens, such as 15e12", given.price)
+    for flag, path in (("--json", given.json), ("--html", given.html)):
+        is_free = path is None or (not path.is_dir() and os.access(path if path.exists() else path.parent, os.W_OK))
+        require(is_free, flag, "must name a file in a folder that can be written", str(path))
+    return given
+
+
+def main() -> int:
+    """Print the plan; return 0, or 1 if nothing fits."""
+    given, console = _parsed(), Terminal()
+    from harness.commands.plan import answer, question, search  # noqa: PLC0415 - `--help` does without torch
+    from harness.terminal.progress import Progress  # noqa: PLC0415
+
+    asked = question.asked(given.settings, given.global_batch, given.micro_batch, given.config_dir)
+    rule = f"must be left out, since the samples of problem={asked.setup.choices['problem']} are not tokens"
+    require(given.tokens is None or asked.setup.problem.tokens_per_sample is not None, "--tokens", rule, given.tokens)
+    console.say(answer.title(asked))
+    found = search.search(asked, given.top, given.all, Progress(Console(stderr=True)))
+    told = answer.Answer(asked, found, given.top, given.tokens, given.price)
+    for line in told.lines():
+        console.say(line)
+    if given.json:
+        _write(given.json, lambda: json.dumps(told.entries(), indent=1) + "\n")
+    if given.html:
+        from harness.commands.plan.page import page  # noqa: PLC0415 - plotly takes a second
+
+        _write(given.html, lambda: page(told))
+        console.say(f"wrote {given.html}")
+    return int(not found.fitting)
+
+
+def _write(path: Path, text: Callable[[], Any]) -> None:
+    try:
+        path.write_text(text(), encoding="utf-8")
+    except OSError as error:
+        raise UserError(f"{path} cannot be written ({error.strerror}): name another file") from error
+
+
+if __name__ == "__main__":
+    sys.exit(status_of(main))

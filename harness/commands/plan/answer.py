@@ -1,0 +1,181 @@
+"""The answer of `twinclock plan`, as lines of text and as JSON. Every figure in it is the simulator's."""
+
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from typing import Any
+
+from harness.commands.plan.question import Question
+from harness.commands.plan.search import MOST_GPUS, Found
+from harness.commands.plan.simulation import KINDS, Prediction
+from harness.compare.sentences import counted
+from harness.core.contract.memory_use import GIB
+from harness.problems.outline import shapes_of
+
+_DAY_S = 86_400
+_REASONS = 3  # the most reasons that are printed for layouts that were refused
+_LEFT = ("", "sharding", "checkpointing", "bottleneck")  # columns of words
+
+
+def title(question: Question) -> str:
+    """Return the question in one line."""
+    setup, hardware = question.setup, question.hardware
+    problem, weights = setup.problem, [*shapes_of(setup.problem).parameters()]
+    total, trainable = (
+        sum(each.numel() for each in weights if each.requires_grad or frozen) for frozen in (True, False)
+    )
+    size = f"{_short(total)} parameters" + f", {_short(trainable)} trainable" * (trainable < total)
+    begins = [0, *sorted(hardware.compute_from_rank), question.gpus]
+    names = [getattr(each.gpu, "name", "GPU") for each in hardware.devices]
+    gpus = " + ".join(f"{end - begin} x {name}" for name, begin, end in zip(names, begins, begins[1:], strict=False))
+    tokens = f" of {problem.tokens_per_sample:,} tokens" if problem.tokens_per_sample else ""
+    presumed = setup.presumed()
+    recipe = [setup.choices["algorithm"], presumed["predicted/optimizer"], presumed["predicted/compute_dtype"]]
+    name = problem.model if isinstance(getattr(problem, "model", None), str) else setup.choices["problem"]  # type: ignore[attr-defined]
+    return f"{name} ({size}) on {gpus}; {question.global_batch:,} samples{tokens} a step; {', '.join(recipe)}"
+
+
+@dataclass(frozen=True)
+class Answer:
+    """The result of a search, for a user.
+
+    Args:
+        top: how many layouts are printed.
+        tokens: the tokens of the whole training; None if unknown.
+        price: the price of one GPU hour; None if unknown.
+    """
+
+    question: Question
+    found: Found
+    top: int
+    tokens: float | None = None
+    price: float | None = None
+
+    def entries(self) -> list[dict[str, Any]]:
+        """Return the layouts that fit, the fastest first."""
+        return [self.entry(each) for each in self.found.fitting]
+
+    def entry(self, found: Prediction, question: Question | None = None) -> dict[str, Any]:
+        """Return all figures of a layout; docs/plan.md defines them."""
+        question, fitting = question or self.question, self.found.fitting
+        per_sample = question.setup.problem.tokens_per_sample
+        tokens_per_s = None if per_sample is None else per_sample * question.global_batch / found.step_s
+        days = self.tokens / tokens_per_s / _DAY_S if self.tokens and tokens_per_s else None
+        return asdict(found.layout) | {
+            "step_s": found.step_s,
+            "tokens_per_s": tokens_per_s,
+            "samples_per_s": question.global_batch / found.step_s,
+            "mfu": found.metrics.get("predicted/mfu"),
+            "memory_bytes": found.memory_bytes,
+            "memory_by_kind": found.memory_by_kind,
+            "bottleneck": found.bottleneck,
+            "ties_with_best": found in fitting and found.step_s <= fitting[0].step_s * (1 + self._error_frac),
+            "days": days,
+            "cost": days * 24 * question.gpus * self.price if days and self.price else None,
+            "command": " ".join([found.layout.command(question), *found.settings]),
+        }
+
+    def ranks(self) -> list[str]:
+        """Return the ranks of the layouts that fit, with "=" after those that tie for the first."""
+        ties = self._ties if self._ties > 1 else 0
+        return [f"{number}{'=' * (number <= ties)}" for number in range(1, len(self.found.fitting) + 1)]
+
+    def lines(self) -> list[str]:
+        """Return the text below the title."""
+        entries = self.entries()[: self.top] or [self.entry(self._nearest)]
+        ranks = self.ranks()[: self.top]
+        if self.found.larger is not None:
+            entries.append(self.entry(self.found.larger[1], self.found.larger[0]))
+        if not self.found.fitting:
+            ranks = [counted(each["data"] * each["tensor"] * each["pipeline"], "GPU") for each in entries]
+        commands = [f"{rank.rstrip('=')}: {each['command']}" for rank, each in zip(ranks, entries, strict=True)]
+        return ["", *_table(ranks, entries), "", *commands, "", *self.remarks()]
+
+    def remarks(self) -> list[str]:
+        """Return the sentences that follow the table."""
+        return [*(self._ranking() if self.found.fitting else self._shortage()), *self._coverage()]
+
+    @property
+    def _error_frac(self) -> float:
+        return self.found.fitting[0].metrics.get("predicted/step_error_frac") or 0.0
+
+    @property
+    def _ties(self) -> int:
+        return sum(each["ties_with_best"] for each in self.entries())
+
+    @property
+    def _nearest(self) -> Prediction:
+        return min(self.found.simulated, key=lambda each: each.missing_bytes)
+
+    def _ranking(self) -> list[str]:
+        best = self.found.fitting[0]
+        limit = f"Times are virtual. Memory is the peak of the fullest GPU, which has {self._limit(best)} for tensors."
+        if not self._error_frac:
+            return [limit, "The error of such predictions is not known."]
+        error = f"the known error of a step is {self._error_frac:.0%} in the median ({best['error_basis']})"
+        return [limit, f"The {self._ties} fastest (=) are a tie: {error}." if self._ties > 1 else f"No tie: {error}."]
+
+    def _shortage(self) -> list[str]:
+        nearest = self._nearest
+        needs = f"{nearest.memory_bytes / GIB:.1f} GiB, {nearest.missing_bytes / GIB:.3g} GiB more"
+        short = f"Nothing fits: the layout with the least memory needs {needs} than a GPU's {self._limit(nearest)}."
+        if self.found.larger is None:
+            fix = "shorten the samples, or choose GPUs with more memory (hardware/compute)"
+            return [short, f"No layout was found to fit on up to {MOST_GPUS:,} such GPUs: {fix}."]
+        gpus = self.found.larger[0].gpus
+        fix = f"plan with hardware.num_workers={gpus}"
+        return [short, f"The smallest cluster on which a layout fits has {gpus} GPUs: {fix}. Times are virtual."]
+
+    def _coverage(self) -> list[str]:
+        found = self.found
+        simulated, refused = len(found.simulated), found.refused.total()
+        counts = [f"{simulated} were simulated, of which {len(found.fitting)} fit"]
+        rest = found.total - simulated - refused
+        counts += [f"{rest} were left out by estimates of their time and memory"] * bool(rest)
+        counts += [f"{refused} were refused"] * bool(refused)
+        reasons = [f"  refused ({count}): {reason}" for reason, count in found.refused.most_common(_REASONS)]
+        return [f"Of {found.total} layouts, {'; '.join(counts)}.", *reasons]
+
+    @staticmethod
+    def _limit(found: Prediction) -> str:
+        return f"{(found.memory_bytes - found.missing_bytes) / GIB:.1f} GiB"
+
+
+def cells(entry: dict[str, Any]) -> dict[str, str]:
+    """Return the figures of a layout as text, by the heading of their column."""
+    stages = f" x{entry['stages']}" * (entry["stages"] > 1)
+    found = {"data": f"{entry['data']}", "tensor": f"{entry['tensor']}", "pipeline": f"{entry['pipeline']}{stages}"}
+    found |= {"micro-batch": f"{entry['micro_batch']}", "sharding": entry["sharding"]}
+    found["checkpointing"] = {"False": "none", "True": "full"}.get(str(entry["checkpointing"]), entry["checkpointing"])
+    found["step, s"] = f"{entry['step_s']:.4g}"
+    unit = "tokens" if entry["tokens_per_s"] else "samples"
+    found[f"{unit}/s"] = _short(entry[f"{unit}_per_s"])
+    found |= {"MFU": f"{entry['mfu']:.1%}"} if entry["mfu"] else {}
+    parts = " + ".join(f"{entry['memory_by_kind'][kind] / GIB:4.1f}" for kind in KINDS)
+    found["GiB = weights + gradients + optimizer + activations"] = f"{entry['memory_bytes'] / GIB:.1f} = {parts}"
+    found["bottleneck"] = entry["bottleneck"]
+    found |= {"days": f"{entry['days']:,.{1 if entry['days'] >= 10 else 3}f}"} if entry["days"] else {}
+    return found | ({"cost": f"{entry['cost']:,.{0 if entry['cost'] >= 100 else 2}f}"} if entry["cost"] else {})
+
+
+def _table(ranks: Sequence[str], entries: Sequence[dict[str, Any]]) -> list[str]:
+    rows = [{"": rank} | cells(entry) for rank, entry in zip(ranks, entries, strict=True)]
+    headings = {name: ("GiB = weights + gradients", "+ optimizer + activations") for name in rows[0] if "GiB" in name}
+    headings |= {"micro-batch": ("micro-", "batch"), "checkpointing": ("check-", "pointing")}
+    lines = [[headings.get(name, ("", name))[line] for name in rows[0]] for line in (0, 1)]
+    lines += [[*row.values()] for row in rows]
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    pads: list[Any] = [str.ljust if name in _LEFT else str.rjust for name in rows[0]]
+    return [
+        "  ".join(pad(cell, width) for pad, cell, width in zip(pads, line, widths, strict=True)).rstrip()
+        for line in lines
+    ]
+
+
+def _short(number: float) -> str:
+    """Return three digits and a letter.
+
+    >>> _short(8.03e9), _short(412_345), _short(12)
+    ('8.03B', '412k', '12')
+    """
+    scale, letter = next((each for each in ((1e9, "B"), (1e6, "M"), (1e3, "k")) if number >= 0.9995 * each[0]), (1, ""))
+    return f"{number / scale:.{3 if number < 1e12 else 4}g}{letter}"

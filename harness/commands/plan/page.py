@@ -1,0 +1,67 @@
+"""The answer of `twinclock plan` as one HTML file that works offline: time against memory, and the layouts."""
+
+from collections.abc import Iterator
+from html import escape
+
+import plotly.graph_objects as go
+
+from harness.commands.plan.answer import Answer, cells, title
+from harness.commands.plan.simulation import Prediction
+from harness.compare import report
+from harness.core.contract.memory_use import GIB
+
+_LOOKS = {  # of each group of layouts: a colour and a marker
+    "the fastest, and its ties": ("#0072b2", "circle"),
+    "slower": ("#7f7f7f", "square"),
+    "does not fit": ("#d55e00", "x"),
+}
+
+
+def page(answer: Answer) -> str:
+    """Return the page."""
+    body = [f"<p>{escape(title(answer.question))}</p>", '<div id="figure0" style="height: 460px"></div>']
+    body += [f"<p>{escape(line)}</p>" for line in answer.remarks()]
+    return report.page("Plan", [*body, *_table(answer)], [figure_of(answer).to_json()])
+
+
+def figure_of(answer: Answer) -> go.Figure:
+    """Return the time of a step over the memory. The layouts that the terminal prints are numbered."""
+    fitting, figure = answer.found.fitting, go.Figure()
+    groups: dict[str, list[Prediction]] = {name: [] for name in _LOOKS}
+    for each in answer.found.simulated:
+        groups[[*_LOOKS][2 if each not in fitting else 0 if answer.entry(each)["ties_with_best"] else 1]].append(each)
+    for name, members in groups.items():
+        color, symbol = _LOOKS[name]
+        figure.add_scatter(
+            x=[each.memory_bytes / GIB for each in members],
+            y=[each.step_s for each in members],
+            text=[str(fitting.index(each) + 1) if each in fitting[: answer.top] else "" for each in members],
+            hovertext=[
+                "<br>".join(f"{key}: {cell}" for key, cell in cells(answer.entry(each)).items()) for each in members
+            ],
+            name=name,
+            mode="markers+text",
+            textposition="top center",
+            hoverinfo="text",
+            marker={"color": color, "symbol": symbol, "size": 10},
+        )
+    limits = {each.memory_bytes / GIB for each in answer.question.hardware.devices}
+    for limit in limits:
+        figure.add_vline(limit, line_dash="dash", line_width=1, opacity=1, annotation_text="memory of a GPU")
+    most = max(*limits, *(each.memory_bytes / GIB for each in answer.found.simulated))
+    figure.update_xaxes(title="peak memory of the fullest GPU, GiB", range=[0, 1.15 * most])
+    figure.update_yaxes(title="step, virtual s")
+    legend = {"orientation": "h", "y": 1.1}
+    return figure.update_layout(template="simple_white", showlegend=True, legend=legend, margin={"t": 40})
+
+
+def _table(answer: Answer) -> Iterator[str]:
+    entries = answer.entries()
+    if not entries:
+        return
+    rows = [{"": rank} | cells(entry) for rank, entry in zip(answer.ranks(), entries, strict=True)]
+    yield f'<div class="wide"><table><thead><tr>{"".join(f"<th>{escape(name)}</th>" for name in rows[0])}</tr></thead>'
+    yield from (f"<tr>{''.join(f'<td>{escape(cell)}</td>' for cell in row.values())}</tr>" for row in rows)
+    yield "</table></div><h2>Commands</h2><ol>"
+    yield from (f"<li><code>{escape(entry['command'])}</code></li>" for entry in entries)
+    yield "</ol>"

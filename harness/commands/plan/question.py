@@ -1,0 +1,128 @@
+"""What the user asks of `twinclock plan`: a problem, a cluster, a global batch, and what is not to be searched."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from algorithms.parallel_3d import Parallel3D
+from hardware.simulated.machine import Simulated
+from hardware.simulated.prediction.replay.run import can_replay
+from harness.errors import UserError, require
+from harness.runner.setup import Setup, compose
+from harness.settings.build import target_class
+from harness.settings.composing import composed
+from harness.settings.mistakes import MISTAKES, sentence
+
+_DEFAULTS = {"algorithm": "megatron", "hardware": "sim_dgx"}
+_FROM_FLAGS = ("algorithm.batch_size", "algorithm.micro_batches", "algorithm.accumulate")
+
+
+@dataclass(frozen=True)
+class Question:
+    """A question for the planner.
+
+    Args:
+        setup: the run, in no particular layout yet.
+        settings: the command-line overrides that compose it.
+        pinned: the keys of the user's own settings.
+        micro_batch: None if it is searched.
+    """
+
+    setup: Setup
+    settings: Sequence[str]
+    pinned: frozenset[str]
+    global_batch: int
+    micro_batch: int | None
+    config_dir: Path | None
+
+    @property
+    def algorithm(self) -> Any:
+        """The recipe, a `Parallel3D`."""
+        return self.setup.algorithm
+
+    @property
+    def hardware(self) -> Any:
+        """The cluster, a `Simulated`."""
+        return self.setup.hardware
+
+    @property
+    def gpus(self) -> int:
+        """The number of GPUs."""
+        return self.hardware.workers_offered
+
+    def with_gpus(self, gpus: int) -> "Question":
+        """Return the same question for a larger cluster."""
+        settings = [each for each in self.settings if key_of(each) != "hardware.num_workers"]
+        return replace(self, setup=self.setup.with_workers(gpus), settings=[*settings, f"hardware.num_workers={gpus}"])
+
+
+def key_of(setting: str) -> str:
+    """Return the key of a setting.
+
+    >>> key_of("++problem.fake=true")
+    'problem.fake'
+    """
+    return setting.partition("=")[0].lstrip("+~")
+
+
+def asked(settings: Sequence[str], global_batch: int, micro_batch: int | None, config_dir: Path | None) -> Question:
+    """Compose a question, with fake tensors and mixed precision unless the settings say otherwise.
+
+    Raises:
+        UserError: naming the setting that a plan cannot have.
+    """
+    keys = frozenset(map(key_of, settings))
+    for each in settings:
+        require("=" in each or each.startswith("~"), "a setting", "must have the form key=value", each)
+        require(key_of(each) not in _FROM_FLAGS, key_of(each), "follows from --global-batch and --micro-batch", each)
+    if not keys & {"problem", "experiment"}:
+        raise UserError("a plan needs a model: add a setting such as problem=transformer_8b")
+    chosen = [*(f"{key}={option}" for key, option in _DEFAULTS.items() if key not in keys), *settings]
+    try:
+        config = composed(chosen, config_dir, as_hydra=True)
+        if added := _for_problem(config, keys) + _for_device(config, keys):
+            config = composed(chosen := [*chosen, *added], config_dir, as_hydra=True)
+    except MISTAKES as error:
+        raise UserError(sentence(error)) from error
+    setup = compose(config)
+    _check(setup)
+    return Question(setup, chosen, keys, global_batch, micro_batch, config_dir)
+
+
+def _for_problem(config: Any, keys: frozenset[str]) -> list[str]:
+    """Return the settings that give a problem fake tensors and bfloat16."""
+    problem, added = config.problem, []
+    if not problem.get("fake") and "problem.fake" not in keys:
+        added.append("problem.fake=true" if "fake" in problem else "+problem.fake=true")
+    if problem.get("dtype") != "bfloat16" and not keys & {"problem.dtype", "algorithm.autocast"}:
+        has_bfloat16 = "bfloat16" in getattr(target_class(problem, "problem"), "dtypes", ())
+        added.append("problem.dtype=bfloat16" if has_bfloat16 else "algorithm.autocast=bfloat16")
+    return added if "autocast" in config.algorithm else []
+
+
+def _for_device(config: Any, keys: frozenset[str]) -> list[str]:
+    """Return the settings that price matmuls as float16 on GPUs whose tensor cores lack bfloat16."""
+    others = config.hardware.get("compute_from_rank") or {}
+    devices = {"compute": config.hardware.get("compute") or {}} | {f"compute_from_rank.{n}": others[n] for n in others}
+    added = []
+    for name, device in devices.items():
+        rates, key = device.get("flops_per_s") or {}, f"hardware.{name}.matmul_precision"
+        is_slow = rates.get("float16", 0) > 2 * rates.get("bfloat16", float("inf"))
+        if is_slow and not device.get("matmul_precision") and not keys & {key, "problem.dtype"}:
+            added.append(f"{key}=float16")
+    return added
+
+
+def _check(setup: Setup) -> None:
+    hardware, choices = setup.hardware, setup.choices
+    has_gpus = isinstance(hardware, Simulated) and hardware.memory is None and all(map(can_replay, hardware.devices))
+    require(has_gpus, "hardware", "must be simulated GPUs, such as sim_dgx or sim_pcie_l40s", choices["hardware"])
+    rule = "must be megatron, torchtitan or parallel_3d, whose layouts include those of DDP and FSDP"
+    require(isinstance(setup.algorithm, Parallel3D), "algorithm", rule, choices["algorithm"])
+    require(setup.problem.is_fake, "problem.fake", "must be true for a plan, which computes no values", "false")
+    assert isinstance(hardware, Simulated)
+    for device in hardware.devices:
+        rule = "must be a number for a plan, which asks what fits"
+        require(getattr(device, "memory_bytes", None) is not None, "hardware.compute.memory_bytes", rule, "null")
+    hardware.check()

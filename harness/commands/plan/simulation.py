@@ -1,0 +1,100 @@
+"""Predicts the step of one layout, as `twinclock run` does."""
+
+from dataclasses import dataclass, replace
+from typing import Any
+
+from harness.commands.plan.layouts import Layout
+from harness.commands.plan.question import Question
+from harness.errors import TwinclockError, UserError
+from harness.runner.model_check import with_embeddings_named
+from harness.runner.setup import Setup
+
+KINDS = ("weights", "gradients", "optimizer", "activations")
+_SMALL = 0.1  # fraction of a step: if no loss of time is larger, computing is the bottleneck
+_MOST_UNCOLLAPSED = 16  # up to this many GPUs, every rank is simulated if the ranks are not symmetric
+
+
+@dataclass(frozen=True)
+class Prediction:
+    """The simulator's result for a layout.
+
+    Args:
+        metrics: by key of docs/metrics.md.
+        settings: what its command needs besides the layout.
+    """
+
+    layout: Layout
+    metrics: dict[str, Any]
+    settings: tuple[str, ...] = ()
+
+    def __getitem__(self, name: str) -> Any:
+        """Return a predicted metric."""
+        return self.metrics[f"predicted/{name}"]
+
+    @property
+    def step_s(self) -> float:
+        """The virtual seconds of a step."""
+        return self["step_s"]
+
+    @property
+    def memory_bytes(self) -> int:
+        """The peak of the GPU that has the least memory left."""
+        return sum(self.memory_by_kind.values())
+
+    @property
+    def memory_by_kind(self) -> dict[str, int]:
+        """The parts of that peak."""
+        return {kind: self[f"memory/{kind}_bytes"] for kind in KINDS}
+
+    @property
+    def missing_bytes(self) -> int:
+        """The memory that this GPU lacks; it is at most 0 if the layout fits."""
+        return -self["memory/free_bytes"]
+
+    @property
+    def bottleneck(self) -> str:
+        """The largest loss of time with its fraction of a step, or "compute" if all are small."""
+        link = self.metrics.get("sim/busiest_link", "")
+        where = "in hosts" if link.startswith("device") else "between hosts" if link.startswith("card") else ""
+        losses = {
+            f"communication {where}".strip(): self["exposed_comm_frac"],
+            "pipeline bubble" if self.layout.pipeline > 1 else "waiting": self["bubble_frac"],
+            "kernel launches": self["host_frac"],
+        }
+        name = max(losses, key=losses.__getitem__)
+        return f"{name} {losses[name]:.0%}" if losses[name] >= _SMALL else "compute"
+
+
+def refusal(question: Question, layout: Layout) -> str:
+    """Return why `twinclock run` refuses a layout; "" if it does not."""
+    try:
+        assert _setup(question, layout).preflight
+    except UserError as error:
+        return str(error)
+    return ""
+
+
+def predict(question: Question, layout: Layout) -> Prediction | str:
+    """Return the prediction of a layout, also if it does not fit, or why there is none."""
+    try:
+        return _predicted(_setup(question, layout), layout)
+    except TwinclockError as error:
+        if "hardware.collapse=none" not in str(error) or question.gpus > _MOST_UNCOLLAPSED:
+            return str(error)
+    whole = replace(question.setup, hardware=replace(question.hardware, collapse="none"))
+    found = predict(replace(question, setup=whole), layout)
+    return found if isinstance(found, str) else replace(found, settings=("hardware.collapse=none",))
+
+
+def _setup(question: Question, layout: Layout) -> Setup:
+    setup = layout.setup(question)
+    return replace(setup, algorithm=with_embeddings_named(setup.algorithm, setup.problem))
+
+
+def _predicted(setup: Setup, layout: Layout) -> Prediction:
+    machine = setup.machine
+    machine.check_alike(setup.preflight.axes)
+    execution = machine.execute(setup.program(), lambda samples: None)
+    if "predicted/step_s" not in execution.metrics:
+        raise execution.failure or UserError("the model has no operator that takes time: name another problem")
+    return Prediction(layout, execution.metrics)

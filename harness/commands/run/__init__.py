@@ -1,0 +1,1 @@
+"""The command `twinclock run`, or `python run.py`. Nothing here imports torch before `--help` is answered."""

@@ -1,0 +1,67 @@
+"""Hydra callbacks that print the error of a failed run, and the comparison at the end of a sweep."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, ClassVar
+
+from hydra.core.override_parser.types import Quote, QuotedString
+from hydra.core.utils import JobReturn, JobStatus
+from hydra.experimental.callback import Callback
+from hydra.types import RunMode
+from omegaconf import DictConfig, OmegaConf, open_dict
+
+from harness.settings.arguments import is_override, of_hydra
+from harness.settings.mistakes import MISTAKES, say, sentence
+from harness.settings.varied import parsed, varying
+
+
+class Report(Callback):
+    """Prints the error of a run that fails, tells the jobs of a sweep what they need, and prints its summary.
+
+    Attributes:
+        arguments: the command line's arguments, as typed.
+        failed: the number of runs that did not finish.
+        hands_on: whether Hydra gets the error too, and raises it in the end.
+    """
+
+    arguments: ClassVar[Sequence[str]] = ()
+    failed: ClassVar[int] = 0
+    hands_on: ClassVar[bool] = False
+
+    def __init__(
+        self, directory: str | None = None, varies: Sequence[str] = (), width: int = 0, number: int | None = None
+    ) -> None:
+        """Accept the settings that each job of a sweep reads from the configuration, in its own process."""
+
+    def on_job_end(self, config: DictConfig, job_return: JobReturn, **kwargs: Any) -> None:
+        """Print the error of a failed run, after the worker's own traceback. Jobs of a sweep write it to their log."""
+        error = job_return._return_value
+        if config.hydra.mode != RunMode.RUN or job_return.status is not JobStatus.FAILED:
+            return
+        Report.failed += 1
+        if isinstance(error, MISTAKES):
+            say(sentence(error), getattr(error, "details", ""))
+            if not self.hands_on:
+                job_return.status, job_return.return_value = JobStatus.COMPLETED, None
+
+    def on_multirun_start(self, config: DictConfig, **kwargs: Any) -> None:
+        """Pass all typed arguments on to the jobs, and the sweep's folder and the keys that vary."""
+        overrides = config.hydra.overrides
+        if self.arguments:
+            overrides.task = [each for each in self.arguments if is_override(each) and not of_hydra(each)]
+        params = OmegaConf.select(config, "hydra.sweeper.params") or {}
+        typed: Any = OmegaConf.to_container(overrides.task, resolve=False)  # `${...}` is for each job to resolve
+        varies = varying(parsed([*(f"{key}={value}" for key, value in params.items()), *typed]))
+        report = config.hydra.callbacks.report
+        with open_dict(report):  # a copy of an earlier config.yaml lacks these keys
+            report.directory, report.varies = str(Path(config.hydra.sweep.dir).resolve()), list(varies)
+            report.width = max(0, sum(len(key) + length + 2 for key, length in varies.items()) - 1)
+        directory = QuotedString(report.directory, Quote.single).with_quotes()
+        passed = {"directory": directory, "varies": f"[{','.join(varies)}]", "width": report.width}
+        overrides.hydra += [f"++hydra.callbacks.report.{key}={value}" for key, value in passed.items()]
+
+    def on_multirun_end(self, config: DictConfig, **kwargs: Any) -> None:
+        """Print the comparison of the runs, and how many finished."""
+        from harness.commands.sweeps.ending import conclude  # noqa: PLC0415 - imports much that --help must not wait for
+
+        Report.failed = conclude(Path(config.hydra.sweep.dir))

@@ -1,0 +1,171 @@
+"""The text of `python run.py ... --help`: one screen for a newcomer, or what the other arguments ask about.
+
+    --help                  what to type first, and the names of all options
+    algorithm --help        every option of a group in a line; `all` for those of every group
+    algorithm=ddp --help    the settings of an option and of its parts, with their defaults and comments
+
+It reads the YAML files themselves, since composing them takes Hydra longer than a reader wants to wait.
+"""
+
+import textwrap
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from pathlib import Path
+
+import yaml
+from hydra.errors import MissingConfigException
+
+from harness.settings.commented_yaml import LOADER, settings
+from harness.settings.folders import CONF, CONFIG_DIR, GROUPS, found
+from harness.terminal.commands import typed
+
+LASTING = ("weights", "checkpoint", "faults")  # sections of config.yaml that have a page of their own
+FIRST = """\
+twinclock: parallel and distributed training, for real and in virtual time.
+
+  {run} algorithm=hogwild hardware=numa2                on the cores of this machine
+  {run} algorithm=hogwild hardware=sim_numa2            the same code in virtual time
+  {run} -m algorithm=sgd,hogwild hardware=cpu,sim_cpu   every combination
+  {compare:<62}which is faster, and why
+
+One option of each group; the first is the default, and sim_... is simulated:
+{groups}
+
+Settings of every run, with their defaults:
+{settings}
+
+More help:
+  {run} algorithm --help       what each algorithm is; likewise for every group
+  {run} algorithm=ddp --help   the settings of ddp; likewise for any options
+  {run} checkpoint --help      saving and loading weights, checkpoints, resume=, faults
+  {run} all --help             every option of every group, as in docs/options.md
+--config-dir DIR adds options of your own, to these pages too."""
+WIDTH = 100  # columns
+WIDEST = 46  # columns of a setting beside which its comment stands; that of a longer one stands below
+Rows = dict[str, tuple[str | None, str]]  # by what is typed before "=": a value, if it takes one, and what it means
+
+
+def asks_for_help(arguments: Sequence[str]) -> bool:
+    """Return whether the flag for help is among the arguments of the command line."""
+    return not {"-h", "--help"}.isdisjoint(arguments)
+
+
+def help_page(arguments: Sequence[str]) -> str:
+    """Return the text that answers these arguments of the command line, one of which is `--help`.
+
+    Raises:
+        MissingConfigException: if they choose an option that does not exist.
+    """
+    words = [word for before, word in pairwise(["", *arguments]) if before not in CONFIG_DIR]
+    groups = GROUPS if "all" in words else [word for word in words if word in GROUPS]
+    sections = [_group(group) for group in groups]
+    if not {*LASTING}.isdisjoint(words):
+        sections.append(_table(_own(lasting=True)))
+    for word in words:
+        group, _, names = word.lstrip("+").partition("=")
+        if names and group.partition("@")[0] in GROUPS:
+            sections += [_option(group, name) for name in names.split(",") if name != "null"]
+    return "\n\n".join(sections) or _first_screen()
+
+
+def _first_screen() -> str:
+    text = (CONF / "config.yaml").read_text("utf-8")
+    chosen = {group: name or "null" for group, name in _defaults(text) if group in GROUPS}
+    groups: Rows = {group: (None, " ".join(dict.fromkeys([name, *_files(group)]))) for group, name in chosen.items()}
+    commands = {"run": typed("run"), "compare": f"{typed('compare')} runs"}
+    return FIRST.format(groups=_table(groups), settings=_table(_own(lasting=False)), **commands)
+
+
+def _own(lasting: bool) -> Rows:
+    """Return the settings of config.yaml: those of the sections `LASTING`, or the others."""
+    found = [each for each in settings((CONF / "config.yaml").read_text("utf-8")) if not each.name.startswith("hydra")]
+    return {each.name: (each.value, each.comment) for each in found if each.name.startswith(LASTING) == lasting}
+
+
+def _group(group: str) -> str:
+    return _table({f"{group}={name}": (None, description(path)) for name, path in _files(group).items()})
+
+
+def _option(group: str, name: str) -> str:
+    """Return what an option is, and below it its settings and those of its parts."""
+    kind, _, place = group.partition("@")
+    title = _filled(f"{group}={name}: {description(_file(kind, name))}")
+    return f"{title}\n{_table(_settings(kind, name, place or kind.replace('/', '.'))) or '  It has no settings.'}"
+
+
+def _settings(group: str, name: str, place: str) -> Rows:
+    """Return the settings of an option, its own before those of its parts.
+
+    Args:
+        place: where the option is in the configuration of a run, such as "algorithm.outer".
+    """
+    text = _file(group, name).read_text("utf-8")
+    prefix = "" if "@package _global_" in text else f"{place}."
+    own: Rows = {f"{prefix}{each.name}": (each.value, each.comment) for each in settings(text)}
+    parts: Rows = {}
+    for part, chosen in _defaults(text):
+        parts |= _part(group, part, chosen, place) if part else _settings(group, str(chosen), place)
+    return own | parts | own  # in this order, and with its own values where a part has the same setting
+
+
+def _part(group: str, part: str, chosen: str | None, place: str) -> Rows:
+    """Return what an entry of `defaults` chooses, such as `optimizer@outer: nesterov`, and the settings of that."""
+    part = part.removeprefix("override ")
+    kind, _, key = part.partition("@")
+    kind = kind.removeprefix("/") if part.startswith("/") else f"{group}/{kind}"
+    typed = f"{kind}@{place}.{key}" if key else kind
+    if chosen is None:
+        return {typed: ("null", "")}
+    others = ", ".join(name for name in _files(kind) if name != chosen)
+    row = chosen, description(_file(kind, chosen)).rstrip(".") + (f"; or {others}" if others else "")
+    is_within = kind.startswith(f"{group}/")  # others are listed when they are asked for
+    return {typed: row} | (_settings(kind, chosen, f"{place}.{key or kind.rpartition('/')[2]}") if is_within else {})
+
+
+def _defaults(text: str) -> Iterator[tuple[str, str | None]]:
+    """Yield the groups and options that the `defaults` of a YAML file choose; "" stands for the group of the file."""
+    for entry in (yaml.load(text, LOADER) or {}).get("defaults", []):
+        if isinstance(entry, dict):
+            yield from entry.items()
+        elif entry != "_self_":
+            yield "", entry
+
+
+def _files(group: str) -> dict[str, Path]:
+    """Return the files of a group's options by name. The first of a user's folders that has a name wins."""
+    paths = sorted(found(f"{group}/*.yaml"), key=lambda path: path.is_relative_to(CONF))
+    return dict(sorted({path.stem: path for path in reversed(paths)}.items()))
+
+
+def _file(group: str, name: str) -> Path:
+    folder, _, name = name.removesuffix("@_here_").rpartition("/")  # settings that several options share
+    files = _files(f"{group}/{folder}".rstrip("/"))
+    if name not in files:
+        raise MissingConfigException(f"{group}={name} is unknown", f"{group}/{name}", [*files])
+    return files[name]
+
+
+def description(path: Path) -> str:
+    """Return the first comment line of a YAML file that is not a Hydra directive."""
+    for line in path.read_text(encoding="utf-8").splitlines():
+        if line.startswith("#") and "@package" not in line:
+            return line.lstrip("# ")
+    return ""
+
+
+def _table(rows: Rows) -> str:
+    """Return rows as two columns, the second of which is broken into lines."""
+    typed = {name if value is None else f"{name}={value}": comment for name, (value, comment) in rows.items()}
+    column = max((len(left) for left in typed if len(left) <= WIDEST), default=0) + 4
+    lines = []
+    for left, comment in typed.items():
+        start = f"  {left}  ".ljust(column)
+        if len(start) > column and comment:
+            lines.append(start.rstrip())
+            start = " " * column
+        lines.append(_filled(comment, start, " " * column) or start)
+    return "\n".join(line.rstrip() for line in lines)
+
+
+def _filled(text: str, start: str = "", indent: str = "") -> str:
+    return textwrap.fill(text, WIDTH, initial_indent=start, subsequent_indent=indent, break_on_hyphens=False)

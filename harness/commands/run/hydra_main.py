@@ -1,0 +1,145 @@
+"""The command line around Hydra, which prints errors as one sentence. It imports nothing heavy."""
+
+import os
+import select
+import signal
+import sys
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import NoReturn
+
+from hydra._internal.utils import get_args_parser
+
+from hardware.real.world.world import World, joined_world
+from harness.commands.run.agent import from_agent
+from harness.commands.run.callbacks import Report
+from harness.commands.run.help_page import asks_for_help, help_page
+from harness.commands.run.resume import continued
+from harness.errors import REMEDIES, UserError, unwritable
+from harness.runner.run_folder import leave_nothing
+from harness.settings.arguments import is_override, is_sweep, without_settings_of_swept
+from harness.settings.composing import quoted
+from harness.settings.invocation import Invocation
+from harness.settings.mistakes import MISTAKES, say, sentence
+
+
+def command_line(main: Callable[[], None]) -> None:
+    """Run Hydra's `main`; a user's mistake ends in one sentence and exit status 1, an interrupt in 130.
+
+    If a launcher such as torchrun has started several ranks, rank 0 runs `main` and the others work for it and exit
+    with its status. With HYDRA_FULL_ERROR=1 in the environment every error is raised with its traceback.
+    """
+    world = joined_world(os.environ, sys.argv[1:])
+    if world is None:
+        status = _status(main)
+    else:
+        os.environ.setdefault("TORCH_CPP_LOG_LEVEL", "ERROR")  # our own message says which connection was lost
+        status = _leading(world, main) if world.rank == 0 else _following(world)
+    if status == 130 or world is not None:
+        leave(status, at_once=world is not None)
+    sys.exit(status)
+
+
+def _leading(world: World, main: Callable[[], None]) -> int:
+    """Run `main` on rank 0, and send its exit status to the other ranks."""
+    status, several = 1, {"-m", "--multirun"}.intersection(sys.argv)
+    try:
+        if several:
+            starts = f"{world.launcher} starts the ranks of a single one: start it once for each job"
+            say(f"{several.pop()} runs several jobs, and {starts}")
+        else:
+            status = _status(main)
+    finally:
+        from hardware.real.world.leader import dismiss  # noqa: PLC0415 - imports torch, which --help must not wait for
+
+        dismiss(world, status)
+    return status
+
+
+def _following(world: World) -> int:
+    from hardware.real.world.follower import follow  # noqa: PLC0415 - imports torch, which --help must not wait for
+
+    return follow(world)
+
+
+def _status(main: Callable[[], None]) -> int:
+    """Run Hydra's `main` and return the exit status."""
+    wants_traceback = "HYDRA_FULL_ERROR" in os.environ
+    os.environ["HYDRA_FULL_ERROR"] = "1"  # makes Hydra raise the exception instead of printing it
+    Report.hands_on = wants_traceback
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        if asks_for_help(sys.argv[1:]):
+            print(help_page(sys.argv[1:]))
+        else:
+            sys.argv[1:] = for_hydra(from_agent(sys.argv[1:]))
+            main()
+        sys.stdout.flush()
+        return int(Report.failed > 0)
+    except KeyboardInterrupt as interrupt:
+        print(f"interrupted {str(interrupt) or 'before the run began: nothing is kept'}", file=sys.stderr)
+        return 130
+    except MISTAKES as error:
+        if wants_traceback:
+            raise
+        message = sentence(error)
+    except BrokenPipeError:
+        if wants_traceback or not _unread(sys.stdout.fileno()):
+            raise
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes it once more
+        return 141  # the shell's status for SIGPIPE, as after `| head`
+    except OSError as error:
+        if wants_traceback or not (error.filename or error.errno in REMEDIES):
+            raise
+        message = unwritable(error.filename or "the folder of the run", error)
+    except ValueError as error:
+        if wants_traceback or Invocation.current().config is not None:
+            raise
+        message = f"cannot understand the command line ({error}): write key=value"
+    say(message)
+    return 1
+
+
+def for_hydra(arguments: Sequence[str]) -> list[str]:
+    """Return the arguments as Hydra takes them: flags first, since its parser wants all overrides in one place.
+
+    Raises:
+        UserError: if there is a flag that Hydra does not know.
+    """
+    if unknown := [each for each in get_args_parser().parse_known_args(arguments)[1] if each.startswith("-")]:
+        raise UserError(f"{unknown[0]} is not a flag: write settings as key=value, such as budget.epochs=2")
+    Report.arguments = continued([quoted(argument) for argument in arguments])
+    arguments = without_settings_of_swept(Report.arguments) if is_sweep(Report.arguments) else Report.arguments
+    return sorted(arguments, key=is_override)
+
+
+def _unread(pipe: int) -> bool:
+    """Return whether nothing reads this pipe any more."""
+    poller = select.poll()
+    poller.register(pipe, 0)
+    return any(event & select.POLLERR for _, event in poller.poll(0))
+
+
+@contextmanager
+def beginning() -> Iterator[None]:
+    """Delete the run's folder if the block is interrupted before the run has begun."""
+    try:
+        yield
+    except KeyboardInterrupt as interrupt:
+        if not str(interrupt):
+            leave_nothing()
+        raise
+
+
+def leave(status: int, at_once: bool = False) -> NoReturn:
+    """Exit without waiting for threads that are in native code, such as a compiler.
+
+    Args:
+        at_once: also skip the exit handlers of libraries, which may wait for ranks that are gone.
+    """
+    if threading.active_count() == 1 and not at_once:
+        sys.exit(status)
+    sys.stdout.flush()
+    sys.stderr.flush()
+    os._exit(status)

@@ -1,0 +1,23 @@
+"""Prints the result of a sweep."""
+
+from pathlib import Path
+
+from harness.commands.sweeps import journal
+from harness.compare.runs import read_runs
+from harness.compare.table import show
+from harness.settings.folders import shown
+from harness.terminal.console import Terminal
+
+
+def conclude(directory: Path) -> int:
+    """Print the comparison of a sweep's runs and the number of jobs; return how many did not finish."""
+    ended, console = journal.read(directory).values(), Terminal()
+    failed = [each for each in ended if each.status != "finished"]
+    try:
+        runs, skipped = read_runs([directory])
+        reported = {(directory / each.folder).resolve() for each in failed}  # their own lines say why
+        if runs:
+            show(runs, [each for each in skipped if each.directory.resolve() not in reported], console)
+    finally:
+        console.say(f"{len(ended) - len(failed)} jobs finished, {len(failed)} failed: {shown(directory)}")
+    return len(failed)

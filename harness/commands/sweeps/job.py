@@ -1,0 +1,114 @@
+"""Runs one job of a sweep. Its output goes to a log in its own folder; the console gets one line."""
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from omegaconf import DictConfig
+from rich.console import Console
+
+from harness.commands.sweeps import journal
+from harness.commands.sweeps.journal import Ended, Status
+from harness.commands.sweeps.log import logged, terminal
+from harness.core.checkpoints.folder import CheckpointFolder
+from harness.records.metrics import Summary
+from harness.records.record import Record
+from harness.runner.objective import DEFAULT, objective, worst
+from harness.runner.run import run
+from harness.settings.invocation import Invocation
+from harness.settings.mistakes import MISTAKES, say, sentence
+from harness.settings.varied import label, parsed
+from harness.terminal.console import Terminal
+from harness.terminal.summary import seconds
+
+LOG = "log.txt"
+
+
+def run_job(config: DictConfig, key: str, raises: bool = False) -> float:
+    """Run a job, and return a key of its summary. If it fails, return the worst possible number.
+
+    Args:
+        raises: whether a failure is raised instead, which ends the sweep.
+    """
+    start_s, directory = time.monotonic(), Invocation.current().directory
+    try:
+        resumes = bool(Invocation.current().hydra.sweeper.get("resume")) and _goes_on(directory)
+        with _screen() as screen, logged(directory / LOG), _failure_in_log():
+            summary = run(config, screen, resumes)
+            value = objective(summary, key)
+    except KeyboardInterrupt:
+        _end("interrupted", start_s, directory, "")
+        raise
+    except MISTAKES as error:
+        _end("failed", start_s, directory, sentence(error))
+        if raises:
+            raise
+        return worst()
+    _end("finished", start_s, directory, _result(summary, key))
+    return value
+
+
+def _goes_on(directory: Path) -> bool:
+    """Return whether a job of a resumed sweep has a checkpoint to go on from. If not, clear its folder."""
+    checkpoints = CheckpointFolder(directory)
+    if checkpoints.latest() and Record(directory).summary().get("run/status") not in ("finished", "diverged"):
+        return True
+    checkpoints.delete()
+    Record(directory).clear()
+    return False
+
+
+@contextmanager
+def _screen() -> Iterator[Console | None]:
+    """Yield the terminal, if there is one that no other job uses."""
+    if is_local(Invocation.current().hydra):
+        with terminal() as screen:
+            yield screen
+    else:
+        yield None
+
+
+@contextmanager
+def _failure_in_log() -> Iterator[None]:
+    try:
+        yield
+    except MISTAKES as error:
+        say(sentence(error), getattr(error, "details", ""))
+        raise
+
+
+def _end(status: Status, start_s: float, directory: Path, result: str) -> None:
+    hydra = Invocation.current().hydra
+    report = hydra.callbacks.report
+    number = hydra.job.num if report.get("number") is None else report.number
+    varies, folder = label(parsed(hydra.overrides.task), report.varies), os.path.relpath(directory, report.directory)
+    ended = Ended(number, varies, folder, status, time.monotonic() - start_s, result)
+    journal.add(Path(report.directory), ended)
+    if is_local(hydra) and status != "interrupted":  # the command line reports interrupts
+        Terminal().say(ended.line(report.width))
+
+
+def is_local(hydra: Any) -> bool:
+    """Return whether jobs run one after the other in the process of the sweep."""
+    return str(hydra.launcher._target_).endswith(".BasicLauncher")
+
+
+def _result(summary: Summary, key: str) -> str:
+    """Return the result of a run in a few words.
+
+    >>> _result({"target/reached": True, "target/time_s": 0.0123, "time/clock": "virtual"}, "target/time_s")
+    'target after 12.3 virtual ms'
+    >>> _result({"target/reached": False, "target/value": 0.4, "train/loss": 0.98}, "target/time_s")
+    'train/loss 0.98, target 0.4 missed'
+    """
+    if key != DEFAULT and key in summary:
+        return f"{key} {summary[key]:.4g}"
+    if summary.get("target/reached"):
+        return f"target after {seconds(summary['target/time_s'], summary)}"
+    if "train/loss" in summary:
+        missed = f", target {summary['target/value']:.4g} missed" if "target/value" in summary else ""
+        return f"train/loss {summary['train/loss']:.4g}{missed}"
+    return f"{seconds(summary['predicted/step_s'], summary)} a step" if "predicted/step_s" in summary else ""

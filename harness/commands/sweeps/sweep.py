@@ -1,0 +1,94 @@
+"""Runs the jobs of a sweep with one of Hydra's launchers, except those that are refused or have finished."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from hydra.core.config_loader import ConfigLoader
+from hydra.core.utils import JobReturn
+from hydra.plugins.launcher import Launcher
+from omegaconf import DictConfig, OmegaConf
+
+from harness.commands.sweeps import journal
+from harness.commands.sweeps.job import is_local
+from harness.commands.sweeps.journal import Ended
+from harness.commands.sweeps.plan import Job, choices, plan
+from harness.commands.sweeps.resume import begin, how_to_continue
+from harness.errors import require
+from harness.records.record import Record
+from harness.settings.varied import parsed, settings_of
+from harness.terminal.console import Terminal
+
+
+def sweep(
+    config: DictConfig,
+    loader: ConfigLoader,
+    launcher: Launcher,
+    overrides: Sequence[str],
+    at_once: int | None,
+    arguments: Sequence[str] = (),
+) -> list[JobReturn]:
+    """Run all jobs that can run and have not finished; return the launcher's results.
+
+    Args:
+        config: the configuration of the sweep itself.
+        loader: composes the configuration of a job.
+        overrides: the sweep's overrides, with all values of each setting.
+        at_once: the number of jobs to pass to the launcher at a time; None for all.
+        arguments: the command line as it was typed, which is saved for `resume=`.
+
+    Raises:
+        UserError: if no job can run, or the folder has another sweep.
+        KeyboardInterrupt: with the command that continues the sweep.
+    """
+    require(at_once is None or at_once > 0, "hydra.sweeper.max_batch_size", "must be > 0 or null", at_once)
+    directory, jobs = Path(config.hydra.sweep.dir), plan(config, loader, overrides)
+    begin(directory, arguments, continues=config.hydra.sweeper.resume)
+    OmegaConf.save(config, directory / "multirun.yaml")  # as Hydra's own sweeper does
+    finished = {number: ended for number, ended in journal.read(directory).items() if ended.status == "finished"}
+    for job in jobs:
+        if job.number in finished:
+            Terminal().say(finished[job.number].again().line(config.hydra.callbacks.report.width))
+        elif job.refusal:
+            _refuse(config, job)
+    left = [job for job in jobs if job.number not in finished and not job.refusal]
+    returned: list[JobReturn] = []
+    with _continuable(directory), _reported(config):
+        while left:
+            some, left = left[:at_once], left[at_once:] if at_once else []
+            returned += launcher.launch([job.for_launcher() for job in some], initial_job_idx=some[0].number)
+    for each in returned:
+        _ = each.return_value  # raises the job's error, if the user asked for tracebacks
+    return returned
+
+
+def _refuse(config: DictConfig, job: Job) -> None:
+    """Report a job that cannot run, in its folder and on the console."""
+    directory = Path(config.hydra.sweep.dir)
+    folder = directory / job.folder
+    folder.mkdir(parents=True, exist_ok=True)
+    if choices(config, job.overrides)["tracking"] != "none":
+        Record(folder).refuse(settings_of(parsed(job.overrides)), job.refusal)
+    ended = Ended(job.number, job.label, job.folder, "refused", 0.0, job.refusal)
+    journal.add(directory, ended)
+    Terminal().say(ended.line(config.hydra.callbacks.report.width))
+
+
+@contextmanager
+def _reported(config: DictConfig) -> Iterator[None]:
+    """Print the lines of jobs that run in other processes, while the block runs."""
+    if is_local(config.hydra):
+        yield
+        return
+    console, width = Terminal(), config.hydra.callbacks.report.width
+    with journal.followed(Path(config.hydra.sweep.dir), lambda ended: console.say(ended.line(width))):
+        yield
+
+
+@contextmanager
+def _continuable(directory: Path) -> Iterator[None]:
+    try:
+        yield
+    except KeyboardInterrupt as interrupt:
+        when = str(interrupt) or "in mid-sweep"
+        raise KeyboardInterrupt(f"{when}\n{how_to_continue(directory)}") from interrupt

@@ -1,1 +1,0 @@
-"""What an algorithm's program consists of, and what hardware provides for it."""

@@ -1,0 +1,1 @@
+"""What hardware provides for a worker, and what an algorithm declares before a run."""

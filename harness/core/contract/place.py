@@ -1,0 +1,232 @@
+"""The interface between one worker and the hardware that runs it."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from harness.core.contract.clock import Clock
+from harness.core.contract.host_memory import HostMemory
+from harness.core.contract.interleaving import Interleaving
+from harness.core.contract.rows import Rows, copied
+from harness.errors import UserError
+from harness.kernels.access import Access
+from harness.kernels.base import Kernel, Model
+from harness.kernels.merge import merge
+from harness.sampling.policies import Share
+from harness.state.buffers import Buffers
+
+# samples handed out; samples processed; updates applied; samples that only advance the progress bar
+COUNTERS: tuple[str, ...] = ("dealt", "samples", "updates", "advanced")
+COUNTERS += ("paused",)  # workers that have stopped for an evaluation
+COUNTERS += ("cuts", "step", "stops")  # how ranks agree on checkpoints, see `harness.core.worker.state`
+COUNTERS += ("killed_ns",)  # the host time at which a fault has killed a real worker
+
+
+def turn_of(rank: int) -> str:
+    """Return the name of the lock of `worker.asynchronous.turn`, which no other rank takes."""
+    return f"turn of rank {rank}"
+
+
+@dataclass(frozen=True)
+class Observation:
+    """A snapshot of the model, taken and evaluated off the clock.
+
+    Args:
+        time_s: the run's own clock; on real hardware the worker's, converted to the run's once that has ended well.
+        host_s: `time.perf_counter()` of the host at that time.
+        samples: global samples processed.
+        updates: updates applied to the model.
+        parameters: flat copy of the trainable parameters on the CPU, shape (parameters,).
+        member: the rank of the worker, if this is its own model or its part of a split one; None if it is the run's
+            model.
+        milestone: number of the milestone at which it was taken, from 0.
+        part: int64 positions of `parameters` in the flat model, of the same shape; None if they are the whole model.
+        buffers: the buffers that training has changed, by the seed of their model; an ensemble has a seed for each row.
+    """
+
+    time_s: float
+    host_s: float
+    samples: int
+    updates: int
+    parameters: torch.Tensor
+    member: int | None = None
+    milestone: int = 0
+    part: torch.Tensor | None = None
+    buffers: Mapping[int, Buffers] = field(default_factory=dict)
+
+
+class Place(ABC):
+    """The backend of one worker: the services that the hardware provides to it.
+
+    Attributes:
+        node: the number of the worker's socket among those that hold workers of this run; 0 if workers share no memory.
+        num_nodes: how many sockets hold workers; 1 if workers share no memory.
+        num_memories: how many NUMA nodes shared tensors may lie on.
+        on_gpu: whether the worker computes on a GPU, real or simulated.
+        host_memory: how a worker on a GPU reaches shared tensors; None on a CPU.
+        interleaving: the decisions that timing has made for this worker.
+        measures: what the worker has measured and concluded; see `harness.core.contract.measures`.
+    """
+
+    rank: int
+    num_workers: int
+    node: int = 0
+    num_nodes: int = 1
+    num_memories: int = 1
+    on_gpu: bool = False
+    host_memory: HostMemory | None = None
+    device: torch.device
+    clock: Clock
+    interleaving: Interleaving
+    measures: dict[str, Any]
+
+    @property
+    def nodes(self) -> tuple[int, ...]:
+        """The node of every rank."""
+        return (0,) * self.num_workers
+
+    @abstractmethod
+    def add(self, counter: str, amount: int) -> int:
+        """Atomically add to a counter of the run, and return its value before.
+
+        Args:
+            counter: one of `COUNTERS`; if threads or simulated ranks share memory, also `sampling.counter` of any pool.
+        """
+
+    @abstractmethod
+    def count(self, samples: int, updates: int, alone: bool) -> tuple[int, int]:
+        """Atomically add to the run's `samples` and `updates`, and return their values before.
+
+        Args:
+            alone: whether no other rank counts, so that no lock is needed.
+        """
+
+    def swap(self, counter: str, expected: int, desired: int) -> int:
+        """Atomically set a counter if it has the expected value, and return its value afterwards.
+
+        Raises:
+            UserError: if the hardware cannot, and so has no checkpoints.
+        """
+        raise UserError(f"{type(self).__name__} has no method `swap`, which checkpoints need: leave checkpoint.* unset")
+
+    @abstractmethod
+    def shared(self, name: str, tensor: torch.Tensor, node: int | None) -> torch.Tensor:
+        """Return one tensor that all workers see, initialised from rank 0's `tensor`.
+
+        Every worker calls it with the same names, shapes, dtypes and nodes in the same order. It returns when the
+        tensor is ready.
+
+        Args:
+            node: 0 .. num_nodes - 1, the node whose memory holds it; None leaves that to the hardware's settings.
+
+        Raises:
+            UserError: if workers share no memory.
+        """
+
+    def rows(
+        self,
+        name: str,
+        kernel: Kernel,
+        shares: Mapping[int | None, Share],
+        share: Share,
+        fresh: bool = False,
+        sequential: bool = False,
+    ) -> Rows:
+        """Return a kernel over rows in the memory that the data policy asks for, copying them if necessary.
+
+        All workers call it with the same arguments, except `share`.
+
+        Args:
+            name: identifies these rows.
+            kernel: returned as it is if its rows cannot be copied.
+            shares: the rows that each node's memory holds; under None those that the hardware's settings place.
+            share: the worker's own, one of `shares`.
+            fresh: copy the rows even if they would not move.
+            sequential: whether rows will be visited in the order in which they are stored; only virtual time depends on
+                it.
+        """
+        if kernel.row_data is None or (not fresh and self.num_memories == 1 and None in shares):
+            return Rows(kernel, share.first)
+        return copied(name, kernel, shares, share, self.shared)
+
+    def gather(self, source: Rows, target: Rows, rows: torch.Tensor, begin: int, end: int) -> None:
+        """Copy rows[begin] .. rows[end - 1] of `source` to positions begin .. end - 1 of `target`.
+
+        Args:
+            rows: int32 row numbers of `source.kernel`.
+        """
+        data, into = source.kernel.row_data, target.kernel.row_data
+        assert data is not None and into is not None
+        data.gather_into(into, rows, begin, end, source.first)
+
+    @abstractmethod
+    def run(
+        self,
+        kernel: Kernel,
+        model: Model,
+        samples: torch.Tensor,
+        learning_rate: float,
+        access: Access,
+        salt: int,
+    ) -> None:
+        """Run a native kernel over a chunk of samples, and charge its time; see `Kernel.__call__`."""
+
+    def merge(self, model: torch.Tensor, known: torch.Tensor, common: torch.Tensor, share: float) -> None:
+        """Merge a replica into the common model natively, and charge its time; see `harness.kernels.merge`."""
+        merge(model, known, common, share)
+
+    @abstractmethod
+    def background(self, activity: Callable[[], None]) -> None:
+        """Run a function of this worker in the background; it may communicate, and it ends before the run does."""
+
+    def all_ranks(self) -> dist.ProcessGroup:
+        """Return a process group of all ranks, data servers included, apart from the algorithm's. Called once.
+
+        Raises:
+            UserError: if workers exchange no messages.
+        """
+        raise UserError("data=streamed needs workers that exchange messages: use data=partitioned")
+
+    @abstractmethod
+    def meet(self, num_workers: int) -> None:
+        """Wait at a barrier of the first `num_workers` ranks. Called in the thread that trains."""
+
+    def barrier(self, num_ranks: int) -> None:
+        """Wait for the first `num_ranks` ranks, servers too, however long they take. The harness's own barrier."""
+        self.meet(num_ranks)
+
+    @abstractmethod
+    def lock(self, name: str) -> AbstractContextManager[None]:
+        """Return a named lock, which excludes all other activities of all workers.
+
+        The lock is not reentrant.
+        """
+
+    @abstractmethod
+    def spend(self, seconds: float, idle: bool) -> None:
+        """Let run time pass once the device has finished its work. Called in the thread that trains.
+
+        Args:
+            idle: whether the worker waits meanwhile; otherwise the time counts as computing.
+        """
+
+    def dealt(self, num_samples: int) -> None:  # noqa: B027 - only virtual time depends on it
+        """Called after each batch is handed out. Only the simulator uses it, to charge compute time."""
+
+    def advance(self, samples: int) -> None:  # noqa: B027 - the progress bar is then less precise
+        """Advance the progress bar; a later observation counts these samples."""
+
+    def publish(self) -> None:  # noqa: B027 - the simulator reads its ranks directly
+        """Send the measures so far to the harness."""
+
+    def settle(self) -> None:  # noqa: B027 - only accelerators work asynchronously
+        """Wait until this worker's device has finished its work."""
+
+    @abstractmethod
+    def report(self, observation: Observation) -> None:
+        """Send an observation to the harness. Called while the clock is paused."""

@@ -1,0 +1,77 @@
+"""Lets an algorithm say which passes over micro-batches do equal work.
+
+Real hardware, and a simulator that computes values, run every pass. With fake tensors a pass has no result but its time
+and memory, so the simulator records one of them and replays it for the others (hardware/simulated/prediction/replay).
+
+The caller promises that a step's passes over micro-batches of one size are equal, except the first and, if it says so,
+the last. The only side effect of the equal passes must be to accumulate gradients.
+"""
+
+import threading
+from collections.abc import Callable, Hashable, Iterator, Sequence, Sized
+from contextlib import contextmanager
+from typing import TypeVar
+
+Result = TypeVar("Result")
+MicroBatch = TypeVar("MicroBatch", bound=Sized)
+
+
+class StagePasses:
+    """The passes of one pipeline stage, whose parts take turns with those of other passes. This class runs them all."""
+
+    def run(self, part: str, micro_batch: int, compute: Callable[[], Result]) -> Result:
+        """Return the result of `compute`, which consists of new tensors.
+
+        Args:
+            part: "forward", which comes first, or the name of a later part of the pass.
+            micro_batch: its number in this run of the pipeline schedule.
+        """
+        return compute()
+
+
+class Repeats:
+    """Decides which equal passes are run. This class runs them all."""
+
+    def passes(self, micro_batches: Sequence[MicroBatch], owner: Hashable, last_differs: bool) -> Iterator[MicroBatch]:
+        """Yield the micro-batches whose passes must be run; see `equal_passes`."""
+        return iter(micro_batches)
+
+    def stage(self, num_micro_batches: int, splits_backward: bool) -> StagePasses:
+        """Return the passes of a stage; see `stage_passes`."""
+        return StagePasses()
+
+
+_EVERYTHING, _thread = Repeats(), threading.local()
+
+
+def equal_passes(
+    micro_batches: Sequence[MicroBatch], owner: Hashable, last_differs: bool = False
+) -> Iterator[MicroBatch]:
+    """Yield the micro-batches of a step, for a loop that takes each through a forward and a backward pass.
+
+    Args:
+        owner: equal for loops that do the same in every step, such as the function that computes the loss.
+        last_differs: whether the last pass does more than the others, such as an all-reduce.
+    """
+    return getattr(_thread, "repeats", _EVERYTHING).passes(micro_batches, owner, last_differs)
+
+
+def stage_passes(num_micro_batches: int, splits_backward: bool) -> StagePasses:
+    """Return the object through which a stage runs its passes over micro-batches of equal size.
+
+    Of these only the first may differ from the others.
+
+    Args:
+        splits_backward: whether the gradients of inputs and of weights are computed apart.
+    """
+    return getattr(_thread, "repeats", _EVERYTHING).stage(num_micro_batches, splits_backward)
+
+
+@contextmanager
+def decided_by(repeats: Repeats) -> Iterator[None]:
+    """Let `repeats` decide for the calling thread until the context ends."""
+    _thread.repeats = repeats
+    try:
+        yield
+    finally:
+        del _thread.repeats

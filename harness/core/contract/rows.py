@@ -1,0 +1,170 @@
+"""The rows that native kernels visit: where they are stored, and copies of them in the order of the visits."""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+import numpy as np
+import torch
+
+from harness.kernels.base import Kernel
+from harness.sampling.order import Order
+from harness.sampling.policies import Share
+
+if TYPE_CHECKING:
+    from harness.core.contract.place import Place
+
+
+@dataclass(frozen=True)
+class Rows:
+    """A share of the rows, as a kernel stores them.
+
+    Args:
+        first: the kernel's number of the share's first row.
+    """
+
+    kernel: Kernel
+    first: int
+
+    def numbered(self, rows: torch.Tensor) -> torch.Tensor:
+        """Return rows of the share in the kernel's numbers, int32. Numpy adds, since the simulator charges torch."""
+        return torch.from_numpy(rows.numpy() + np.int32(self.first)) if self.first else rows
+
+
+def copied(
+    name: str,
+    kernel: Kernel,
+    shares: Mapping[int | None, Share],
+    share: Share,
+    shared: Callable[[str, torch.Tensor, int | None], torch.Tensor],
+) -> Rows:
+    """Return a kernel over copies of its rows, in the memory of the nodes that `shares` names; see `Place.rows`.
+
+    Args:
+        shared: returns a tensor that all workers see, given its name, content and node.
+    """
+    data, kernels = kernel.row_data, {}
+    assert data is not None
+    for node, stored in shares.items():
+        title = name if node is None else f"{name} of node {node}"
+
+        def common(array: str, tensor: torch.Tensor, title: str = title, node: int | None = node) -> torch.Tensor:
+            return shared(f"{title}: {array}", tensor, node)
+
+        kernels[node] = kernel.over(data.part(stored.first, stored.stop).apply(common))
+    return Rows(kernels[share.node], 0)
+
+
+class StoredRows:
+    """Rows that are visited where they are stored.
+
+    Args:
+        order: the order of a share's rows, in the kernel's numbers.
+        epoch_rows: rows of an epoch.
+    """
+
+    def __init__(self, kernel: Kernel, order: Order, epoch_rows: int) -> None:
+        self.kernel = kernel
+        self._order, self._epoch_rows = order, epoch_rows
+
+    def turn(self, epoch: int) -> bool:
+        """Do nothing: the rows of every epoch are ready. Return False, as in `PermutedRows.turn`."""
+        return False
+
+    def samples(self, epoch: int, start: int, stop: int) -> torch.Tensor:
+        """Return the rows at positions start .. stop - 1 of an epoch, int32, in the kernel's numbers."""
+        before = epoch * self._epoch_rows
+        return self._order.rows(before + start, before + stop)
+
+
+class PermutedRows:
+    """Two copies of a share's rows: one is visited while the other receives the order of the next epoch.
+
+    A worker that begins an epoch may overwrite the copy of the epoch before last: all workers have passed a barrier
+    since, so that none still reads it.
+
+    Args:
+        shares: the rows that each node's memory holds; see `Place.rows`.
+        share: the worker's own, one of `shares`.
+        order: returns the order of the share in whole epochs, given where its rows are stored.
+    """
+
+    def __init__(
+        self,
+        place: "Place",
+        kernel: Kernel,
+        shares: Mapping[int | None, Share],
+        share: Share,
+        order: Callable[[Rows], Order],
+    ) -> None:
+        names = "permuted rows of even epochs", "permuted rows of odd epochs"
+        self._source = place.rows("rows", kernel, shares, share)
+        self._targets = [place.rows(name, kernel, shares, share, fresh=True, sequential=True) for name in names]
+        self._order, self._epoch_rows = order(self._source), share.rows
+        self._place, self._epoch = place, -1
+        self._begin, self._end = _own_part(share.rows, place.nodes, share.node, place.rank)
+        self._numbers = self._targets[0].numbered(torch.from_numpy(np.arange(share.rows, dtype=np.int32)))
+        self._compile()
+
+    @property
+    def kernel(self) -> Kernel:
+        """The kernel over the rows in the order of the current epoch."""
+        return self._targets[self._epoch % 2].kernel
+
+    def turn(self, epoch: int) -> bool:
+        """Prepare an epoch, the current or the next one, by copying this worker's part of its rows.
+
+        Returns:
+            whether all workers must pass a barrier before any of them visits the rows.
+        """
+        if epoch == self._epoch:
+            return False
+        self._epoch = epoch
+        rows = self._rows(epoch)
+        self._place.gather(self._source, self._targets[epoch % 2], rows, self._begin, self._end)
+        return True
+
+    def samples(self, epoch: int, start: int, stop: int) -> torch.Tensor:
+        """Return positions start .. stop - 1 of an epoch in the kernel's numbers, int32."""
+        return self._numbers[start:stop]
+
+    def _compile(self) -> None:
+        """Call the copying kernel with no rows, so that it is compiled before the clock starts."""
+        data, target = self._source.kernel.row_data, self._targets[0].kernel.row_data
+        assert data is not None and target is not None
+        data.gather_into(target, self._rows(0), 0, 0, self._source.first)
+
+    def _rows(self, epoch: int) -> torch.Tensor:
+        return self._order.rows(epoch * self._epoch_rows, (epoch + 1) * self._epoch_rows)
+
+
+def within_epochs(positions: Iterator[tuple[int, int]], rows: int, epochs: int) -> Iterator[tuple[int, int, int]]:
+    """Cut batches where an epoch ends. Every epoch occurs, with an empty batch if necessary.
+
+    Args:
+        positions: for each batch the position at which it starts, and its size.
+        rows: rows of an epoch.
+
+    Yields:
+        the epoch, and the positions in it at which the batch starts and stops.
+
+    >>> list(within_epochs(iter([(0, 3), (3, 4)]), rows=5, epochs=3))
+    [(0, 0, 3), (0, 3, 5), (1, 0, 2), (2, 0, 0)]
+    """
+    reached = 0
+    for position, size in positions:
+        stop = position + size
+        while position < stop:
+            epoch, start = divmod(position, rows)
+            yield from ((passed, 0, 0) for passed in range(reached, epoch))
+            end = min(stop, (epoch + 1) * rows)
+            yield epoch, start, end - epoch * rows
+            reached, position = epoch + 1, end
+    yield from ((passed, 0, 0) for passed in range(reached, epochs))
+
+
+def _own_part(rows: int, nodes: Sequence[int], node: int | None, rank: int) -> tuple[int, int]:
+    """Return the range of positions that a worker copies, of those that it shares with the workers of its node."""
+    sharers = [other for other, at in enumerate(nodes) if node in (None, at)]
+    index = sharers.index(rank)
+    return rows * index // len(sharers), rows * (index + 1) // len(sharers)

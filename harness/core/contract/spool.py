@@ -1,0 +1,145 @@
+"""Keeps snapshots on disk until they are evaluated, and serialises them to send them between processes.
+
+A large tensor is written to a file, which is mapped and then unlinked. It takes no memory that the kernel cannot
+reclaim, and its disk space is freed with the tensor, however the process ends.
+"""
+
+import ctypes
+import io
+import mmap
+import os
+import pickle
+import tempfile
+import weakref
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from harness.core.contract.place import Observation
+from harness.errors import UserError, unwritable
+
+PREFIX = ".snapshot-"
+INLINE_BYTES = 1 << 16  # a smaller tensor is part of its message, which then fits into a pipe's buffer
+MAPPED_BYTES = 1 << 20  # a smaller tensor stays in memory: a process may have only some 65,000 mappings
+
+_mapped: weakref.WeakSet[torch.UntypedStorage] = weakref.WeakSet()
+
+
+@dataclass(frozen=True)
+class TensorFile:
+    """The bytes of a tensor in a file that can be opened once."""
+
+    path: str
+    shape: tuple[int, ...]
+    dtype: torch.dtype
+
+    @classmethod
+    def write(
+        cls, chunks: Iterable[Any], shape: Sequence[int], dtype: torch.dtype, folder: Path | None
+    ) -> "TensorFile":
+        """Write chunks of bytes to a new file in a folder, or in the system's temporary one.
+
+        Raises:
+            UserError: if it cannot be written.
+        """
+        path = None
+        try:
+            descriptor, path = tempfile.mkstemp(prefix=PREFIX, dir=folder)
+            with os.fdopen(descriptor, "wb") as file:
+                file.writelines(chunks)
+        except BaseException as error:
+            if path is not None:
+                os.unlink(path)
+            if isinstance(error, OSError):
+                raise UserError(unwritable(f"a snapshot in {folder or tempfile.gettempdir()}", error)) from error
+            raise
+        return cls(path, tuple(shape), dtype)
+
+    @classmethod
+    def of(cls, tensor: torch.Tensor, folder: Path | None) -> "TensorFile":
+        """Write a tensor of the CPU; see `write`."""
+        return cls.write([bytes_of(tensor)], tensor.shape, tensor.dtype, folder)
+
+    def open(self) -> torch.Tensor:
+        """Return the tensor, and unlink the file."""
+        size = os.stat(self.path).st_size
+        if size < MAPPED_BYTES:  # after a copy by torch, its threads would spin on the workers' cores
+            raw = torch.empty(size, dtype=torch.uint8)
+            with open(self.path, "rb") as file:
+                file.readinto(raw.numpy().data)
+        else:
+            raw = torch.from_file(self.path, shared=False, size=size, dtype=torch.uint8)
+            _mapped.add(raw.untyped_storage())
+        os.unlink(self.path)
+        return raw.view(self.dtype).view(self.shape)
+
+
+def release_pages(tensor: torch.Tensor) -> None:
+    """Give back the memory of a contiguous part of a spooled tensor, which is read from disk again if it is needed."""
+    if tensor.untyped_storage() in _mapped:
+        start = tensor.data_ptr() // mmap.PAGESIZE * mmap.PAGESIZE
+        length = tensor.data_ptr() + tensor.nbytes - start
+        ctypes.CDLL(None).madvise(ctypes.c_void_p(start), ctypes.c_size_t(length), mmap.MADV_DONTNEED)
+
+
+def bytes_of(tensor: torch.Tensor) -> memoryview:
+    """Return the bytes of a tensor of the CPU, without a copy if it is contiguous."""
+    return tensor.contiguous().view(-1).view(torch.uint8).numpy().data
+
+
+def spooled(observation: Observation, folder: Path | None) -> Observation:
+    """Return a snapshot whose large tensors are on disk."""
+
+    def moved(tensor: torch.Tensor) -> torch.Tensor:
+        return TensorFile.of(tensor, folder).open() if _is_plain(tensor, MAPPED_BYTES) else tensor
+
+    buffers = {seed: {name: moved(each) for name, each in own.items()} for seed, own in observation.buffers.items()}
+    return replace(observation, parameters=moved(observation.parameters), buffers=buffers)
+
+
+class Packer:
+    """Packs the snapshots of one rank. The indices of its shard are sent only when they change."""
+
+    def __init__(self) -> None:
+        self._part: torch.Tensor | None = None
+
+    def pack(self, observation: Observation) -> tuple[bytes, list[torch.Tensor]]:
+        """Return a snapshot without its large tensors, and those tensors separately."""
+        repeats, self._part = observation.part is self._part, observation.part
+        stream, large = io.BytesIO(), list[torch.Tensor]()
+
+        class _Pickler(pickle.Pickler):
+            def persistent_id(self, value: object) -> int | None:
+                if not (isinstance(value, torch.Tensor) and _is_plain(value, INLINE_BYTES)):
+                    return None
+                large.append(value)
+                return len(large) - 1
+
+        _Pickler(stream).dump((replace(observation, part=None) if repeats else observation, repeats))
+        tensors, large = large, []  # the class is in a reference cycle, which would keep them alive
+        return stream.getvalue(), tensors
+
+
+class Unpacker:
+    """Unpacks the snapshots of one `Packer`, in their order."""
+
+    def __init__(self) -> None:
+        self._part: torch.Tensor | None = None
+
+    def unpack(self, packed: bytes, files: Sequence[TensorFile]) -> Observation:
+        """Return a snapshot, given the files of its large tensors."""
+
+        class _Unpickler(pickle.Unpickler):
+            def persistent_load(self, number: int) -> torch.Tensor:
+                return files[number].open()
+
+        observation, repeats = _Unpickler(io.BytesIO(packed)).load()
+        self._part = self._part if repeats else observation.part
+        return replace(observation, part=self._part)
+
+
+def _is_plain(tensor: torch.Tensor, min_bytes: int) -> bool:
+    return tensor.layout == torch.strided and not tensor.is_quantized and tensor.nbytes >= min_bytes

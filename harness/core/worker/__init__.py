@@ -1,0 +1,165 @@
+"""The Worker: all that an algorithm sees of the machine it runs on.
+
+Most algorithms need six members: `rank`, `num_workers`, `seed`, `device`, `batches` and `observe`. Those that few need
+are in groups, one in each module of this folder.
+
+`Worker` is final and holds the rules that are the same everywhere (budget, order of samples, snapshots).
+What differs between a pinned thread, a process and a simulated rank is behind `Place`.
+"""
+
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
+from typing import Any
+
+import torch
+
+from harness.core.contract.clock import Clock
+from harness.core.contract.interleaving import Decisions, Interleaving
+from harness.core.contract.measures import Conclusion, check_kind
+from harness.core.contract.place import Place
+from harness.core.worker.asynchronous import Asynchronous
+from harness.core.worker.kernels import Kernels
+from harness.core.worker.memory import SharedMemory
+from harness.core.worker.observer import Observed, Observer
+from harness.core.worker.program import Program
+from harness.core.worker.progress import Progress
+from harness.core.worker.sampler import Sampler
+from harness.core.worker.state import State
+from harness.core.worker.synchronization import Synchronization
+from harness.core.worker.timing import Timing
+from harness.problems.base import Problem
+from harness.problems.batch import Samples
+from harness.state.random_streams import GlobalGenerators
+
+
+class Worker:
+    """One worker of a run.
+
+    Attributes:
+        rank: 0 .. num_workers - 1, or beyond that if it is a server.
+        seed: the run's seed, equal on every worker.
+        device: the device that holds its model.
+        generator: this worker's own random number generator, seeded by (seed, rank).
+        sees_values: False if the problem has fake tensors, which have shapes but no values.
+        sampler: the elapsed epochs and the budget; batches by epoch, or of samples that the algorithm picks.
+        memory: tensors that workers share.
+        kernels: runs native kernels.
+        asynchronous: receives from any rank, and runs background activities.
+        timing: reads the clock for decisions, synchronizes the device, and spends time on purpose.
+        state: what the rank saves in checkpoints.
+        progress: reports progress between calls of `observe`.
+    """
+
+    def __init__(self, place: Place, program: Program) -> None:
+        self.rank, self.num_workers = place.rank, program.workers(place.num_workers)
+        self.device, self.seed, self.sees_values = place.device, program.seed, not program.problem.is_fake
+        self.generator = torch.Generator().manual_seed(program.seed * 1_000_003 + place.rank)
+        self._synchronization = Synchronization(place, self.num_workers)
+        place.interleaving, place.measures = Interleaving(), {}
+        recording = self.rank, place.interleaving, program.replay
+        sources, turns = Decisions("sources", "receives", *recording), Decisions("turns", "takes turns", *recording)
+        self._place, self._observer = place, Observer(place, program)
+        self.state = State(place, program)
+        self.sampler, self.memory, self.progress = (
+            Sampler(place, program, self.state),
+            SharedMemory(place),
+            Progress(place),
+        )
+        self.kernels = Kernels(place, program, self.sampler, self._synchronization)
+        self.asynchronous = Asynchronous(place, sources, turns, self._synchronization)
+        self.timing = Timing(
+            place,
+            Decisions("times", "reads the clock", *recording),
+            self._synchronization,
+            self.state.start_s,
+        )
+        runtime = self.state._runtime
+        runtime |= {"worker.generator": self.generator, "the counts": self._observer, "the kernels' salt": self.kernels}
+        if program.attempt.folder and not program.algorithm.releases_gil(program.problem):  # threads share these
+            runtime["the global generators"] = GlobalGenerators()
+
+    @property
+    def clock(self) -> Clock:
+        """The run's own clock, wall or virtual."""
+        return self._place.clock
+
+    def batches(self, problem: Problem, batch_size: int) -> Iterator[Samples]:
+        """Yield this worker's batches until the *global* budget is spent.
+
+        Synchronous algorithms take equal batches (the budget is rounded up to a multiple of the number of workers);
+        asynchronous ones take the next batch as soon as they ask. The last batch may be smaller.
+
+        Yields:
+            int32 sample indices, shape (batch_size,), or the rows themselves if data servers send them.
+
+        Raises:
+            UserError: if the data policy moves rows, which needs `kernels.batches`.
+        """
+        return self.sampler._batches(problem, batch_size)
+
+    def observe(self, model: Observed, samples: int, updates: int = 1, part: torch.Tensor | None = None) -> None:
+        """Report that this worker has processed `samples` in `updates` updates of `model`.
+
+        At each evaluation point a snapshot is taken, off the clock: by rank 0 in a synchronous algorithm, by the worker
+        that reaches the point in an asynchronous one. In a decentralised algorithm every worker's own model is copied,
+        and if the model is split every worker's shard. Buffers are copied with it, from the model that this rank got
+        from `problem.build_model`.
+
+        Args:
+            model: the model, its flat trainable parameters, or a function that returns them when a copy is due.
+            samples: samples that this worker processed in the step.
+            part: int64 indices of this worker's shard in the flat model, if it is split; shards may overlap.
+
+        Raises:
+            Diverged: if a parameter is not finite, at an evaluation point or at one of up to 1,000 checks in a run.
+        """
+        self._observer.observe(model, samples, updates, part)
+
+    def measure(self, key: str, value: float) -> None:
+        """Record one value of a distribution; the summary reports its mean, 95th percentile and maximum.
+
+        Args:
+            key: a key of docs/metrics.md, such as "async/staleness"; integers get a histogram too.
+        """
+        check_kind(self._place.measures, key, list)
+        self._place.measures.setdefault(key, []).append(value)
+
+    def conclude(self, key: str, value: Any) -> None:
+        """Set one value in the run's summary. Only one rank of a run may set a key; its last call counts.
+
+        Args:
+            key: a key of docs/metrics.md.
+            value: a number, a string, or lists and mappings of them.
+        """
+        check_kind(self._place.measures, key, Conclusion)
+        self._place.measures[key] = Conclusion(value)
+
+    def barrier(self) -> None:
+        """Wait at a barrier of all workers. Unlike `dist.barrier`, it also works without a process group.
+
+        Raises:
+            UserError: in a background activity, or if another worker ends instead.
+        """
+        self._synchronization.barrier()
+
+    def lock(self, name: str) -> AbstractContextManager[None]:
+        """Return a named lock, which excludes all other workers and background activities.
+
+        Raises:
+            UserError: if the caller holds this lock already.
+        """
+        return self._synchronization.lock(name)
+
+    def _serve_rows(self, problem: Problem) -> None:
+        """Send rows to the workers, as a data server, until all of them have finished. The harness calls this."""
+        self.sampler._serve(problem, self.num_workers, self.seed)
+
+    def _finish(self) -> None:
+        """Take the final model as the snapshot for the remaining evaluation points. The harness calls this."""
+        self.state._finish()
+        self.sampler._close()
+        self._observer.finish()
+
+    def _last_observed(self) -> Any:
+        """Return a copy of the model that this worker observed last, as it is now, or None. The harness calls this."""
+        return self._observer.last()

@@ -1,0 +1,65 @@
+"""`worker.asynchronous`: messages from any rank, and background activities. A replayed run repeats their order."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import copy_context
+from functools import partial
+
+import torch
+import torch.distributed as dist
+
+from harness.core.contract.interleaving import Decisions
+from harness.core.contract.place import Place, turn_of
+from harness.core.worker.synchronization import Synchronization
+
+
+class Asynchronous:
+    """One worker's operations whose order depends on timing, and is therefore recorded for replay."""
+
+    def __init__(self, place: Place, sources: Decisions, turns: Decisions, synchronization: Synchronization) -> None:
+        self._place, self._sources, self._turns, self._synchronization = place, sources, turns, synchronization
+
+    def receive(self, tensor: torch.Tensor, tag: int = 0) -> int:
+        """Receive the next message from any rank; a replayed run receives them in the order of the recorded one.
+
+        Returns:
+            the rank of the sender, whose message is written into `tensor`.
+        """
+        return self.begin_receive(tensor, tag)()
+
+    def begin_receive(self, tensor: torch.Tensor, tag: int = 0) -> Callable[[], int]:
+        """Begin to `receive` without waiting, so that messages of several senders can be in flight at once.
+
+        Returns:
+            a function that waits for the message and returns the rank of its sender. Call these functions in the order
+            in which the receives began.
+        """
+        source = self._sources.take()
+        work = dist.irecv(tensor, source, tag=tag)
+        assert work is not None  # None only for a rank outside the group
+
+        def wait() -> int:
+            work.wait()
+            sender = work._source_rank() if source is None else source
+            self._sources.note(sender)
+            return sender
+
+        return wait
+
+    def background(self, activity: Callable[[], None]) -> None:
+        """Run a function of this worker in the background, such as a server or passive averaging."""
+        self._place.background(partial(copy_context().run, activity))  # the context has the rank's buffers
+
+    @contextmanager
+    def turn(self) -> Iterator[None]:
+        """Run this block either in the worker itself or in its background activity, never in both at once.
+
+        A replayed run enters these blocks in the order of the recorded one. Only one background activity may use it.
+        """
+        mine, waits = int(self._synchronization.in_background()), True
+        while waits:
+            with self._synchronization.lock(turn_of(self._place.rank)):
+                if self._turns.foreseen() in (None, mine):
+                    self._turns.decide(mine)
+                    waits = False
+                    yield

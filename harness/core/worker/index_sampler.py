@@ -1,0 +1,246 @@
+"""Chooses one worker's samples: how many, which ones, and from which copy of the rows."""
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import torch
+
+from harness.core.contract.interleaving import Decisions
+from harness.core.contract.rows import PermutedRows, Rows, StoredRows, within_epochs
+from harness.core.worker.program import Program
+from harness.errors import UserError
+from harness.kernels.base import Kernel
+from harness.sampling.order import BLOCK, Order
+from harness.sampling.policies import Share
+
+if TYPE_CHECKING:
+    from harness.core.contract.place import Place
+
+IsDue = Callable[[float], bool]  # given the epochs before a step: whether a checkpoint is due there
+CHUNK, MAX_CHUNK = 4096, 16384  # samples to claim at once: usual ones, and those of a run that is long enough
+
+
+def chunk_size(budget: int, num_workers: int, first_milestone: int) -> int:
+    """Return how many samples a worker claims at once if each is an update of its own.
+
+    They are few enough to observe the model at its milestones and to divide the budget evenly. Otherwise they are many,
+    since the Python code between two calls of a kernel takes as long as some 300 updates.
+
+    Args:
+        budget: the samples of the run, over all workers.
+        first_milestone: the samples after which the model is first observed.
+
+    >>> chunk_size(1_000, 1, 500), chunk_size(100_000, 2, 50_000), chunk_size(10_000_000, 2, 1_000_000)
+    (125, 4096, 16384)
+    """
+    equal = budget // num_workers
+    return max(1, min(max(CHUNK, min(MAX_CHUNK, equal // 32)), equal // 8, first_milestone))
+
+
+def counter(pool: int) -> str:
+    """Return the name of the counter of samples that a pool has handed out. The first is one of `place.COUNTERS`."""
+    return f"dealt by {pool}" if pool else "dealt"
+
+
+class IndexSampler:
+    """Yields the sample indices of one worker's batches, as the program's data policy assigns them.
+
+    Synchronous algorithms take equal batches (the budget is rounded up to a multiple of the number of workers);
+    asynchronous ones take the next batch of their pool as soon as they ask.
+    """
+
+    def __init__(self, place: "Place", program: Program) -> None:
+        self._place, self._data, self._seed = place, program.data, program.seed
+        self._index, self._num_workers = program.share(place)
+        self._parts = program.parts(self._num_workers)
+        self._starts = Decisions("claims", "claims a batch", place.rank, place.interleaving, program.replay)
+        self._synchronous, self._budget = program.algorithm.synchronous, program.budget_samples
+        self._orders: dict[int, Order] = {}
+        self._fake, self._num_samples = program.problem.is_fake, program.problem.num_samples
+        self._cut = 0  # where the last interval was cut: in the run's samples, or in an asynchronous worker's own order
+        self._claim_left: tuple[int, int, int] | None = None  # the part of a batch that reaches into the next epoch
+        self._epoch = 0  # the epoch that `epochs` has reached
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return how far the worker and its pool have come, between two intervals."""
+        dealt = self._place.add(counter(self._share(self._num_samples, self._index).pool), 0)
+        return {"cut": self._cut, "claim_left": self._claim_left, "epoch": self._epoch, "dealt": dealt}
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        """Restore what `state_dict` has returned. Every worker of a pool has saved the same count."""
+        self._cut, self._claim_left, self._epoch = state["cut"], state["claim_left"], state["epoch"]
+        self._place.swap(counter(self._share(self._num_samples, self._index).pool), 0, state["dealt"])
+
+    def order(self, num_samples: int) -> Order:
+        """Return the order in which this worker visits the rows of its shard, counted from the shard's first row."""
+        if num_samples not in self._orders:
+            self._orders[num_samples] = self._order(self._share(num_samples, self._index))
+        return self._orders[num_samples]
+
+    def _order(self, share: Share, placed: Rows | None = None, epochs: int | None = None) -> Order:
+        """Return the order of a share's rows, numbered as `placed` stores them.
+
+        Its length is `epochs`, or the most that the worker can need. A worker with an order of its own visits as much
+        of it as its speed allows: it rarely needs more than an equal part of the budget.
+        """
+        equal = -(-self._budget // self._num_workers) * share.workers + self._num_workers  # budgets are rounded up
+        length = equal if self._synchronous else share.budget + self._num_workers
+        usual = length if share.workers > 1 else equal
+        if epochs is not None:
+            length = usual = epochs * share.rows
+
+        def draw(epoch: int, length: int) -> torch.Tensor:
+            if self._fake:
+                return torch.empty(length, dtype=torch.int32)
+            visits = self._data.sequence(share, length, self._seed, epoch)
+            return visits if placed is None else placed.numbered(visits)
+
+        place, block = self._place, length if self._fake else BLOCK * share.workers // self._num_workers
+        return Order(draw, share.rows, length, usual, block, place.device, lambda: place.clock.paused())
+
+    def positions(self, num_samples: int, batch_size: int, is_due: IsDue) -> Iterator[tuple[float, int, int]]:
+        """Yield for each batch of this worker the epochs sampled before it, its position in the order, and its size.
+
+        Args:
+            is_due: ends the batches before a checkpoint. The next call goes on from there.
+        """
+        share = self._share(num_samples, self._index)
+        if self._synchronous:
+            return self._rounds(share, num_samples, batch_size, is_due)
+        return self._claims(share, batch_size, is_due)
+
+    def epochs(self, num_samples: int, is_due: IsDue) -> Iterator[int]:
+        """Yield the epochs of all workers; `is_due` is that of `positions`."""
+        for self._epoch in range(self._epoch, self._epochs(num_samples)):  # noqa: B020 - a checkpoint has it
+            if is_due(self._epoch):
+                return
+            yield self._epoch
+        self._epoch = 0
+
+    def of_epoch(self, epoch: int, num_samples: int, batch_size: int) -> Iterator[tuple[int, int, int]]:
+        """Claim batches until one reaches beyond an epoch; the rest of it is kept for the next call.
+
+        Yields:
+            the position in the epoch at which the batch starts, its position in the worker's own order, and its size.
+        """
+        share, end = self._share(num_samples, self._index), (epoch + 1) * num_samples
+        while True:
+            if self._claim_left is None and (claim := self._claim(share, batch_size, self._cut)):
+                self._claim_left, self._cut = claim, self._cut + claim[2]
+                self._place.dealt(claim[2])
+            if self._claim_left is None or self._claim_left[0] >= end:
+                return
+            start, own, size = self._claim_left
+            taken = min(size, end - start)
+            self._claim_left = (start + taken, own + taken, size - taken) if taken < size else None
+            yield start - epoch * num_samples, own, taken
+
+    def check_unmoved(self) -> None:
+        """Refuse a data policy that copies rows to other places.
+
+        Raises:
+            UserError: naming the policy.
+        """
+        if self._data.moves_rows:
+            raise UserError(
+                f"data={self._data} stores rows in a new place, and this algorithm only asks for sample indices "
+                "(worker.batches), not for rows (worker.kernels.batches): use data=partitioned and data.order=index"
+            )
+
+    def check_at_hand(self) -> None:
+        """Refuse a data policy with data servers.
+
+        Raises:
+            UserError: naming the policy.
+        """
+        if self._data.servers():
+            raise UserError(
+                f"data={self._data} sends rows batch by batch, which needs worker.batches, and this algorithm "
+                "asks for samples in another way: use data=partitioned"
+            )
+
+    def check_everywhere(self) -> None:
+        """Refuse a data policy that gives each worker its own shard of the samples.
+
+        Raises:
+            UserError: naming the policy.
+        """
+        if self._parts is not None:
+            raise UserError(
+                f"data={self._data} gives each worker its own samples, and this algorithm distributes them itself "
+                "(worker.sampler.batches_of): use data=partitioned"
+            )
+
+    def rows(self, kernel: Kernel, num_samples: int) -> StoredRows | PermutedRows:
+        """Return this worker's rows, stored where the data policy puts them. All workers must call it.
+
+        Raises:
+            UserError: if the policy copies rows, and those of the kernel cannot be copied.
+        """
+        if self._data.moves_rows and kernel.row_data is None:
+            raise UserError(
+                f"data={self._data} stores rows in a new place, and the kernel {kernel.name} has no rows that "
+                "can be copied (Kernel.row_data): use data=partitioned and data.order=index"
+            )
+        place, share, shares = self._place, self._share(num_samples, self._index), self._shares(num_samples)
+        if self._data.order == "permuted":
+            order = partial(self._order, share, epochs=self._epochs(num_samples))
+            return PermutedRows(place, kernel, shares, share, order)
+        placed = place.rows("rows", kernel, shares, share, sequential=self._data.order == "storage")
+        stored = self._order(share, placed) if placed.first else self.order(num_samples)
+        return StoredRows(placed.kernel, stored, share.rows)
+
+    def within_epochs(self, positions: Iterator[tuple[int, int]], num_samples: int) -> Iterator[tuple[int, int, int]]:
+        """Cut batches where an epoch of the worker's share ends; see `rows.within_epochs`."""
+        return within_epochs(positions, self._share(num_samples, self._index).rows, self._epochs(num_samples))
+
+    def _share(self, num_samples: int, index: int) -> Share:
+        share = self._data.share(num_samples, self._budget, index, self._place.nodes[: self._num_workers])
+        return share if self._parts is None else replace(share, own=self._parts[index])
+
+    def _shares(self, num_samples: int) -> dict[int | None, Share]:
+        """Return the shards of the data, by the NUMA node whose memory holds them."""
+        shares = [self._share(num_samples, index) for index in range(self._num_workers)]
+        return {share.node: share for share in shares}
+
+    def _epochs(self, num_samples: int) -> int:
+        """Return the number of epochs that the fastest pool can reach."""
+        return max(-(-share.budget // share.extent) for share in self._shares(num_samples).values())
+
+    def _rounds(
+        self, share: Share, num_samples: int, batch_size: int, is_due: IsDue
+    ) -> Iterator[tuple[float, int, int]]:
+        num_workers, first, self._cut = self._num_workers, self._cut, 0
+        for start in range(first, self._budget, batch_size * num_workers):
+            if is_due(start / num_samples):
+                self._cut = start
+                return
+            size = min(batch_size, -(-(self._budget - start) // num_workers))
+            position = start // num_workers * share.workers + share.index * size
+            yield start / num_samples, position, size
+
+    def _claims(self, share: Share, batch_size: int, is_due: IsDue) -> Iterator[tuple[float, int, int]]:
+        while not is_due(0.0) and (claim := self._claim(share, batch_size, self._cut)):
+            start, position, size = claim
+            self._cut += size
+            yield start / share.extent, position, size
+
+    def _claim(self, share: Share, batch_size: int, own: int) -> tuple[int, int, int] | None:
+        """Claim the next batch: the replayed one, or the first that no worker has claimed.
+
+        Args:
+            own: the samples that this worker has claimed before.
+
+        Returns:
+            its position in the pool's order, its position in the worker's own, and its size; None after the last one.
+        """
+        if self._starts.exhausted:
+            return None
+        start = self._starts.take()
+        start = self._place.add(counter(share.pool), batch_size) if start is None else start
+        if start >= share.budget:
+            return None
+        self._starts.note(start)
+        return start, own if share.workers == 1 else start, min(batch_size, share.budget - start)

@@ -1,0 +1,66 @@
+"""`worker.kernels`: native kernels, which make one update for each sample."""
+
+from collections.abc import Iterator
+
+import numpy as np
+import torch
+
+from harness.core.contract.place import Place
+from harness.core.worker.index_sampler import chunk_size
+from harness.core.worker.program import Program
+from harness.core.worker.sampler import Sampler
+from harness.core.worker.synchronization import Synchronization
+from harness.kernels.access import Access
+from harness.kernels.base import Kernel, Model
+from harness.state.stateful import Stateful
+
+
+class Kernels(Stateful):
+    """Runs native kernels on one worker."""
+
+    stateful = ("_salt",)
+
+    def __init__(self, place: Place, program: Program, sampler: Sampler, synchronization: Synchronization) -> None:
+        self._place, self._sampler, self._barrier = place, sampler, synchronization.barrier
+        self._salt = int(np.random.SeedSequence((program.seed, place.rank)).generate_state(1, np.uint64)[0]) >> 1
+        self._program = program
+
+    @property
+    def chunk_size(self) -> int:
+        """The number of samples to claim at once if each is an update of its own."""
+        program = self._program
+        return chunk_size(program.budget_samples, program.workers(self._place.num_workers), program.milestones[0])
+
+    def batches(self, kernel: Kernel, batch_size: int) -> Iterator[tuple[Kernel, torch.Tensor]]:
+        """Yield batches as `worker.batches` does, with a kernel over the rows where the data policy has put them.
+
+        Yields:
+            the kernel to run, and int32 indices of its samples, shape (<= batch_size,): epochs end between batches.
+        """
+        num_samples, indices = len(kernel.indptr) - 1, self._sampler._indices
+        indices.check_at_hand()
+        with self._place.clock.paused():
+            rows = indices.rows(kernel, num_samples)
+        for epoch, start, stop in indices.within_epochs(self._sampler._positions(num_samples, batch_size), num_samples):
+            if rows.turn(epoch):
+                self._barrier()
+            if start < stop:
+                yield rows.kernel, rows.samples(epoch, start, stop)
+
+    def run(
+        self,
+        kernel: Kernel,
+        model: Model,
+        samples: torch.Tensor,
+        learning_rate: float,
+        access: Access | None = None,
+    ) -> None:
+        """Run a native kernel on a chunk of samples: one call if real, one event per read and write if simulated.
+
+        Args:
+            model: private, shared or split.
+            samples: int32 indices, shape (n,).
+            access: how updates reach a shared model; lock-free by default. All workers must use the same.
+        """
+        self._place.run(kernel, model, samples, learning_rate, access or Access(), self._salt)
+        self._salt = (self._salt + len(samples)) % 2**63

@@ -1,0 +1,57 @@
+"""`worker.memory`: tensors that workers share. An algorithm that uses them sets `needs_shared_memory`."""
+
+import torch
+
+from harness.core.contract.place import Place
+from harness.errors import require
+from harness.kernels.merge import check_mergeable
+
+
+class SharedMemory:
+    """The memory of the machine, as one worker sees it.
+
+    Attributes:
+        node: the index of the worker's socket among those that hold workers of this run, 0 .. num_nodes - 1.
+        on_gpu: whether the worker's device is a GPU or simulates one.
+        host: on a GPU, reads and updates the tensors of `shared`, which stay on the host; None on a CPU.
+    """
+
+    def __init__(self, place: Place) -> None:
+        self.node, self.num_nodes, self.on_gpu, self.host = place.node, place.num_nodes, place.on_gpu, place.host_memory
+        self._place = place
+        self._shared: set[str] = set()  # names
+
+    def shared(self, name: str, tensor: torch.Tensor, node: int | None = None) -> torch.Tensor:
+        """Return one tensor that all workers see, initialised from rank 0's `tensor` (needs shared memory).
+
+        Every worker calls it for the same tensors in the same order.
+
+        Args:
+            name: the tensor's name, used once in a run.
+            node: the node whose memory holds it, 0 .. num_nodes - 1; None leaves that to the hardware's settings.
+
+        Raises:
+            UserError: without shared memory, for a name used before or a missing node, or if workers' calls differ.
+        """
+        call = f"worker.memory.shared({name!r})"
+        require(name not in self._shared, call, "must be given each name once", name)
+        there = node is None or 0 <= node < self.num_nodes
+        require(there, call, f"must be given a node from 0 to {self.num_nodes - 1}, or None", node)
+        self._shared.add(name)
+        return self._place.shared(name, tensor, node)
+
+    def merge(self, model: torch.Tensor, known: torch.Tensor, common: torch.Tensor, share: float) -> None:
+        """Merge a replica into a common model in one pass: common += share * (model - known), model = known = common.
+
+        The caller holds a lock that keeps other workers from merging into `common` at the same time.
+
+        Args:
+            model: the replica, float32 or float64, shape (parameters,), contiguous like `known` and `common`.
+            known: the common model as it was after the replica's last merge.
+            share: the fraction of the replica's changes that the common model takes, in (0, 1].
+
+        Raises:
+            UserError: if the tensors differ in shape or dtype, are not contiguous, or are neither float32 nor float64.
+        """
+        check_mergeable(model, known, common)
+        self._place.merge(model, known, common, share)

@@ -1,0 +1,141 @@
+"""Counts one worker's samples and updates, and takes untimed snapshots of its model at the evaluation points."""
+
+import math
+import time
+from bisect import bisect_right
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import torch
+from torch import nn
+
+from harness.core.contract.interleaving import Decisions
+from harness.core.contract.place import Observation, Place
+from harness.core.worker.program import Program
+from harness.errors import Diverged
+from harness.state.building import changed_buffers
+from harness.state.parameters import flat_parameters
+
+Observed = nn.Module | torch.Tensor | Callable[[], torch.Tensor]  # a model, its flat parameters, or a function for them
+
+CHECKS = 1000  # checks per run that the model is still finite, evenly spaced in samples
+CHECK_STEPS = 16  # the fewest steps between two checks: a check is not timed, but it slows the next step
+
+_NOTHING = torch.empty(0)  # made at import: during a simulated run it would be charged as an operator
+
+
+class Observer:
+    """Counts one worker's samples and updates, and takes a snapshot at each evaluation point (a "milestone").
+
+    In a synchronous algorithm rank 0 reports the model, in an asynchronous one the worker that reaches the milestone.
+    In a decentralised algorithm every worker reports its own model, and if the model is split its part. Fake models
+    have no values to copy, so rank 0 only counts.
+    """
+
+    def __init__(self, place: Place, program: Program) -> None:
+        self._place, (_, self._shares) = place, program.share(place)
+        self._synchronous, self._own = program.algorithm.synchronous, program.observes_own
+        self._milestones, self._check_samples = program.milestones, max(1, program.budget_samples // CHECKS)
+        self._decides = not (self._synchronous or program.algorithm.needs_shared_memory)  # by timing
+        self._counts = Decisions("counts", "observes its model", place.rank, place.interleaving, program.replay)
+        self._seen, self._reached = (0, 0), 0  # samples and updates; milestones
+        self._fake = program.problem.is_fake
+        self._sum: torch.Tensor | None = None  # the sum of all parameters at the last check, on the CPU
+        self._model: Observed | None = None  # the last one observed
+        self._part: torch.Tensor | None = None
+        self._unchecked = 0  # updates of this worker since its last check
+
+    def observe(self, model: Observed, samples: int, updates: int, part: torch.Tensor | None) -> None:
+        """Count `samples` processed in `updates` updates of `model`; see `Worker.observe`."""
+        rank = self._place.rank
+        if self._synchronous:
+            if rank > 0 and (self._fake or not self._own):
+                return
+            samples *= self._shares
+        if self._synchronous and rank > 0:
+            before, updates_before = self._seen
+        else:
+            before, updates_before = self._counted(samples, updates)
+        self._seen, self._model, self._part = (before + samples, updates_before + updates), model, part
+        reached = bisect_right(self._milestones, before + samples)
+        if self._fake:
+            return
+        if self._own:
+            self._report_own(reached)
+        elif bisect_right(self._milestones, before) < reached:
+            self._report(reached - 1)
+        self._unchecked += max(1, updates)
+        if self._unchecked >= CHECK_STEPS and before // self._check_samples < self._seen[0] // self._check_samples:
+            self._unchecked = 0
+            self._check_finite()
+
+    def finish(self) -> None:
+        """Report this worker's final model for all milestones not reached yet; a fake model reports only its time."""
+        if self._fake and self._model is not None:
+            self._report_fake()
+        elif self._own and self._model is not None:
+            self._report_own(len(self._milestones))
+
+    def last(self) -> torch.Tensor | None:
+        """Return a copy of the model observed last, with its present values; None if there is none, or it is fake."""
+        if self._model is None or self._fake:
+            return None
+        return _flat(self._model).detach().to("cpu", copy=True)
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the counts for a checkpoint."""
+        return {"seen": self._seen}
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        """Go on from a checkpoint. Milestones before it count as reported, since other workers will not report them."""
+        self._seen = state["seen"]
+        self._reached = bisect_right(self._milestones, self._place.add("samples", 0))
+
+    def _counted(self, samples: int, updates: int) -> tuple[int, int]:
+        """Return the run's samples and updates before these; a replayed run gets the recorded counts."""
+        before = self._place.count(samples, updates, alone=self._synchronous)
+        return (self._counts.decide(before[0]), self._counts.decide(before[1])) if self._decides else before
+
+    def _report_own(self, reached: int) -> None:
+        for milestone in range(self._reached, reached):
+            self._report(milestone, self._place.rank)
+        self._reached = max(self._reached, reached)
+
+    def _report_fake(self) -> None:
+        """Report time and counts of a fake model, at the end: an earlier wait for the device would delay the host."""
+        self._place.settle()
+        self._place.report(Observation(self._place.clock.now(), time.perf_counter(), *self._seen, _NOTHING))
+
+    def _check_finite(self) -> None:
+        """Report the model if it is not finite any more. The check is off the clock.
+
+        On an accelerator it does not wait for the device: it reads the sum that an earlier check has computed.
+        """
+        with self._place.clock.paused(), torch.no_grad():
+            flat = _flat(self._model)
+            if self._sum is None:
+                self._sum = torch.zeros((), dtype=torch.float64, pin_memory=flat.is_cuda)
+            self._sum.copy_(flat.sum(), non_blocking=True)
+            # the sum of finite large numbers may overflow
+            is_finite = math.isfinite(self._sum.item()) or bool(torch.isfinite(flat).all())
+        if not is_finite:
+            self._report(bisect_right(self._milestones, self._seen[0]), self._place.rank if self._own else None)
+
+    def _report(self, milestone: int, member: int | None = None) -> None:
+        self._place.settle()
+        time_s, host_s, (samples, updates) = self._place.clock.now(), time.perf_counter(), self._seen
+        with self._place.clock.paused(), torch.no_grad():
+            is_copy = isinstance(self._model, nn.Module)
+            parameters = _flat(self._model).detach().to("cpu", copy=not is_copy)
+            part = None if self._part is None else self._part.cpu()
+            seen = Observation(time_s, host_s, samples, updates, parameters, member, milestone, part, changed_buffers())
+            self._place.report(seen)
+            if not (parameters.sum().isfinite() or parameters.isfinite().all()):  # the sum needs no memory
+                raise Diverged(f"the model is nan or infinite after {samples} samples: lower algorithm.learning_rate")
+
+
+def _flat(model: Observed | None) -> torch.Tensor:
+    assert model is not None
+    if isinstance(model, nn.Module):
+        return flat_parameters(model)
+    return model if isinstance(model, torch.Tensor) else model()

@@ -1,0 +1,156 @@
+"""The program that hardware executes. The whole object is sent to every worker."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+import torch
+
+from harness.core.checkpoints.attempt import Attempt
+from harness.core.contract.interleaving import Interleaving
+from harness.core.contract.memory_use import MemoryUse, Saving
+from harness.core.contract.preflight import Preflight
+from harness.environment.torch_private import TorchDispatchMode
+from harness.inspection.eager import eager
+from harness.problems.base import Problem
+from harness.sampling.policies import DataPolicy
+from harness.state.building import BuiltModels
+from harness.state.random_streams import RankStreams, forked_generators
+from twinclock_imports.users_modules import is_ours
+
+if TYPE_CHECKING:
+    from algorithms.base import Algorithm
+    from harness.core.contract.place import Place
+    from harness.core.worker import Worker
+
+
+class _Seen(TorchDispatchMode):
+    """A dispatch mode that does nothing, entered once as a warm-up.
+
+    The first use of a mode takes milliseconds, which would otherwise count in an algorithm's first step.
+    """
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        return func(*args, **(kwargs or {}))
+
+    @classmethod
+    def _should_skip_dynamo(cls) -> bool:
+        return False  # these are never compiled; torch's default answer would load its compiler, which takes a second
+
+
+def _no_savings(num_workers: int, use: MemoryUse) -> list[Saving]:
+    return []
+
+
+@dataclass(frozen=True)
+class Program:
+    """One algorithm on one problem, with a budget.
+
+    Args:
+        seed: decides the initial model and the order of samples.
+        budget_samples: global samples to process, over all workers, >= 1.
+        milestones: increasing global sample counts at which the model is observed; the last is `budget_samples`.
+        replay: the recorded timing decisions of an earlier run, by rank; empty to let timing decide.
+        preflight: the algorithm's answer for this run.
+        attempt: the checkpoint that this execution starts from, those that it saves, and the fault that ends it.
+        savings: returns settings with which a number of workers need less memory, for a prediction that does not fit.
+    """
+
+    algorithm: "Algorithm"
+    problem: Problem
+    data: DataPolicy
+    seed: int
+    budget_samples: int
+    milestones: Sequence[int]
+    replay: Sequence[Interleaving] = field(default=())
+    preflight: Preflight = field(default_factory=Preflight)
+    savings: Callable[[int, MemoryUse], list[Saving]] = field(default=_no_savings, compare=False)
+    attempt: Attempt = field(default_factory=Attempt)
+
+    def servers(self) -> int:
+        """Return the number of ranks beyond the workers: the algorithm's servers, then the data servers."""
+        return self.algorithm.servers() + self.data.servers()
+
+    def workers(self, num_ranks: int) -> int:
+        """Return how many of these ranks are workers. They are the first ones."""
+        return num_ranks - self.servers()
+
+    @property
+    def observes_own(self) -> bool:
+        """Whether each worker observes a model of its own, or its shard of one."""
+        return self.algorithm.decentralised or self.algorithm.splits_model
+
+    @property
+    def compute_dtype(self) -> str:
+        """The dtype of the model's matmuls."""
+        return self.preflight.compute_dtype or self.problem.dtype
+
+    def name_of(self, rank: int, num_ranks: int, worker: str = "worker") -> str:
+        """Return a rank's name for messages: "worker 1", "server 0 (rank 2)", "data server 0 (rank 3)".
+
+        Args:
+            worker: what a worker is called; "rank" if all ranks do the same.
+        """
+        number = rank - self.workers(num_ranks)
+        if number < 0:
+            return f"{worker} {rank}"
+        beyond = number - self.algorithm.servers()
+        return f"server {number} (rank {rank})" if beyond < 0 else f"data server {beyond} (rank {rank})"
+
+    def share(self, place: "Place") -> tuple[int, int]:
+        """Return which batch of a step this rank trains on, and how many there are. Servers have none."""
+        num_workers = self.workers(place.num_workers)
+        batch, batches = self.preflight.batch_of(min(place.rank, num_workers - 1), num_workers)
+        return (batch if place.rank < num_workers else place.rank), batches
+
+    def parts(self, num_workers: int) -> list[np.ndarray] | None:
+        """Return the samples of every worker if each has its own, else None; see `DataPolicy.parts`."""
+        if num_workers not in self._parts:
+            self._parts[num_workers] = self.data.parts(self.problem, num_workers, self.seed)
+        return self._parts[num_workers]
+
+    @cached_property
+    def _parts(self) -> dict[int, list[np.ndarray] | None]:
+        """The results of `parts`, cached for all ranks that share this object."""
+        return {}
+
+    def touch(self, device: torch.device, samples: int = 1) -> None:
+        """Do the one-time work of a process before the clock starts: load the data and run the model once."""
+        if self.problem.is_fake:
+            return
+        self.algorithm.releases_gil(self.problem)  # this builds the kernel
+        samples = max(samples, self.problem.traits.min_batch_size)
+        with forked_generators():
+            model = self.problem.build_model(device, self.seed)
+            with eager():
+                with _Seen():
+                    loss = self.problem.loss(model, torch.zeros(samples, dtype=torch.int32, device=device))
+                loss.backward()
+            if self.data.servers():
+                self.problem.layout(torch.zeros(1, dtype=torch.int32))
+
+    def rank_streams(self) -> RankStreams:
+        """Return the random streams of ranks that take turns in one process."""
+        is_built_in = is_ours(type(self.algorithm).__module__) and not self.problem.runs_user_code
+        return RankStreams(self.seed, torch_only=is_built_in)
+
+    def warm_up(self) -> None:
+        """Compile the native code that workers will run."""
+        self.algorithm.warm_up(self.problem)
+
+    def run(self, worker: "Worker") -> None:
+        """Run one worker's whole training, or one server."""
+        saves = self.attempt.folder is not None
+        models = BuiltModels(worker.clock.paused, frozen_too=not self.algorithm.splits_model, attributes_too=saves)
+        worker.state._runtime["the models' buffers"] = models
+        with models.watching():
+            if worker.rank < worker.num_workers:
+                self.algorithm.train(worker, self.problem)
+                worker._finish()
+            elif worker.rank < worker.num_workers + self.algorithm.servers():
+                self.algorithm.serve(worker, self.problem)
+                worker.state._finish()
+            else:
+                worker._serve_rows(self.problem)

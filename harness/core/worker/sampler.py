@@ -1,0 +1,111 @@
+"""`worker.sampler`: how far the workers are in their budget, and other ways to draw batches than `worker.batches`."""
+
+from collections.abc import Iterator
+
+import torch
+
+from harness.core.contract.place import Place
+from harness.core.worker.index_sampler import IndexSampler
+from harness.core.worker.program import Program
+from harness.core.worker.state import State
+from harness.problems.base import Problem
+from harness.problems.batch import Samples
+from harness.sampling.streaming import Stream, Streamed, serve
+
+
+class Sampler:
+    """Draws the samples of one worker.
+
+    Attributes:
+        budget: the number of samples that all workers process together.
+        total_epochs: the epochs of the whole run.
+        elapsed_epochs: the epochs that all workers had sampled before the last batch; equal on workers in lockstep.
+        epoch: the epoch of the last batch, from 0.
+        position: the offset within its epoch of the last batch that `epochs` has yielded, from 0.
+    """
+
+    def __init__(self, place: Place, program: Program, state: State) -> None:
+        self._place, self._indices, self.budget = place, IndexSampler(place, program), program.budget_samples
+        self.total_epochs, self.elapsed_epochs = program.budget_samples / program.problem.num_samples, 0.0
+        self.epoch = self.position = 0
+        self._data, self._stream = program.data, None
+        is_worker = place.rank < program.workers(place.num_workers)
+        self._state = state
+        self._is_due = state._is_due_for_all if program.algorithm.synchronous else lambda epochs: state.is_due()
+        if is_worker:
+            state._runtime["the order of samples"] = self._indices
+        if is_worker or program.data.servers():
+            self._indices.order(program.problem.num_samples)  # drawn before the clock starts
+        if isinstance(program.data, Streamed) and is_worker:
+            self._stream = Stream(program.data, place.all_ranks())
+
+    def epochs(self, problem: Problem, batch_size: int) -> Iterator[tuple[int, Iterator[torch.Tensor]]]:
+        """Yield this worker's batches as `worker.batches` does, grouped by epoch: no batch reaches into the next epoch.
+
+        Use it for asynchronous algorithms that do something between epochs. Every worker goes through all epochs, even
+        if the others were faster and claimed all batches of one. Checkpoints are saved between epochs.
+
+        Yields:
+            the epoch, from 0, and this worker's batches of it, all of which must be taken.
+
+        Raises:
+            UserError: if the data policy moves rows, or sends them.
+        """
+        self._indices.check_unmoved()
+        self._indices.check_at_hand()
+        order = self._indices.order(problem.num_samples)
+
+        def of_epoch(epoch: int) -> Iterator[torch.Tensor]:
+            for first, own, size in self._indices.of_epoch(epoch, problem.num_samples, batch_size):
+                self.elapsed_epochs, self.epoch, self.position = epoch + first / problem.num_samples, epoch, first
+                yield order.rows(own, own + size)
+
+        for _ in self._state._intervals_of_batches():
+            for epoch in self._indices.epochs(problem.num_samples, self._state._is_due_for_all):
+                yield epoch, of_epoch(epoch)
+
+    def batches_of(self, samples: torch.Tensor, batch_size: int) -> Iterator[torch.Tensor]:
+        """Cut samples that the algorithm has chosen itself into batches, ignoring the budget and the data policy.
+
+        Yields:
+            slices of `samples`, shape (<= batch_size,).
+
+        Raises:
+            UserError: if each worker has samples of its own, or gets its rows from a data server.
+        """
+        self._indices.check_at_hand()
+        self._indices.check_everywhere()
+        for batch in samples.to(self._place.device).split(batch_size):
+            self._place.dealt(len(batch))
+            yield batch
+
+    def _batches(self, problem: Problem, batch_size: int) -> Iterator[Samples]:
+        self._indices.check_unmoved()
+        order = self._indices.order(problem.num_samples)
+        if self._stream is None:
+            for position, size in self._positions(problem.num_samples, batch_size):
+                yield order.rows(position, position + size)
+            return
+        for _ in self._state._intervals_of_batches():
+            positions = self._indices.positions(problem.num_samples, batch_size, self._is_due)
+            for elapsed, batch in self._stream.batches(problem, order, positions):
+                self._begin_batch(elapsed, len(batch))
+                yield batch
+
+    def _serve(self, problem: Problem, num_workers: int, seed: int) -> None:
+        assert isinstance(self._data, Streamed)
+        serve(self._data, self._place.all_ranks(), problem, self._indices.order(problem.num_samples), num_workers, seed)
+
+    def _close(self) -> None:
+        if self._stream is not None:
+            self._stream.close()
+
+    def _positions(self, num_samples: int, batch_size: int) -> Iterator[tuple[int, int]]:
+        for _ in self._state._intervals_of_batches():
+            for elapsed, position, size in self._indices.positions(num_samples, batch_size, self._is_due):
+                self._begin_batch(elapsed, size)
+                yield position, size
+
+    def _begin_batch(self, elapsed_epochs: float, size: int) -> None:
+        self.elapsed_epochs, self.epoch = elapsed_epochs, int(elapsed_epochs)
+        self._place.dealt(size)

@@ -1,0 +1,44 @@
+"""The barrier and the locks of a worker, which `Worker` and its groups of members use."""
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from harness.core.contract.place import Place
+from harness.errors import UserError
+
+
+class Synchronization:
+    """Refuses calls of the barrier and the locks that would deadlock. The worker's own thread creates it."""
+
+    def __init__(self, place: Place, num_workers: int) -> None:
+        self._place, self._num_workers = place, num_workers
+        self._thread, self._own = threading.get_ident(), threading.local()  # per thread: `locks`, the names it holds
+
+    def in_background(self) -> bool:
+        """Return whether the caller is a background activity, and not the worker itself."""
+        return threading.get_ident() != self._thread
+
+    def check_thread(self, call: str) -> None:
+        """Refuse a call of a background activity."""
+        if self.in_background():
+            raise UserError(f"worker.{call} must be called by the worker itself, not by a background activity")
+
+    def barrier(self) -> None:
+        """Wait for all workers."""
+        self.check_thread("barrier()")
+        if self._num_workers > 1:
+            self._place.meet(self._num_workers)
+
+    @contextmanager
+    def lock(self, name: str) -> Iterator[None]:
+        """Hold the lock with this name."""
+        held: set[str] = self._own.__dict__.setdefault("locks", set())
+        if name in held:
+            raise UserError(f"worker.lock({name!r}) is held by its caller already: leave it before taking it again")
+        with self._place.lock(name):
+            held.add(name)
+            try:
+                yield
+            finally:
+                held.remove(name)

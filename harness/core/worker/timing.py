@@ -1,0 +1,59 @@
+"""`worker.timing`: reading the clock, and spending time on purpose."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from harness.core.contract.interleaving import Decisions
+from harness.core.contract.place import Place
+from harness.core.worker.synchronization import Synchronization
+from harness.errors import require
+
+
+class Timing:
+    """Reads one worker's clock, synchronizes its device, and adds artificial delays.
+
+    Args:
+        start_s: the run's time before the worker's clock started, if the run has resumed.
+    """
+
+    def __init__(self, place: Place, times: Decisions, synchronization: Synchronization, start_s: float = 0.0) -> None:
+        self._start_s = start_s
+        self._place, self._times, self._check_thread = place, times, synchronization.check_thread
+
+    def read_clock(self) -> float:
+        """Return the run's time for a decision that depends on it; a replayed run gets the recorded times."""
+        return self._times.decide(self._start_s + self._place.clock.now())
+
+    def synchronize(self) -> None:
+        """Synchronize this worker's device. Call it before reading the clock on an accelerator."""
+        self._place.settle()
+
+    @contextmanager
+    def slowed(self, factor: float) -> Iterator[None]:
+        """Make the computing inside this block take `factor` >= 1 times as long, as on a slower device.
+
+        The extra time passes at the end of the block; other workers are not held up.
+
+        Raises:
+            UserError: for a smaller factor, or in a background activity.
+        """
+        self._check_thread("timing.slowed(...)")
+        require(factor >= 1, "worker.timing.slowed", "must be given a factor >= 1", factor)
+        if factor == 1:
+            yield
+            return
+        self._place.settle()
+        begin_s = self._place.clock.now()
+        yield
+        self._place.settle()
+        self._place.spend((factor - 1) * (self._place.clock.now() - begin_s), idle=False)
+
+    def idle(self, seconds: float) -> None:
+        """Wait for this much run time, in finite seconds >= 0.
+
+        Raises:
+            UserError: if `seconds` is negative or not finite, or in a background activity.
+        """
+        self._check_thread("timing.idle(...)")
+        require(0 <= seconds < float("inf"), "worker.timing.idle", "must be given finite seconds >= 0", seconds)
+        self._place.spend(seconds, idle=True)

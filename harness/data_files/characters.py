@@ -1,0 +1,52 @@
+"""Converts the characters of a text to small integer ids, without the whole text in memory."""
+
+from collections.abc import Iterable
+from pathlib import Path
+
+import numpy as np
+
+from harness.data_files.kept import kept
+from harness.data_files.text import pieces
+
+_TYPES = (np.uint8, np.int16, np.int32)  # each is a dtype of torch too
+_CHARACTERS = 0x110000  # the number of Unicode code points
+
+
+def read(path: Path) -> np.ndarray:
+    """Return the characters of a text file as numbers, as `numbered` does.
+
+    Raises:
+        UserError: if it cannot be read, or its encoding is unknown.
+    """
+    return kept(path, "characters", lambda path: {"numbers": numbered(pieces(path))})["numbers"]
+
+
+def numbered(parts_of_text: Iterable[str]) -> np.ndarray:
+    """Return the number of every character among those that occur, in the order of Unicode.
+
+    >>> numbered(["ba", "cb"])
+    array([1, 0, 2, 1], dtype=uint8)
+    """
+    seen = np.full(_CHARACTERS, -1, np.int32)  # in the order of their first appearance
+    parts: list[np.ndarray] = []
+    distinct = 0
+    for piece in parts_of_text:
+        codes = np.frombuffer(piece.encode("utf-32-le", "surrogatepass"), "<u4")
+        new = np.unique(codes[seen[codes] < 0])
+        seen[new] = np.arange(distinct, distinct + len(new))
+        distinct += len(new)
+        parts.append(seen[codes].astype(_type(distinct)))
+    found = np.flatnonzero(seen >= 0)
+    places: np.ndarray = np.empty(distinct, _type(distinct))
+    places[seen[found]] = np.arange(distinct)
+    numbers = np.empty(sum(map(len, parts)), places.dtype)
+    end = len(numbers)
+    while parts:  # so that each is freed as soon as it is copied
+        part = parts.pop()
+        end -= len(part)
+        numbers[end : end + len(part)] = places[part]
+    return numbers
+
+
+def _type(distinct: int) -> type:
+    return next(each for each in _TYPES if distinct <= np.iinfo(each).max + 1)

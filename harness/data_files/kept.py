@@ -1,0 +1,85 @@
+"""Caches parsed files in the user's cache folder, from which they load in a fraction of the time.
+
+An entry is a folder of NumPy arrays. It is named after the file, its size and the time of its last change, so that a
+changed file is parsed again. Entries appear whole, by renaming a folder, and are never changed, so that any number of
+processes may read and write at once.
+"""
+
+import hashlib
+import os
+import shutil
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import numpy as np
+
+from harness.data_files.datasets import cache
+
+Arrays = dict[str, np.ndarray]
+
+_FORMAT = 2  # increase it when the results of a parser change
+_LEAST_BYTES = 1 << 20  # smaller results are parsed as fast as they are loaded
+_MOST_BYTES = 4 << 30  # the size limit of the cache; the least recently used are deleted
+_FREE = 4  # free disk space, as a multiple of the entry's size, since runs need room too
+_SETTLED_S = 2.0  # a file changed more recently may change again with the same time stamp
+
+
+def kept(path: Path, kind: str, parse: Callable[[Path], Arrays]) -> Arrays:
+    """Return the arrays that `parse` makes of a file, from the cache if possible.
+
+    Args:
+        kind: the name of the format, which distinguishes results for the same file.
+    """
+    entry = _entry(path, kind)
+    with suppress(OSError, ValueError):  # there is none, or it is damaged
+        return _load(entry)
+    arrays = parse(path)
+    size = sum(array.nbytes for array in arrays.values())
+    is_settled = time.time() - path.stat().st_ctime > _SETTLED_S
+    if size >= _LEAST_BYTES and is_settled and _entry(path, kind) == entry:
+        with suppress(OSError):  # without space or permission it is parsed again next time
+            _save(entry, arrays, size)
+    return arrays
+
+
+def _entry(path: Path, kind: str) -> Path:
+    stat = path.stat()
+    identity = path.resolve(), stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns, kind, _FORMAT
+    return cache() / "parsed" / hashlib.sha256(repr(identity).encode()).hexdigest()[:24]
+
+
+def _load(entry: Path) -> Arrays:
+    """Copy the arrays into memory, since reading rows from a file's pages would change the speed of the run."""
+    names = sorted(entry.iterdir())
+    if not names:
+        raise FileNotFoundError(entry)
+    arrays = {file.stem: np.array(np.load(file, mmap_mode="r")) for file in names}
+    with suppress(OSError):
+        os.utime(entry)
+    return arrays
+
+
+def _save(entry: Path, arrays: Arrays, size: int) -> None:
+    entry.parent.mkdir(parents=True, exist_ok=True)
+    if shutil.disk_usage(entry.parent).free < _FREE * size:
+        return
+    _make_room(entry.parent, size)
+    partial = Path(tempfile.mkdtemp(prefix=".partial-", dir=entry.parent))
+    try:
+        for name, array in arrays.items():
+            np.save(partial / f"{name}.npy", array)
+        partial.rename(entry)
+    finally:
+        shutil.rmtree(partial, ignore_errors=True)
+
+
+def _make_room(folder: Path, size: int) -> None:
+    """Delete the least recently used entries until `size` more bytes are within the limit."""
+    entries = sorted((each for each in folder.iterdir()), key=lambda each: each.stat().st_mtime, reverse=True)
+    for each in entries:
+        size += sum(file.stat().st_size for file in each.iterdir())
+        if size > _MOST_BYTES:
+            shutil.rmtree(each, ignore_errors=True)

@@ -1,0 +1,129 @@
+"""Reads LIBSVM text: one sample per line, `label index:value index:value ...`; a comment begins with #."""
+
+import re
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import torch
+
+from harness.data_files.growing import Growing
+from harness.data_files.kept import Arrays, kept
+from harness.data_files.text import Block, blocks
+from harness.errors import UserError
+from harness.kernels.libsvm_text import parse
+from harness.kernels.sparse_rows import SparseRows
+
+MOST = 2**31 - 1  # rows and features, which are numbered by int32
+_ARRAYS = {"labels": np.float64, "indptr": np.int64, "indices": np.int32, "values": np.float64}
+
+
+def read(
+    paths: Sequence[Path], dtype: torch.dtype = torch.float64, normalize: bool = False
+) -> list[tuple[SparseRows, torch.Tensor]]:
+    """Return the rows and labels of files of one data set, which all get the same number of features.
+
+    Features count from 1 in these files, or from 0 if any of them has a feature 0.
+
+    Args:
+        dtype: the dtype of the values.
+        normalize: divide each row by its Euclidean norm.
+
+    Returns:
+        for each file its rows, and its labels as written, float64, shape (samples,).
+
+    Raises:
+        UserError: if a file cannot be read, is empty, or is not LIBSVM text; the message names the line.
+    """
+    kind = f"libsvm {dtype} {normalize}"
+    parsed = [kept(path, kind, partial(_parse, dtype=dtype, normalize=normalize)) for path in paths]
+    base = min(1, *(int(arrays["ends"][0]) for arrays in parsed))
+    num_features = 1 + max(int(arrays["ends"][1]) for arrays in parsed) - base
+    for arrays in parsed:
+        arrays["indices"] -= base
+    return [(_rows(arrays, num_features), torch.from_numpy(arrays["labels"])) for arrays in parsed]
+
+
+def signs(sets: Sequence[torch.Tensor], paths: Sequence[object]) -> list[torch.Tensor]:
+    """Map two classes, such as 0 and 1 or 1 and 2, to -1 and +1 in their order; shape (samples,) for each set.
+
+    Args:
+        sets: the labels of the training set, which defines the classes, and of other sets.
+
+    Raises:
+        UserError: if the training set does not have exactly two classes, or another set has a class that it lacks.
+    """
+    classes = sets[0].unique()
+    if len(classes) != 2:
+        shown = _listed(classes)
+        raise UserError(f"{paths[0]} must hold exactly 2 classes, got {len(classes)} ({shown}): take a binary data set")
+    for labels, path in zip(sets[1:], paths[1:], strict=True):
+        own = labels.unique()
+        if not torch.isin(own, classes).all():
+            raise UserError(
+                f"{path} has the classes {_listed(own)}, and {paths[0]} has {_listed(classes)}: give both files the "
+                "same labels"
+            )
+    return [torch.where(labels == classes[1], 1.0, -1.0).to(labels.dtype) for labels in sets]
+
+
+def _listed(classes: torch.Tensor) -> str:
+    return ", ".join(f"{value:g}" for value in classes[:5].tolist()) + (", ..." if len(classes) > 5 else "")
+
+
+def _rows(arrays: Arrays, num_features: int) -> SparseRows:
+    indptr, indices, values = (torch.from_numpy(arrays[name]) for name in ("indptr", "indices", "values"))
+    return SparseRows(indptr, indices, values, num_features)
+
+
+def _parse(path: Path, dtype: torch.dtype, normalize: bool) -> Arrays:
+    """Return labels and rows, with features numbered as in the file; `ends` are the smallest and the largest."""
+    arrays = _parse_text(path)
+    ends = arrays["indices"].min(), arrays["indices"].max()
+    rows = _rows(arrays, int(ends[1]) + 1)
+    rows = rows.normalized(dtype) if normalize else rows.to(dtype)
+    # NumPy puts large arrays into huge pages, torch does not: without a copy, this run would be slower than later ones.
+    return arrays | {"values": rows.values.numpy().copy(), "ends": np.array(ends)}
+
+
+def _parse_text(path: Path) -> Arrays:
+    arrays = Growing(path, _ARRAYS)
+    arrays.end("indptr", 1)[0] = rows = nonzeros = 0
+    arrays.fill(1.0, indptr=1)
+    for block in blocks(path):
+        text = np.frombuffer(block.text, np.uint8)
+        by_row = (arrays.end(name, len(text) // 2) for name in ("labels", "indptr"))
+        by_nonzero = (arrays.end(name, len(text) // 4) for name in ("indices", "values"))
+        new_rows, end, wrong = parse(text, nonzeros, *by_row, *by_nonzero)
+        if wrong >= 0:
+            raise _refusal(path, block, wrong)
+        new = end - nonzeros
+        arrays.fill(block.share, labels=new_rows, indptr=new_rows, indices=new, values=new)
+        rows, nonzeros = rows + new_rows, end
+        if rows > MOST:
+            raise UserError(f"{path} has more than {MOST:,} rows: take a part of it")
+    if not nonzeros:
+        raise UserError(f"{path} holds no {'features' if rows else 'samples'}: fetch or convert it again")
+    return arrays.whole()
+
+
+def _refusal(path: Path, block: Block, at: int) -> UserError:
+    """Return the error for a line that is not LIBSVM text, with the reason."""
+    line = block.line + block.text.count(b"\n", 0, at)
+    before, word = block.text[:at].rpartition(b"\n")[2], block.text[at:].split(maxsplit=1)[0][:60].decode()
+    index = word.partition(":")[0]
+    rule = "must be like 3:0.5, a feature and its value" if before.strip() else "must begin with one label, such as +1"
+    if re.fullmatch(r"\d+:[-+]?\d*,\d+", word):
+        rule = f"has a decimal comma: write {word.replace(',', '.')}"
+    elif index.isdigit() and int(index) >= MOST:
+        rule = f"has a feature beyond the largest, {MOST - 1:,}: number features without gaps"
+    elif index.isdigit() and re.search(rf"\s{index}:", before.decode()):
+        rule = f"has feature {index} twice in its line: keep one of them"
+    elif re.search(r"nan|inf", word, re.IGNORECASE):
+        rule = "is nan or infinite: clean or convert it again"
+    elif "," in word and b":" not in block.text[at:].partition(b"\n")[0]:
+        rule += ": this is CSV, which sklearn.datasets.dump_svmlight_file can write as LIBSVM text"
+    elif line == 1 and word[0].isalpha():
+        rule += ": remove the header"
+    return UserError(f"{path} line {line}: {word!r} {rule}")

@@ -1,0 +1,118 @@
+"""Reads files of ratings: one line each with a user, an item and a rating, and possibly more columns.
+
+`table.py` describes the formats. MovieLens (Harper and Konstan, ACM TiiS 2015) uses them in `u.data`, `ratings.dat` and
+`ratings.csv`.
+"""
+
+import re
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+
+from harness.data_files.growing import Growing
+from harness.data_files.kept import Arrays, kept
+from harness.data_files.known_ratings import Ratings, numbered
+from harness.data_files.table import NOTHING, Layout, layout
+from harness.data_files.text import blocks
+from harness.data_files.text_ids import not_a_rating, read_text_ids
+from harness.errors import UserError
+
+_COLUMNS = {"users": np.int64, "items": np.int64, "values": np.float64}
+_ROW = np.dtype([*_COLUMNS.items()])
+_THOUSANDS = re.compile(r"\d,\d{3}(?!\d)")
+_DECIMALS = re.compile(r"\d,(\d{1,2}|\d{4,})(?!\d)")
+
+
+def read(path: Path) -> Ratings:
+    """Return the ratings of a file, with its own ids if all are integers, and otherwise with numbered ids.
+
+    Raises:
+        UserError: if it cannot be read or is empty, if a line is not a rating, or if a user rates an item twice; the
+            message names file and line.
+    """
+    arrays = kept(path, "ratings", _parse)
+    return Ratings(arrays["users"], arrays["items"], arrays["values"])
+
+
+def _parse(path: Path) -> Arrays:
+    form = _layout(path, next((block.text.decode() for block in blocks(path)), ""))
+    ratings, names, with_commas = _read_integer_ids(path, form) or read_text_ids(path, form)
+    if _THOUSANDS.search(with_commas) and not _DECIMALS.search(with_commas):
+        raise UserError(f"{path} has numbers such as 1,234, which may be 1234 or 1.234: write them without the comma")
+    _check_pairs(path, ratings, names)
+    return vars(ratings)
+
+
+def _read_integer_ids(path: Path, form: Layout) -> tuple[Ratings, None, str] | None:
+    """Return the ratings and examples of numbers with commas, at NumPy's speed; None if a line has something else."""
+    arrays, rows, with_commas = Growing(path, _COLUMNS), 0, []
+    for block in blocks(path):
+        text = block.text.decode()
+        if form.separator != ",":
+            with_commas += [found[0] for pattern in (_THOUSANDS, _DECIMALS) if (found := pattern.search(text))]
+        lines = text.split("\n")[max(0, form.first_line - block.line) :]
+        try:
+            table = _numbers([line for line in lines if line.strip(NOTHING)], form)
+        except ValueError:
+            return None
+        for name in _COLUMNS:
+            arrays.end(name, len(table))[: len(table)] = table[name]
+        arrays.fill(block.share, **dict.fromkeys(_COLUMNS, len(table)))
+        rows += len(table)
+    if not rows:
+        raise UserError(f"{path} holds no ratings: fetch or convert it again")
+    return Ratings(**arrays.whole()), None, " ".join(with_commas)
+
+
+def _layout(path: Path, text: str) -> Layout:
+    lines = text.split("\n", 100)[:100]
+    found = layout(lines)
+    if found is None:
+        line, first = next(((line, each) for line, each in enumerate(lines, start=1) if each.strip()), (1, ""))
+        if not first:
+            raise UserError(f"{path} holds no ratings: fetch or convert it again")
+        raise not_a_rating(path, line, first, ", or a header like userId,movieId,rating")
+    return found
+
+
+def _numbers(lines: list[str], form: Layout) -> np.ndarray:
+    """Return the three columns of some lines.
+
+    Raises:
+        ValueError: if a line is not a rating.
+    """
+    if not lines:
+        return np.empty(0, _ROW)
+    if form.separator != ",":
+        lines = [line.replace(",", ".") for line in lines]
+    if form.separator == "::":  # NumPy reads separators of one character
+        lines = [line.replace("::", "\t") for line in lines]
+    read: Callable[[list[str]], np.ndarray] = partial(
+        np.loadtxt,
+        dtype=_ROW,
+        delimiter="\t" if form.separator == "::" else form.separator,
+        usecols=form.columns,
+        comments=None,
+        quotechar='"',
+        ndmin=1,
+    )
+    try:
+        table = read(lines)
+    except ValueError:  # pandas writes ids as 12.0 if some are missing
+        table = read([re.sub(r"(?<=\d)\.0+(?!\d)", "", line) for line in lines])
+    if not np.isfinite(table["values"]).all():
+        raise ValueError("a rating is nan or infinite")
+    return table
+
+
+def _check_pairs(path: Path, ratings: Ratings, names: list[list[str]] | None) -> None:
+    items, item = numbered(ratings.items)
+    pairs = numbered(ratings.users)[1] * len(items) + item
+    distinct, first = np.unique(pairs, return_index=True)
+    if len(distinct) < len(pairs):
+        again = np.setdiff1d(np.arange(len(pairs)), first)[0]
+        ids = ratings.users[again], ratings.items[again]
+        user, rated = (names[0][ids[0]], names[1][ids[1]]) if names else ids
+        raise UserError(f"{path} has two ratings of item {rated} by user {user}: keep one of them")

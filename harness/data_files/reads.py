@@ -1,0 +1,109 @@
+"""Notes the files that a user's code imports, opens or lists, in this process and in its workers.
+
+It uses an audit hook (PEP 578), which belongs to the process and cannot be removed; hence the state of this module.
+The hook is installed only when a setting names code from outside the project.
+"""
+
+import json
+import os
+import site
+import sys
+import sysconfig
+import tempfile
+from contextlib import suppress
+from importlib.util import source_from_cache
+from types import FrameType
+
+from harness.data_files.stamps import file_stamp, listing_stamp
+from twinclock_imports import HOME, ROOT
+from twinclock_imports.users_modules import is_ours
+
+OWN = ("algorithms", "harness", "hardware")
+_OWN_FOLDERS = tuple(f"{ROOT}/{package}/" for package in OWN)
+_FINDERS = f"{HOME}/twinclock_imports/"
+INSTALLED = tuple(f"{folder}/" for folder in (*site.getsitepackages(), site.getusersitepackages()))
+LIBRARIES = (*INSTALLED, f"{sysconfig.get_path('stdlib')}/", "<")
+VOLATILE = ("/proc/", "/sys/", "/dev/fd/", "/dev/std", "/dev/null")
+_VARIABLE = "TWINCLOCK_READS"
+_KINDS = {
+    "open": "file",
+    "sqlite3.connect": "file",
+    "ctypes.dlopen": "file",
+    "os.listdir": "list",
+    "os.scandir": "list",
+}
+
+packages: set[str] = set()  # the top-level packages that settings have named
+_first: dict[str, str] = {}  # the first stamp of each "kind:name"
+_log = -1  # a file without a name, to which this process and its workers append what they read
+
+
+def is_users(module: str) -> bool:
+    """Return whether a dotted name belongs neither to this project, nor to torch, nor to Python."""
+    return module.partition(".")[0] not in ("", "torch", *sys.stdlib_module_names) and not is_ours(module)
+
+
+def watch(module: str) -> None:
+    """Note from now on what the package of a dotted name reads, and any code that is not installed."""
+    if is_users(module):
+        packages.add(module.partition(".")[0])
+        if _log < 0:
+            with tempfile.NamedTemporaryFile() as file:
+                _start(file.name)
+
+
+def environment() -> dict[str, str]:
+    """Return the environment variables with which a worker on this machine reports what it reads."""
+    return {} if _log < 0 else {_VARIABLE: json.dumps([f"/proc/{os.getpid()}/fd/{_log}", *packages])}
+
+
+def report_to_parent() -> None:
+    """Make this worker report what it reads, if its parent has asked for that."""
+    if asked := os.environ.pop(_VARIABLE, ""):
+        path, *names = json.loads(asked)
+        packages.update(names)
+        _start(path)
+
+
+def first_stamps() -> dict[str, str]:
+    """Return the stamp that each "kind:name" had when it was first seen. Call it while no worker runs."""
+    if _log >= 0:
+        for line in os.pread(_log, os.fstat(_log).st_size, 0).split(b"\n")[:-1]:
+            _first.setdefault(*json.loads(line))
+        os.ftruncate(_log, 0)
+    return dict(_first)
+
+
+def _start(path: str) -> None:
+    global _log
+    is_new, _log = _log < 0, os.open(path, os.O_RDWR | os.O_APPEND)
+    if is_new:
+        sys.addaudithook(_hook)
+
+
+def _hook(event: str, arguments: tuple) -> None:
+    if event not in _KINDS or (event == "open" and arguments[2] & (os.O_WRONLY | os.O_CREAT)):
+        return
+    with suppress(OSError, TypeError, ValueError):  # such as a descriptor in place of a path
+        path, kind = os.path.abspath(os.fsdecode(arguments[0] or ".")), _KINDS[event]
+        path = source_from_cache(path) if path.endswith(".pyc") else path
+        entry = f"{kind}:{path}"
+        if entry not in _first and not path.startswith(VOLATILE) and _is_for_user(sys._getframe(1), path):
+            _first[entry] = file_stamp(path) if kind == "file" else listing_stamp(path)
+            os.write(_log, json.dumps([entry, _first[entry]]).encode() + b"\n")
+
+
+def _is_for_user(frame: FrameType | None, path: str) -> bool:
+    """Return whether the innermost caller that is no library is the user's code, or makes the user's objects."""
+    while frame:
+        module, file = str(frame.f_globals.get("__name__")), frame.f_code.co_filename
+        package = module.partition(".")[0]
+        if file.startswith(("<frozen importlib", _FINDERS)) and not path.endswith(".py"):
+            return False  # the search for a module, or a library that sets itself up
+        if file.startswith(_OWN_FOLDERS):
+            is_import = module == "harness.settings.build" and path.endswith(".py") and not path.startswith(LIBRARIES)
+            return is_import or module.startswith("harness.problems.custom")
+        if package in packages or not file.startswith((*LIBRARIES, _FINDERS)):
+            return module != "__main__" or package in packages  # run.py calls Hydra
+        frame = frame.f_back
+    return not path.startswith(LIBRARIES)  # a pool of threads may read for the user

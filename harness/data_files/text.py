@@ -1,0 +1,99 @@
+"""Reads any text file: decompresses it, decodes it by its byte-order mark, and ends every line with \\n."""
+
+import codecs
+import io
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import IO, NamedTuple
+
+from harness.data_files.unpacking import DAMAGE, unpacked
+from harness.errors import UserError
+
+_MARKS = {  # in this order: the mark of UTF-32 begins with that of UTF-16
+    codecs.BOM_UTF8: "utf-8-sig",
+    codecs.BOM_UTF32_LE: "utf-32",
+    codecs.BOM_UTF32_BE: "utf-32",
+    codecs.BOM_UTF16_LE: "utf-16",
+    codecs.BOM_UTF16_BE: "utf-16",
+}
+_BLOCK = 1 << 20  # characters of a block, without the rest of its last line
+
+
+class Block(NamedTuple):
+    """Whole lines of a file.
+
+    Args:
+        text: ASCII, with ? for all other characters; every line ends with a line feed.
+        line: the number of the first line, from 1.
+        share: the fraction of the file that has been read at the end of the block, in (0, 1].
+    """
+
+    text: bytes
+    line: int
+    share: float
+
+
+def blocks(path: Path) -> Iterator[Block]:
+    """Yield the lines of a file of numbers, about a megabyte at a time.
+
+    Raises:
+        UserError: if it cannot be read.
+    """
+    size, line, rest = max(path.stat().st_size, 1), 1, ""
+    with opened(path, errors="replace") as (file, text):
+        while part := text.read(_BLOCK):
+            whole, end, after = part.rpartition("\n")
+            if not end:
+                rest += part
+                continue
+            block = Block((rest + whole + end).encode("ascii", "replace"), line, file.tell() / size)
+            yield block
+            line, rest = line + block.text.count(b"\n"), after
+    if rest:
+        yield Block(f"{rest}\n".encode("ascii", "replace"), line, 1.0)
+
+
+def pieces(path: Path) -> Iterator[str]:
+    """Yield a whole text, about a million characters at a time.
+
+    Raises:
+        UserError: if it cannot be read, or its encoding is unknown.
+    """
+    with opened(path, errors="strict") as (_, text):
+        while part := text.read(_BLOCK):
+            yield part
+
+
+@contextmanager
+def opened(path: Path, errors: str) -> Iterator[tuple[IO[bytes], io.TextIOWrapper]]:
+    """Open a text file, and yield both the stored file and its decoded text.
+
+    Args:
+        errors: how to treat bytes that are not text, as in `open`.
+
+    Raises:
+        UserError: if it cannot be read, also if that is found within the block.
+    """
+    try:
+        with path.open("rb") as file:
+            stream = unpacked(file)
+            yield file, io.TextIOWrapper(stream, _encoding(stream.peek(4)), errors)
+    except UnicodeDecodeError as error:
+        raise UserError(
+            f"{path} cannot be read as text in {error.encoding} ({error.reason}): save it as UTF-8, such as by "
+            "`iconv -f WINDOWS-1252 -t UTF-8`"
+        ) from error
+    except UserError as error:
+        raise UserError(f"{path} {error}") from error
+    except DAMAGE as error:
+        raise UserError(f"{path} cannot be read ({error}): fetch or convert it again") from error
+
+
+def _encoding(head: bytes) -> str:
+    for mark, encoding in _MARKS.items():
+        if head.startswith(mark):
+            return encoding
+    if b"\x00" in head[:2]:  # Windows programs leave out the mark at times
+        return "utf-16-le" if head[1:2] == b"\x00" else "utf-16-be"
+    return "utf-8"

@@ -1,0 +1,68 @@
+"""Reads ratings whose users or items are named by text, such as ISBNs, and numbers them in alphabetical order."""
+
+import csv
+import math
+import re
+from array import array
+from collections.abc import Iterator
+from pathlib import Path
+
+import numpy as np
+
+from harness.data_files.cells import MISSING
+from harness.data_files.known_ratings import Ratings
+from harness.data_files.table import NOTHING, Layout
+from harness.data_files.text import opened
+from harness.errors import UserError
+
+_NO_ID = re.compile(r"[-+]?(inf|\d*[.,]\d+|[\d.,]+e\+\d+)", re.IGNORECASE)  # fractions, and ids that were rounded
+_WHOLE = re.compile(r"\d+\.0+")  # pandas writes ids as 12.0 if some are missing
+
+
+def read_text_ids(path: Path, form: Layout) -> tuple[Ratings, list[list[str]], str]:
+    """Return the ratings, the ids of users and of items in the order of their numbers, and the ratings with commas.
+
+    Raises:
+        UserError: naming the first line that is not a rating.
+    """
+    seen: tuple[dict[str, int], ...] = {}, {}
+    numbers, values, with_commas = (array("q"), array("q")), array("d"), set()
+    for number, line in _lines(path, form):
+        try:
+            *ids, rating = _fields(line, form)
+            values.append(float(rating.replace(",", ".")))
+            if not math.isfinite(values[-1]) or any(each.lower() in MISSING or _NO_ID.fullmatch(each) for each in ids):
+                raise ValueError(line)
+        except (ValueError, IndexError, csv.Error) as error:
+            raise not_a_rating(path, number, line) from error
+        for each, known, column in zip(ids, seen, numbers, strict=True):
+            column.append(known.setdefault(each, len(known)))
+        if "," in rating:
+            with_commas.add(rating)
+    names = [sorted(known) for known in seen]
+    users, items = (np.argsort([seen[i][name] for name in names[i]])[np.array(numbers[i])] for i in range(2))
+    return Ratings(users, items, np.array(values)), names, " ".join(with_commas)
+
+
+def not_a_rating(path: Path, number: int, line: str, instead: str = "") -> UserError:
+    """Return the error for a line, with its likely cause."""
+    hint = ": a spreadsheet has rounded long ids, export them as text" if re.search(r"\d[Ee]\+\d", line) else ""
+    what = "user, item and rating, the ids whole numbers or text and the rating a number"
+    return UserError(f"{path} line {number}: must be {what}{instead}, got {line[:60]!r}{hint}")
+
+
+def _lines(path: Path, form: Layout) -> Iterator[tuple[int, str]]:
+    with opened(path, errors="backslashreplace") as (_, text):  # ids in any encoding stay distinct
+        for number, line in enumerate(text, start=1):
+            if number >= form.first_line and line.strip(NOTHING + "\n"):
+                yield number, line.rstrip("\n")
+
+
+def _fields(line: str, form: Layout) -> list[str]:
+    """Return the user, the item and the rating of a line."""
+    if '"' in line and form.separator != "::":
+        cells = next(csv.reader([line], delimiter=form.separator or " ", skipinitialspace=True))
+    else:
+        cells = line.split(form.separator)
+    fields = (cells[column].strip() for column in form.columns)
+    return [each.partition(".")[0] if _WHOLE.fullmatch(each) else each for each in fields]

@@ -1,7 +1,0 @@
-"""Measures how far off the simulator is on this machine: `python -m harness.fidelity` (see docs/calibrate.md).
-
-suites.py     the cases
-measuring.py  runs them for real and on `hardware=sim_here`
-
-`harness/compare/` prints the errors.
-"""

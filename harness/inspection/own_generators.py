@@ -1,0 +1,83 @@
+"""Random number generators that a dataset keeps itself, such as `self.rng = np.random.default_rng(0)`.
+
+Left alone, each real worker would draw the same numbers from its copy, while simulated ranks would share one.
+"""
+
+import pickle
+import random
+import sys
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from types import FunctionType, MethodType, ModuleType
+from typing import Any
+
+import numpy as np
+import torch
+
+from twinclock_imports.users_modules import is_ours
+
+_KINDS = (torch.Generator, np.random.Generator, np.random.RandomState, random.Random)
+_GLOBAL = (torch.default_generator, *(getattr(each.random, "__self__", None) for each in (np.random, random)))
+_DATA = (str, bytes, int, float, torch.Tensor, np.ndarray, ModuleType, random.SystemRandom)
+_MAX_OBJECTS, _MAX_ITEMS = 20_000, 200  # bound the search, since a dataset may list millions of samples
+
+
+def generators_in_use(owner: object, use: Callable[[], object]) -> list[Any]:
+    """Return all generators that an object refers to, if `use` draws from one of them. Otherwise return none."""
+    if not (generators := _reachable(owner)):
+        return []
+    before = [*map(_state, generators)]
+    use()
+    return generators if [*map(_state, generators)] != before else []
+
+
+def reseed_(generators: Sequence[Any]) -> None:
+    """Seed generators from Python's global one, so that they follow the random stream of the calling rank."""
+    for generator in generators:
+        seed = random.getrandbits(32)
+        if isinstance(generator, torch.Generator):
+            generator.manual_seed(seed)
+        elif isinstance(generator, np.random.Generator):
+            generator.bit_generator.state = type(generator.bit_generator)(seed).state
+        else:
+            generator.seed(seed)
+
+
+def _reachable(owner: object) -> list[Any]:
+    """Return the generators that a breadth-first search finds, in an order that is the same in every process."""
+    found, queue, seen = [], deque([owner]), {id(each): each for each in _GLOBAL}
+    while queue and len(seen) < _MAX_OBJECTS:
+        value: Any = queue.popleft()
+        if id(value) in seen or issubclass(type(value), _DATA):
+            continue
+        seen[id(value)] = value
+        if issubclass(type(value), _KINDS):
+            found.append(value)
+        else:
+            with suppress(ValueError, ReferenceError):  # an empty cell, or a dead weak reference
+                queue.extend(islice(_referents(value), _MAX_ITEMS))
+    return found
+
+
+def _referents(value: Any) -> Iterable[Any]:
+    """Return the items of a container, the variables of a function, or the attributes and methods of an object."""
+    if isinstance(value, dict | list | tuple):
+        return value.values() if isinstance(value, dict) else value
+    if isinstance(value, FunctionType):
+        module = str(value.__module__)
+        if module.partition(".")[0] in (*sys.stdlib_module_names, "torch", "numpy") or is_ours(module):
+            return ()
+        cells = [cell.cell_contents for cell in value.__closure__ or ()]
+        return [*cells, value.__defaults__, *map(value.__globals__.get, value.__code__.co_names)]
+    if isinstance(value, MethodType):
+        return [value.__self__]
+    if isinstance(value, partial):
+        return value.func, value.args, value.keywords
+    return [*type(value).__mro__[:-1], *getattr(value, "__dict__", {}).values()]
+
+
+def _state(generator: Any) -> bytes:
+    return pickle.dumps(generator.get_state().numpy() if isinstance(generator, torch.Generator) else generator)

@@ -1,0 +1,145 @@
+"""Finds out what a model needs from algorithms, by one forward and backward pass of a throw-away copy."""
+
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, field
+from functools import partial
+
+import torch
+from torch import nn
+from torch.nn.parameter import is_lazy
+
+from harness.environment.torch_private import _BatchNorm
+from harness.errors import UserError
+from harness.inspection.eager import eager
+from harness.inspection.writes import ParameterWrites
+from harness.state.buffers import ChangedBuffers
+from harness.state.parameters import trainable
+from harness.state.random_streams import GeneratorStates, RandomStream
+
+TRIAL_SAMPLES = 2  # the smallest batch that BatchNorm takes
+
+
+@dataclass(frozen=True)
+class Traits:
+    """The properties of a model that a trial pass has shown.
+
+    Args:
+        shapes: the shapes of the trainable parameters, by name.
+        unused: the trainable parameters that got no gradient. Other batches may leave out others.
+        rewritten: the frozen parameters that the forward pass has changed.
+        is_random: whether the loss may draw from a global generator, as dropout and augmentation do.
+        batch_norm: the name of a BatchNorm layer that cannot train on a single sample; None if there is none.
+        constrained: the trainable parameters that the forward pass has written to in place.
+        replaced: the trainable parameters that it has given other memory, as `weight.data = ...` does.
+        cleared: the trainable parameters whose `grad` it has replaced, as `zero_grad` does.
+        hooked: the trainable parameters that have a hook on their gradient.
+        strided: the trainable parameters that are not contiguous, such as those in `torch.channels_last`.
+        sync_batch_norms: the names of the `SyncBatchNorm` layers in train mode.
+        embeddings: see `embeddings_of`.
+    """
+
+    shapes: Mapping[str, torch.Size] = field(default_factory=dict)
+    unused: tuple[str, ...] = ()
+    rewritten: tuple[str, ...] = ()
+    is_random: bool = False
+    batch_norm: str | None = None
+    constrained: tuple[str, ...] = ()
+    replaced: tuple[str, ...] = ()
+    cleared: tuple[str, ...] = ()
+    hooked: tuple[str, ...] = ()
+    strided: tuple[str, ...] = ()
+    sync_batch_norms: tuple[str, ...] = ()
+    embeddings: tuple[str, ...] = ()
+
+    @property
+    def min_batch_size(self) -> int:
+        """The fewest samples that a forward pass takes in train mode."""
+        return 1 if self.batch_norm is None else 2
+
+    def refuse_constraints(self, loser: str) -> None:
+        """Refuse a forward pass that writes to a parameter, for an algorithm whose optimizer updates another copy."""
+        for name in self.constrained:
+            fix = "use torch.nn.utils.parametrize, or algorithm=ddp"
+            raise UserError(f"the forward pass changes the parameter {name}, which {loser} would lose: {fix}")
+
+    def drawing_from(self, stream: RandomStream) -> AbstractContextManager[None]:
+        """Return `stream.active()`, or a block that costs nothing if the model draws no random numbers."""
+        return stream.active() if self.is_random else nullcontext()
+
+
+def trial_pass(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
+    """Return the traits of a new model.
+
+    Args:
+        loss: computes the model's loss on `TRIAL_SAMPLES` samples.
+
+    Raises:
+        UserError: naming a parameter that cannot be trained.
+    """
+    parameters, batch_norms = _checked_parameters(model), list[str]()
+
+    def note_batch_norm(name: str, layer: nn.Module, inputs: tuple[torch.Tensor, ...]) -> None:
+        if layer.training and inputs[0].numel() == TRIAL_SAMPLES * inputs[0].shape[1]:
+            batch_norms.append(name)
+
+    for name, module in model.named_modules():
+        if isinstance(module, _BatchNorm):
+            module.register_forward_pre_hook(partial(note_batch_norm, name))
+    generators, buffers = GeneratorStates.now(), ChangedBuffers(model, frozen_too=True)
+    writes, gradients = ParameterWrites(parameters), {}
+    for name, parameter in parameters.items():
+        parameter.grad = gradients[name] = torch.empty_like(parameter)
+    with torch.enable_grad(), eager(), writes:
+        value = loss()
+    cleared = tuple(name for name, parameter in parameters.items() if parameter.grad is not gradients.pop(name))
+    model.zero_grad()
+    with eager():  # checkpoints run forward again
+        value.backward()
+    changed = buffers.copies()
+    return Traits(
+        shapes={name: parameter.shape for name, parameter in parameters.items()},
+        unused=tuple(name for name, parameter in parameters.items() if parameter.grad is None),
+        rewritten=tuple(name for name, _ in model.named_parameters() if name in changed),
+        is_random=generators.have_advanced(),
+        batch_norm=next(iter(batch_norms), None),
+        constrained=tuple(sorted(writes.written)),
+        replaced=writes.replaced(trainable(model)),
+        cleared=cleared,
+        hooked=tuple(name for name, parameter in parameters.items() if _has_hook(parameter)),
+        strided=tuple(name for name, parameter in parameters.items() if not parameter.is_contiguous()),
+        sync_batch_norms=tuple(n for n, m in model.named_modules() if isinstance(m, nn.SyncBatchNorm) and m.training),
+        embeddings=embeddings_of(model),
+    )
+
+
+def _has_hook(parameter: nn.Parameter) -> bool:
+    return bool(parameter._backward_hooks or parameter._post_accumulate_grad_hooks)
+
+
+def embeddings_of(model: nn.Module) -> tuple[str, ...]:
+    """Return the parameters of embeddings, and of the last linear layer if it has an output for each row of one."""
+    tables = [each for each in model.modules() if isinstance(each, nn.Embedding | nn.EmbeddingBag)]
+    last = [each for each in model.modules() if isinstance(each, nn.Linear)][-1:]
+    heads = [each for each in last if each.out_features in {table.num_embeddings for table in tables}]
+    own = {parameter for layer in (*tables, *heads) for parameter in layer.parameters()}
+    return tuple(name for name, parameter in trainable(model).items() if parameter in own)
+
+
+def _checked_parameters(model: nn.Module) -> dict[str, nn.Parameter]:
+    """Return the trainable parameters, and refuse those that do not fit into one flat vector."""
+    if not isinstance(model, nn.Module):
+        raise UserError(f"the problem's build_model returned {type(model).__name__}: return a torch.nn.Module")
+    parameters = trainable(model)
+    if not parameters:
+        raise UserError("the model has no parameter with requires_grad=True: unfreeze those that are to be trained")
+    first = next(iter(parameters))
+    for name, parameter in parameters.items():
+        if is_lazy(parameter):
+            raise UserError(f"the parameter {name} has no shape yet: call the model once where it is built")
+        if parameter.dtype != parameters[first].dtype:
+            dtypes = f"the parameter {name} is {parameter.dtype}, and {first} is {parameters[first].dtype}"
+            raise UserError(
+                f"{dtypes}: give trainable parameters one dtype; for mixed precision set algorithm.autocast"
+            )
+    return parameters

@@ -1,0 +1,196 @@
+"""An import hook that serves the old names of `harness.moved`. It imports nothing until an old name is used."""
+
+import os
+import sys
+import warnings
+from collections.abc import Sequence
+from functools import partial, reduce
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder
+from operator import attrgetter
+from types import CodeType, ModuleType
+from typing import Any
+
+from harness.moved import MOVED
+from twinclock_imports import ROOT
+from twinclock_imports.shared_names import OurLoader, claimed
+from twinclock_imports.users_modules import has_ours, users_module
+
+
+def install() -> None:
+    """Make the old names importable in this process."""
+    if not any(isinstance(finder, OldNameFinder) for finder in sys.meta_path):
+        sys.meta_path.insert(0, OldNameFinder(MOVED, ROOT, claimed))
+
+
+def current_name(path: str) -> str:
+    """Return today's dotted name of a class or function, such as a `_target_` of a stored run. Nothing is imported.
+
+    >>> current_name("harness.data.Partitioned"), current_name("torch.optim.SGD")
+    ('harness.sampling.policies.Partitioned', 'torch.optim.SGD')
+    """
+    module, _, name = path.rpartition(".")
+    return _TABLE.current_attribute(module, name) if module else path
+
+
+class Table:
+    """Resolves the rows of `harness.moved`."""
+
+    def __init__(self, rows: dict[str, str]) -> None:
+        self.modules = {old: new for old, new in rows.items() if ":" not in old}
+        self.names: dict[str, dict[str, tuple[str, str]]] = {}  # by today's module: old name -> its row
+        for old, new in rows.items():
+            module, _, name = old.partition(":")
+            if name:
+                self.names.setdefault(self.current(module), {})[name] = (old, new)
+
+    def current(self, module: str) -> str:
+        """Return today's name of a module, by its own row or that of the nearest package around it."""
+        package = module
+        while package and package not in self.modules:
+            package = package.rpartition(".")[0]
+        return self.current(self.modules[package] + module.removeprefix(package)) if package else module
+
+    def current_attribute(self, module: str, name: str) -> str:
+        """Return today's dotted name of a module's attribute."""
+        rows = self.names.get(module := self.current(module), {})
+        new = rows[name][1] if name in rows else f"{rows['*'][1]}:{name}" if "*" in rows else ""
+        return self.current_attribute(*new.split(":")) if ":" in new and " " not in new else f"{module}.{name}"
+
+
+class OldNameFinder:
+    """Finds modules that have moved, and adds old names to those that have lost them. It leaves a user's alone.
+
+    Args:
+        root: the folder of the packages that the rows are about.
+        packages: those of them that are Twinclock's in this process.
+    """
+
+    def __init__(self, rows: dict[str, str], root: str, packages: set[str]) -> None:
+        self._table, self._root, self._packages = Table(rows), root, packages
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        """Return how to load a module that the table mentions, and None for any other."""
+        if name.partition(".")[0] not in self._packages:
+            return None
+        current = self._table.current(name)
+        if (current == name and name not in self._table.names) or not (new := self._ours(current)):
+            return None
+        if current == name:
+            new.loader = _WithOldNames(name, str(new.origin), self._table.names[name])
+            return new
+        if not has_ours(name) and users_module(name):
+            return None
+        loader: Any = _Alias(new, self._table)
+        return ModuleSpec(name, loader, origin=new.origin, is_package=bool(new.submodule_search_locations))
+
+    def _ours(self, name: str) -> ModuleSpec | None:
+        folder, _, last = os.path.join(self._root, *name.split(".")).rpartition(os.sep)
+        is_there = any(os.path.isfile(f"{folder}/{last}{end}") for end in (".py", "/__init__.py"))
+        return PathFinder.find_spec(name, [folder]) if is_there else None
+
+
+class _Alias:
+    """Loads an old module as the new module itself, so that classes and state exist once."""
+
+    def __init__(self, new: Any, table: Table) -> None:
+        self._new, self._table = new, table
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        new = import_module(self._new.name)
+        if self._new.submodule_search_locations is None:
+            _warn(module.__name__, new.__name__)
+            sys.modules[module.__name__] = new
+            return
+        # The modules of a package may have gone to several, so it stays an object of its own.
+        public = [name for name, each in vars(new).items() if name[0] != "_" and not isinstance(each, ModuleType)]
+        vars(module).update(__all__=public, __getattr__=partial(self._of_package, module.__name__, new))
+
+    def get_code(self, name: str) -> CodeType:
+        """Return the code that `python -m` runs. The commands keep their short names, such as `harness.compare`."""
+        if not name.endswith(".__main__"):
+            _warn(name, self._new.name)
+        return self._new.loader.get_code(self._new.name)
+
+    def _of_package(self, old: str, new: ModuleType, name: str) -> Any:
+        if name.startswith("__"):
+            raise AttributeError(f"module {old!r} has no attribute {name!r}")
+        found = (
+            sys.modules.get(self._table.current(f"{old}.{name}")) if f"{old}.{name}" in self._table.modules else None
+        )
+        found = found or getattr(new, name)
+        _warn(f"{old}.{name}", found.__name__ if isinstance(found, ModuleType) else f"{new.__name__}.{name}")
+        return found
+
+
+class _WithOldNames(OurLoader):
+    """Loads a module as usual, then adds old names to it and to its classes."""
+
+    def __init__(self, name: str, path: str, rows: dict[str, tuple[str, str]]) -> None:
+        super().__init__(name, path)
+        self._rows = rows
+
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        vars(module)["__getattr__"] = partial(self._old_name, vars(module).get("__getattr__"))
+        for name, row in self._rows.items():
+            owner, _, attribute = name.partition(".")
+            if attribute:
+                setattr(vars(module)[owner], attribute, _OldAttribute(*row))
+
+    def _old_name(self, own_getattr: Any, name: str) -> Any:
+        if name in self._rows:
+            return _successor(*self._rows[name])
+        is_module = any(os.path.exists(os.path.join(os.path.dirname(self.path), name + end)) for end in ("", ".py"))
+        if "*" in self._rows and name[0] != "_" and not is_module and hasattr(import_module(self._rows["*"][1]), name):
+            return _successor(f"{self.name}:{name}", f"{self._rows['*'][1]}:{name}")
+        if own_getattr:
+            return own_getattr(name)
+        raise AttributeError(f"module {self.name!r} has no attribute {name!r}")
+
+
+class _OldAttribute:
+    """An old method or attribute of a class."""
+
+    def __init__(self, old: str, new: str) -> None:
+        self._old, self._new = old, new
+
+    def __get__(self, instance: Any, owner: type) -> Any:
+        if all(name.isidentifier() for name in self._new.split(".")):
+            if instance is None and "." in self._new:  # only an instance has the object that holds it now
+                return self
+            _warn(self._old, self._new)
+            return attrgetter(self._new)(owner if instance is None else instance)
+        found = _successor(self._old, self._new)
+        return found.__get__(instance, owner) if hasattr(found, "__get__") else found
+
+
+def _successor(old: str, new: str) -> Any:
+    if " " in new:
+        raise ImportError(f"{old.replace(':', '.')} was removed: {new}")
+    _warn(old, new)
+    module, _, name = new.partition(":")
+    return reduce(getattr, name.split("."), import_module(module))
+
+
+def _warn(old: str, new: str) -> None:
+    """Warn at the line that used the old name. Python shows the warning by default if that is in the main script."""
+    frame = sys._getframe()
+    while frame.f_back and frame.f_globals.get("__name__", "").startswith((__name__, "importlib", "_frozen_importlib")):
+        frame = frame.f_back
+    module = frame.f_globals.get("__name__", "")
+    warnings.warn_explicit(
+        f"{old} is deprecated, use {new}".replace(":", "."),
+        DeprecationWarning,
+        frame.f_code.co_filename,
+        frame.f_lineno,
+        "__main__" if module in _READ_USER_INPUT else module,
+        frame.f_globals.setdefault("__warningregistry__", {}),
+    )
+
+
+_READ_USER_INPUT = ("runpy", "harness.settings.build", "hydra._internal.utils")  # `python -m` and `_target_`
+_TABLE = Table(MOVED)

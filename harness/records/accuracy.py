@@ -1,0 +1,75 @@
+"""How far off the simulator was in the cases that `twinclock fidelity` has measured on this machine."""
+
+import json
+import math
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from harness.records import stored_calibration
+from harness.terminal.commands import typed
+
+TWIN = "sim_here"  # the hardware whose cases are measured
+UNKNOWN = "unknown: no run like this one has been measured for real"
+
+
+@dataclass(frozen=True)
+class Case:
+    """A real run and its simulated twin.
+
+    Args:
+        algorithm: as `algorithm=...` names it; `problem` likewise.
+        error: the relative error of the simulated time per epoch; negative if it is too short.
+    """
+
+    algorithm: str
+    problem: str
+    num_workers: int
+    error: float
+
+
+def path() -> Path:
+    """Return the file of measured cases, which lies beside the calibration that they were measured with."""
+    return stored_calibration.path().with_suffix(".errors.json")
+
+
+def keep(cases: Sequence[Case]) -> None:
+    """Write the cases, in place of those that were measured before."""
+    path().write_text(json.dumps([asdict(case) for case in cases], indent=1) + "\n")
+
+
+def sentence(hardware: str, algorithm: str, problem: str, num_workers: int) -> str:
+    """Say how far off the nearest measured case was, or that none is near.
+
+    Args:
+        hardware: the name of its option, as for the algorithm and the problem.
+    """
+    if hardware != TWIN:
+        return UNKNOWN
+    if not path().is_file():
+        return f"unknown: `{typed('fidelity')}` measures it on this machine"
+    cases = [Case(**case) for case in json.loads(path().read_text())]
+
+    def distance(case: Case) -> tuple:
+        return case.algorithm != algorithm, case.problem != problem, abs(math.log(case.num_workers / num_workers))
+
+    near = min(cases, key=distance, default=None)
+    if near is None or distance(near)[0]:
+        return f"unknown: algorithm={algorithm} was not measured on this machine"
+    same = "this case" if distance(near) == (False, False, 0.0) else f"the nearest case ({_named(near)})"
+    return f"the time per epoch of {same} was off by {signed(near.error)} when it was measured on this machine"
+
+
+def signed(error: float) -> str:
+    """Return a signed error in percent.
+
+    >>> signed(0.0612), signed(-0.5), signed(2.34), signed(0.0)
+    ('+6.1%', '-50%', '+234%', '0%')
+    """
+    if abs(error) < 5e-4:
+        return "0%"
+    return f"{100 * error:+.{1 if abs(error) < 0.1 else 0}f}%"
+
+
+def _named(case: Case) -> str:
+    return f"{case.problem}, {case.num_workers} worker{'s' * (case.num_workers > 1)}"

@@ -1,0 +1,79 @@
+"""The calibration of this machine, which `hardware=sim_here` reads: a YAML file in the user's cache.
+
+It is named after the processor, the CPUs that this process may use and the version of torch, so that a change of one of
+them needs a new calibration. The environment variable TWINCLOCK_CALIBRATION may name another file instead, such as that
+of another machine.
+"""
+
+import math
+import os
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from importlib.metadata import version
+from pathlib import Path
+from typing import Any
+
+from omegaconf import DictConfig, OmegaConf
+
+from harness.data_files import datasets
+from harness.environment.limits import cpu_quota
+from harness.environment.system import allowed_cpus, processor
+from harness.errors import UserError
+from harness.terminal.commands import typed
+
+VARIABLE = "TWINCLOCK_CALIBRATION"
+FORMAT = 6  # increase it when earlier files lack a constant, or when workers have become faster
+REFERENCE = "${calibrated:"  # how settings refer to the constants
+
+
+def path() -> Path:
+    """Return the path of this machine's calibration, whether or not it exists."""
+    if VARIABLE in os.environ:
+        return Path(os.environ[VARIABLE])
+    return datasets.cache() / "calibrated" / _name(len(allowed_cpus()))
+
+
+@contextmanager
+def at(file: Path) -> Iterator[None]:
+    """Let another file be this machine's calibration in this block."""
+    before = os.environ.get(VARIABLE)
+    os.environ[VARIABLE] = str(file)
+    try:
+        yield
+    finally:
+        del os.environ[VARIABLE]
+        if before is not None:
+            os.environ[VARIABLE] = before
+
+
+@cache  # cached, because this is the slowest part of looking up a constant
+def _name(allowed_cpus: int) -> str:
+    cpus = min(allowed_cpus, cpu_quota() or math.inf)
+    machine = re.sub(r"[^\w.]+", "-", f"{processor()} {cpus:g} cpus torch {version('torch')}").lower()
+    return f"{machine}-{FORMAT}.yaml"
+
+
+def value(name: str, default: Any = None) -> Any:
+    """Return a constant, or a mapping of several, by its dotted name, such as "compute.operator_overhead_s".
+
+    Raises:
+        UserError: if there is none and no default, or this machine has not been calibrated.
+    """
+    file = path()
+    if not file.is_file():
+        raise UserError(f"this machine is not calibrated ({file} is not there): run `{typed('calibrate')}`")
+    found = OmegaConf.select(_read(file, file.stat().st_mtime_ns), name, default=default)
+    if found is None:
+        raise UserError(f"{file} has no {name}: run `{typed('calibrate')}` to make it again")
+    return found
+
+
+@cache
+def _read(file: Path, changed_ns: int) -> DictConfig:
+    """Read a file; the result is cached until the file changes."""
+    node = OmegaConf.load(file)
+    if not isinstance(node, DictConfig):
+        raise UserError(f"{file} is not a calibration: run `{typed('calibrate')}` to make one")
+    return node

@@ -1,0 +1,17 @@
+"""Deletes the folder that Hydra has made for a run that never began. It imports nothing heavy."""
+
+import shutil
+from contextlib import suppress
+
+from harness.settings.invocation import Invocation
+
+
+def leave_nothing() -> None:
+    """Delete the folder of a run that was refused or never began. Jobs of a sweep keep theirs."""
+    invocation = Invocation.current()
+    if not invocation.has_own_directory:
+        return
+    with suppress(OSError):  # a folder with more than Hydra's settings stays
+        if [each.name for each in invocation.directory.iterdir()] == [".hydra"]:
+            shutil.rmtree(invocation.directory)
+            invocation.directory.parent.rmdir()

@@ -1,1 +1,0 @@
-"""From the rows of a dataset to the batches of one worker."""

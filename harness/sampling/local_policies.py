@@ -1,0 +1,120 @@
+"""Data policies under which every worker has samples of its own, and visits only those.
+
+    sharded    equal parts, drawn at random: all workers see the same distribution
+    by_label   a few shards of the samples sorted by label: workers see different labels
+    dirichlet  every label divided at random, less equally the smaller `alpha` is
+
+A worker goes through its own samples again and again, in a fresh permutation every time, which is a function of (seed,
+rank, time). All workers share one budget: synchronous workers take equal batches, however many samples they
+have; asynchronous ones claim the next batch as soon as they ask, so that a fast worker visits its own samples more
+often. A single worker has all samples.
+"""
+
+from abc import abstractmethod
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import ClassVar
+
+import numpy as np
+from typing_extensions import override
+
+from harness.errors import UserError
+from harness.problems.base import Problem
+from harness.rules import Count, Positive
+from harness.sampling import splits
+from harness.sampling.policies import DataPolicy, Share, Unpermuted
+from harness.sampling.splits import IID, Split
+
+
+@dataclass(frozen=True)
+class LocalData(DataPolicy):
+    """A data policy under which every worker has samples of its own."""
+
+    option: ClassVar[str]  # what the user types to choose it
+    remedy: ClassVar[str] = "use fewer workers (hardware.num_workers)"  # if a worker has no samples
+
+    order: Unpermuted
+
+    @property
+    @abstractmethod
+    def rule(self) -> Split:
+        """The rule that assigns samples to workers."""
+
+    def share(self, num_samples: int, budget: int, rank: int, nodes: Sequence[int]) -> Share:
+        """Return a share of all rows, which `parts` narrows to the worker's own; all workers draw on one budget."""
+        stream = (rank,) if len(nodes) > 1 else ()
+        return Share(0, num_samples, workers=1, index=0, pool=0, budget=budget, stream=stream)
+
+    def parts(self, problem: Problem, num_workers: int, seed: int) -> list[np.ndarray]:
+        """Return the samples of every worker.
+
+        Raises:
+            UserError: if a worker gets none, or the rule needs labels that the problem lacks.
+        """
+        self.rule.check_labels(problem, "data", "data=sharded")
+        parts = [np.sort(part) for part in self.rule.split(problem, num_workers, seed)]
+        for rank, part in enumerate(parts):
+            if not len(part):
+                raise UserError(
+                    f"{self.option} leaves worker {rank} of {num_workers} without a sample of "
+                    f"{problem.num_samples}: {self.remedy}"
+                )
+        return parts
+
+
+@dataclass(frozen=True)
+class Sharded(LocalData):
+    """Every worker has an equal part of a random permutation."""
+
+    option: ClassVar[str] = "data=sharded"
+
+    @property
+    @override
+    def rule(self) -> IID:
+        return IID()
+
+
+@dataclass(frozen=True)
+class ByLabel(LocalData):
+    """Every worker has some shards of the samples sorted by label.
+
+    Args:
+        shards: shards per worker.
+    """
+
+    option: ClassVar[str] = "data=by_label"
+
+    shards: Count
+
+    @property
+    @override
+    def rule(self) -> splits.ByLabel:
+        return splits.ByLabel(self.shards)
+
+    @property
+    @override
+    def remedy(self) -> str:  # type: ignore[override]
+        return f"lower data.shards={self.shards}, or use fewer workers (hardware.num_workers)"
+
+
+@dataclass(frozen=True)
+class Dirichlet(LocalData):
+    """Every worker has a random fraction of each label's samples; workers have different numbers of samples.
+
+    Args:
+        alpha: concentration; the larger, the more equal are the fractions.
+    """
+
+    option: ClassVar[str] = "data=dirichlet"
+
+    alpha: Positive
+
+    @property
+    @override
+    def rule(self) -> splits.Dirichlet:
+        return splits.Dirichlet(self.alpha)
+
+    @property
+    @override
+    def remedy(self) -> str:  # type: ignore[override]
+        return f"raise data.alpha={self.alpha:g}, take another seed, or use fewer workers (hardware.num_workers)"

@@ -1,6 +1,0 @@
-"""Run your own script for torchrun: python -m harness.scripts --hardware sim_dgx --num-workers 8 train.py."""
-
-from harness.scripts.command import command_line
-
-if __name__ == "__main__":
-    command_line()

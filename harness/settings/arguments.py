@@ -1,0 +1,53 @@
+"""The arguments of a sweep's command line, and those that Hydra needs to compose the sweep itself."""
+
+from collections.abc import Sequence
+
+from hydra.core.override_parser.types import Override
+
+from harness.settings.varied import parsed
+
+FLAGS = ("-m", "--multirun", "hydra.mode=MULTIRUN")
+
+
+def is_override(argument: str) -> bool:
+    """Return whether an argument sets or deletes something, and is neither a flag nor the value of one."""
+    return not argument.startswith("-") and ("=" in argument or argument.startswith("~"))
+
+
+def is_sweep(arguments: Sequence[str]) -> bool:
+    """Return whether a command line asks for several runs."""
+    return any(flag in arguments for flag in FLAGS)
+
+
+def of_hydra(override: str) -> bool:
+    """Return whether an override is one of Hydra's own settings.
+
+    >>> of_hydra("hydra/launcher=joblib"), of_hydra("+hydra.job.env_set.A=1"), of_hydra("hardware=cpu")
+    (True, True, False)
+    """
+    return override.lstrip("+~").startswith(("hydra.", "hydra/"))
+
+
+def without_settings_of_swept(arguments: Sequence[str]) -> list[str]:
+    """Return the arguments without settings that exist only for some values of a swept choice.
+
+    Hydra composes a sweep itself with the default of each swept choice, which may lack such a setting. Jobs get all
+    arguments: `harness.commands.run.callbacks` adds them to what each is composed with.
+
+    >>> without_settings_of_swept(["-m", "algorithm=ddp,fsdp", "algorithm.linear_scaling=true", "problem.seed=1"])
+    ['-m', 'algorithm=ddp,fsdp', 'problem.seed=1']
+    """
+    overrides = {each: parsed([each])[0] for each in arguments if is_override(each) and not of_hydra(each)}
+    varied = {_place(each) for each in overrides.values() if each.is_sweep_override()}
+    varies_any = "experiment" in varied or any(each.key_or_group == "sweep" for each in overrides.values())
+
+    def depends(override: Override) -> bool:
+        place = override.key_or_group.replace("/", ".")
+        return "." in place and (varies_any or any(place.startswith(f"{choice}.") for choice in varied))
+
+    return [each for each in arguments if each not in overrides or not depends(overrides[each])]
+
+
+def _place(choice: Override) -> str:
+    """Return the path of a choice's settings in the configuration, such as "algorithm.outer"."""
+    return (choice.package or choice.key_or_group).replace("/", ".")

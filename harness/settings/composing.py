@@ -1,0 +1,80 @@
+"""Composes a configuration from overrides as users type them. It imports nothing heavy.
+
+Importing this module prepares Hydra for conf/, with our resolvers and the precedence of users' options.
+"""
+
+import os
+import re
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from hydra import compose, initialize_config_dir
+from omegaconf import DictConfig
+
+from harness.errors import require
+from harness.settings import precedence, resolvers
+from harness.settings.folders import CONF
+from harness.settings.invocation import make_current
+
+
+def composed(overrides: Sequence[str], config_dir: Path | None = None, as_hydra: bool = False) -> DictConfig:
+    """Return the configuration of `conf/` with these overrides, for a command that Hydra does not run.
+
+    Args:
+        overrides: as on Hydra's command line.
+        config_dir: a folder with option groups and modules of the user's own.
+        as_hydra: whether to set Hydra's own configuration too, which `Invocation.current` reads.
+
+    Raises:
+        UserError: if there is no such folder.
+        HydraException, OmegaConfBaseException: `MISTAKES`, for `sentence`.
+    """
+    chosen = [quoted(override) for override in overrides]
+    if config_dir is not None:
+        require(config_dir.is_dir(), "--config-dir", "must be a folder", str(config_dir))
+        sys.path.append(str(config_dir.resolve()))
+        chosen.append(f"hydra.searchpath=['file://{config_dir.resolve()}']")
+    with initialize_config_dir(str(CONF), version_base="1.3"):
+        config = compose("config", chosen, return_hydra_config=as_hydra)
+    if as_hydra:
+        make_current(config)
+    return config
+
+
+def quoted(override: str) -> str:
+    """Return an override as Hydra needs it: new keys of a mapping are added, values of the form name(...) are quoted.
+
+    Values with characters that Hydra accepts only in quotes, as in names of files, are quoted too, after ~ is replaced
+    by the user's home. Names of Hydra's own functions keep their meaning. Unknown keys are refused later, when the
+    component is built.
+
+    >>> quoted("hardware.stragglers={3: 4.0}")
+    '++hardware.stragglers={3: 4.0}'
+    >>> quoted("hardware.compute.jitter=none,lognormal(0.2)"), quoted("seed=range(3)")
+    ("hardware.compute.jitter=none,'lognormal(0.2)'", 'seed=range(3)')
+    >>> quoted("problem.path=données (2).txt")
+    "problem.path='données (2).txt'"
+    """
+    if re.match(r"[a-z_]+\.[\w.]+=\{", override):
+        return f"++{override}"
+    if re.search(rf"[=,]\s*({HYDRA_FUNCTIONS})\(", override):
+        return override
+    named = re.sub(r"(?<=[=,])([a-z_]+\([^()'\"]*\))", r"'\1'", override)
+    if not re.match(r"\+*[\w./@]+=(?![\[{])", named) or re.search(r"[=,]\s*['\"]", named):
+        return named
+    return _UNUSUAL.sub(lambda value: _in_quotes(os.path.expanduser(value[0])), named)
+
+
+def _in_quotes(text: str) -> str:
+    mark = '"' if "'" in text else "'"
+    return f"{mark}{text}{mark}"
+
+
+_OTHERS = r"[^,\[\]{}]*"  # characters that do not end a value
+_UNUSUAL = re.compile(rf"(?<=[=,]){_OTHERS}(?<!\\)[^\w\s/\\+.$%*@?|:=,\[\]{{}}-]{_OTHERS}", re.ASCII)
+HYDRA_FUNCTIONS = "choice|range|interval|glob|shuffle|sort|tag|int|float|str|bool|json_str|extend_list"
+
+
+resolvers.register()
+precedence.prefer_users_options()

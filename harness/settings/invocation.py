@@ -1,0 +1,102 @@
+"""How the current run was started. No other module reads Hydra's global configuration."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from hydra.core.hydra_config import HydraConfig
+from hydra.types import RunMode
+from omegaconf import DictConfig
+
+from harness.settings.varied import varied_in
+
+
+@dataclass(frozen=True)
+class Invocation:
+    """What a run needs to know besides its settings: its folder, its options and its command line.
+
+    Args:
+        config: a configuration with Hydra's own section, or None if Hydra has composed none.
+    """
+
+    config: DictConfig | None
+
+    @classmethod
+    def current(cls) -> "Invocation":
+        """Return that of the run, or of the sweep's job, that this process composes or executes."""
+        return cls(HydraConfig.instance().cfg)  # type: ignore[arg-type]
+
+    @property
+    def hydra(self) -> Any:
+        """Hydra's own section of the configuration, for sweeps."""
+        if self.config is None:
+            raise ValueError("HydraConfig was not set")  # as Hydra's own accessor says
+        return self.config.hydra
+
+    @property
+    def is_job(self) -> bool:
+        """Whether the run is a job of a sweep."""
+        return bool(self.hydra.mode == RunMode.MULTIRUN)
+
+    @property
+    def directory(self) -> Path:
+        """The run's folder. With `tracking=none` it is the current folder."""
+        return Path(self.hydra.runtime.output_dir)
+
+    @property
+    def has_own_directory(self) -> bool:
+        """Whether Hydra has made the folder for this run alone: not for a sweep, and not for an earlier attempt."""
+        return not self.is_job and self.hydra.output_subdir is not None
+
+    @property
+    def choices(self) -> Mapping[str, Any]:
+        """The option of each group, such as {"algorithm": "ddp", "algorithm/optimizer": "adam"}."""
+        return self.hydra.runtime.choices
+
+    @property
+    def sources(self) -> Sequence[Any]:
+        """All places in which Hydra looks for options, for `harness.settings.options.option_files`."""
+        return self.hydra.runtime.config_sources
+
+    @property
+    def config_dirs(self) -> list[str]:
+        """The folders that --config-dir names, as absolute paths."""
+        return [source.path for source in self.sources if source.provider == "command-line"]
+
+    @property
+    def overrides(self) -> list[str]:
+        """The settings and options that were typed, without Hydra's own."""
+        return list(self.hydra.overrides.task)
+
+    @property
+    def arguments(self) -> list[str]:
+        """The arguments of a command line that composes the run again."""
+        searched = [each for each in self.hydra.overrides.hydra if each.startswith("hydra.searchpath=")]
+        return [*(word for path in self.config_dirs for word in ("--config-dir", path)), *searched, *self.overrides]
+
+    @property
+    def varied(self) -> dict[str, Any]:
+        """The settings that the sweep varies, with this job's values."""
+        return varied_in(self.hydra)
+
+    @property
+    def direction(self) -> object:
+        """The direction in which the sweeper optimises; None for one that only runs its jobs."""
+        return self.hydra.sweeper.get("direction")
+
+
+def make_current(config: DictConfig) -> None:
+    """Let a configuration with Hydra's own section describe the current run."""
+    HydraConfig.instance().set_config(config)
+
+
+@contextmanager
+def restored() -> Iterator[None]:
+    """Undo the calls of `make_current` in this block at its end."""
+    before = HydraConfig.instance().cfg
+    try:
+        yield
+    finally:
+        HydraConfig.instance().cfg = before

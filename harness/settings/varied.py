@@ -1,0 +1,114 @@
+"""The settings in which the jobs of a sweep differ, for their names, folders and records."""
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from hydra.core.override_parser.overrides_parser import OverridesParser
+from hydra.core.override_parser.types import Override, ValueType
+from omegaconf import OmegaConf
+
+from harness.records.canonical import digest
+
+LONG = 40  # characters of a value that a name can show in full
+LONGEST_FOLDER = 120  # characters of its name, of which file systems take 255 bytes
+NAMED = ("algorithm", "hardware", "seed")  # every name has these anyway
+BY_OPTION = ("problem", "data")  # groups whose options are clear without the group's name
+
+
+def parsed(overrides: Sequence[str]) -> list[Override]:
+    """Return overrides as Hydra reads them."""
+    return OverridesParser.create().parse_overrides(list(overrides))
+
+
+def settings_of(overrides: Iterable[Override]) -> dict[str, Any]:
+    """Return the value of every setting and every choice that overrides name; the last one counts.
+
+    >>> settings_of(parsed(["seed=1", "algorithm/optimizer@algorithm.outer=adam", "++hardware.stragglers={3: 4.0}"]))
+    {'seed': 1, 'algorithm/optimizer@algorithm.outer': 'adam', 'hardware.stragglers': {3: 4.0}}
+    """
+    return {each.get_key_element().lstrip("+~"): each.value() for each in overrides}
+
+
+def varying(overrides: Iterable[Override]) -> dict[str, int]:
+    """Return the settings to which a sweep gives several values, with the length of the longest value.
+
+    >>> varying(parsed(["algorithm=ddp,gossip", "seed=0,1", "seed=2", "algorithm.learning_rate=interval(0,1)"]))
+    {'algorithm': 6, 'algorithm.learning_rate': 10}
+    """
+    last = {each.get_key_element().lstrip("+~"): each for each in overrides}
+    values = {key: _values(each) for key, each in last.items()}
+    return {key: max(map(len, found)) for key, found in values.items() if len(found) > 1}
+
+
+def _values(override: Override) -> list[str]:
+    if not override.is_sweep_override():
+        return [""]
+    if override.is_discrete_sweep() and override.value_type is not ValueType.GLOB_CHOICE_SWEEP:
+        return list(override.sweep_string_iterator())
+    return ["?" * 10] * 2  # unknown until the sweeper chooses
+
+
+def label(overrides: Iterable[Override], varies: Iterable[str]) -> str:
+    """Return the values of one job for the settings that vary, as typed.
+
+    >>> label(parsed(["algorithm=ddp", "seed=0", "algorithm.linear_scaling=true"]), ["algorithm.linear_scaling"])
+    'algorithm.linear_scaling=True'
+    """
+    texts = {each.get_key_element().lstrip("+~"): each.get_value_element_as_str() for each in overrides}
+    return " ".join(f"{key}={texts[key]}" for key in varies if key in texts)
+
+
+def job_folder(*, _root_: Any) -> str:
+    """Return the name of a job's folder: `${job_folder:}` in the job's configuration."""
+    hydra = _root_.hydra
+    return folder_name(hydra.job.num, hydra.runtime.choices, _root_.seed, varied_in(hydra))
+
+
+def for_name(varied: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any], list[str]]:
+    """Return the varied settings that a run's name shows: the algorithm's, the hardware's, and all others.
+
+    >>> for_name({"algorithm/optimizer@algorithm.outer": "adam", "hardware.network.latency_s": 0.1, "problem": "cnn"})
+    ({'outer': 'adam'}, {'network.latency_s': 0.1}, ['cnn'])
+    """
+    of: dict[str, dict[str, Any]] = {"algorithm": {}, "hardware": {}}
+    others = []
+    for key, value in varied.items():
+        group, _, name = (key.partition("@")[2] or key.replace("/", ".")).partition(".")
+        if key in BY_OPTION:
+            others.append(str(value))
+        elif group in of and name:
+            of[group][name] = _brief(value)
+        elif key not in NAMED:
+            others.append(f"{key}={_brief(value)}")
+    return of["algorithm"], of["hardware"], others
+
+
+def folder_name(number: int, choices: Mapping[str, str], seed: object, varied: Mapping[str, Any]) -> str:
+    """Return the name of a job's folder: its number, which makes it unique, and its varied settings.
+
+    All its characters are literal to shells and to Hydra (`replay=...`).
+
+    >>> choices = {"algorithm": "ddp", "hardware": "sim_ethernet"}
+    >>> folder_name(3, choices, 0, {"algorithm": "ddp", "problem": "cnn", "hardware.network.latency_s": 0.001})
+    '3-ddp-sim_ethernet-cnn-latency_s_0.001-s0'
+    """
+    more = [
+        str(value) if key in BY_OPTION else f"{re.split(r'[./@]', key)[-1]}_{value}"
+        for key, value in varied.items()
+        if key not in NAMED
+    ]
+    name = "-".join([str(number), choices["algorithm"], choices["hardware"], *more, f"s{seed}"])
+    return re.sub(r"[^A-Za-z0-9._-]+", "_", name)[:LONGEST_FOLDER]
+
+
+def _brief(value: Any) -> Any:
+    """Return a value; a long one is cut and gets a digest, so that different values keep different names."""
+    text = str(value)
+    return value if len(text) <= LONG else f"{text[: LONG - 9]}~{digest(value)[:8]}"
+
+
+def varied_in(hydra: Any) -> dict[str, Any]:
+    """Return the settings that a sweep varies, with a job's values, from Hydra's section of its configuration."""
+    given, varies = settings_of(parsed(hydra.overrides.task)), OmegaConf.select(hydra, "callbacks.report.varies") or []
+    return {key: given[key] for key in varies if key in given}

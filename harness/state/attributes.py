@@ -1,0 +1,59 @@
+"""State that modules keep outside of parameters and buffers, such as a counter of forward passes."""
+
+import weakref
+from collections.abc import Mapping
+from typing import Any
+
+import torch
+from torch import nn
+
+from harness.state.stateful import load_, state_of
+
+
+class ModuleAttributes:
+    """The numbers, tensors and generators that the modules of a new model get later, and their `get_extra_state`."""
+
+    def __init__(self, model: nn.Module) -> None:
+        self._modules = weakref.WeakValueDictionary(dict(model.named_modules()))  # a stage frees those of others
+        self._initial = {path: _versions(module) for path, module in self._modules.items()}
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the attributes that have changed, and the extra states, by the path of their module."""
+        changed, extra = {}, {}
+        for path, module in self._modules.items():
+            names = [name for name, version in _versions(module).items() if version != self._initial[path].get(name)]
+            changed[path] = {name: state_of(getattr(module, name)) for name in names}
+            if type(module).get_extra_state is not nn.Module.get_extra_state:
+                extra[path] = module.get_extra_state()
+        return {"changed": {path: each for path, each in changed.items() if each}, "extra": extra}
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        """Restore what `state_dict` has returned."""
+        for path, module in self._modules.items():
+            for name, value in state["changed"].get(path, {}).items():
+                if isinstance(present := getattr(module, name, None), torch.Generator) or _fits(present, value):
+                    load_(present, value)
+                else:
+                    vars(module)[name] = value
+            if path in state["extra"]:
+                module.set_extra_state(state["extra"][path])
+
+
+def _fits(present: object, value: object) -> bool:
+    """Return whether a tensor can be restored in place, for all who refer to it."""
+    if not (isinstance(present, torch.Tensor) and isinstance(value, torch.Tensor)):
+        return False
+    return (present.shape, present.dtype) == (value.shape, value.dtype) and present.is_contiguous()
+
+
+def _versions(module: nn.Module) -> dict[str, object]:
+    """Return for each attribute that can be saved a value that changes when the attribute does."""
+    found: dict[str, object] = {}
+    for name, value in vars(module).items():
+        if type(value) in (bool, int, float):
+            found[name] = value
+        elif isinstance(value, torch.Generator):
+            found[name] = hash(value.get_state().numpy().tobytes())
+        elif type(value) is torch.Tensor and not value.requires_grad:
+            found[name] = object()  # writes through `.data` leave no trace, so it always counts as changed
+    return found

@@ -1,0 +1,135 @@
+"""The steps that wrap every `Problem.build_model`, so that neither problems nor algorithms have to do them.
+
+1. The global generators are seeded for the call, and restored after it. All workers get the same initial model, and a
+   `torch.manual_seed(seed)` in `build_model` does not give them the same dropout masks.
+2. The rank that builds a model watches its buffers, so that snapshots have them though `worker.observe` gets a vector.
+3. Recurrent layers keep their weights where the algorithm puts them. On a GPU, `flatten_parameters` would move them out
+   of the flat vector that the optimizer updates.
+4. With `weights.load` the model gets the weights of that file.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
+from contextvars import ContextVar
+from functools import wraps
+from typing import Any
+
+import torch
+from torch import nn
+
+from harness.state.attributes import ModuleAttributes
+from harness.state.buffers import Buffers, ChangedBuffers
+from harness.state.random_streams import forked_generators
+from harness.state.weights import load_weights_
+
+
+class BuiltModels:
+    """The buffers of the models that one rank has built.
+
+    Args:
+        off_the_clock: returns a context that takes no run time.
+        frozen_too: whether to watch frozen parameters; see `ChangedBuffers`.
+        attributes_too: whether to watch the modules' other attributes, for checkpoints.
+    """
+
+    def __init__(
+        self, off_the_clock: Callable[[], AbstractContextManager[Any]], frozen_too: bool, attributes_too: bool = False
+    ) -> None:
+        self._attributes: list[ModuleAttributes] | None = [] if attributes_too else None
+        self._device = torch.device("cpu")
+        self._off_the_clock, self._frozen_too = off_the_clock, frozen_too
+        self._by_seed: dict[int, list[ChangedBuffers]] = {}
+
+    def watching(self) -> AbstractContextManager[None]:
+        """Return a context in which the models that this thread builds are added."""
+        return _set(_of_this_rank, self)
+
+    def add(self, model: nn.Module, seed: int) -> None:
+        """Watch the buffers of a new model."""
+        watched = self._by_seed.setdefault(seed, [])
+        if self._attributes is not None:
+            self._attributes.append(ModuleAttributes(model))
+            self._device = next(model.parameters()).device
+        if any(each._buffers for each in model.modules()) or not all(p.requires_grad for p in model.parameters()):
+            with self._off_the_clock():
+                watched.append(ChangedBuffers(model, self._frozen_too))
+
+    def changed(self) -> dict[int, Buffers]:
+        """Return copies of the changed buffers by seed. Of several models with one seed, the first one counts."""
+        return {
+            seed: {name: copy for each in reversed(watched) for name, copy in each.copies().items()}
+            for seed, watched in self._by_seed.items()
+        }
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the models' changed state, except their trainable parameters."""
+        buffers = {seed: [each.copies() for each in watched] for seed, watched in self._by_seed.items()}
+        return {"buffers": buffers, "attributes": [each.state_dict() for each in self._attributes or ()]}
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        """Restore the models that were built so far. Those that are built between batches start anew."""
+        for seed, watched in self._by_seed.items():
+            for each, copies in zip(watched, state["buffers"][seed], strict=False):
+                each.load_(copies, self._device)
+        for attributes, saved in zip(self._attributes or (), state["attributes"], strict=False):
+            attributes.load_state_dict(saved)
+
+
+_of_this_rank: ContextVar[BuiltModels | None] = ContextVar("built models", default=None)
+_is_building = ContextVar("is building", default=False)
+
+
+def changed_buffers() -> dict[int, Buffers]:
+    """Return `BuiltModels.changed` of the calling rank."""
+    models = _of_this_rank.get()
+    return {} if models is None else models.changed()
+
+
+def unwatched() -> AbstractContextManager[None]:
+    """Return a context for throw-away models, whose buffers must not get into snapshots."""
+    return _set(_of_this_rank, None)
+
+
+def seeded_and_watched(build_model: Callable[..., nn.Module]) -> Callable[..., nn.Module]:
+    """Return a problem's method `build_model` with the steps of this module around it."""
+
+    @wraps(build_model)
+    def build(problem: Any, device: torch.device, seed: int, *more: Any, **options: Any) -> nn.Module:
+        if _is_building.get():  # called through `super()`
+            return build_model(problem, device, seed, *more, **options)
+        with _set(_is_building, True), forked_generators(seed):
+            model = build_model(problem, device, seed, *more, **options)
+        for layer in model.modules() if isinstance(model, nn.Module) else ():
+            if isinstance(layer, nn.RNNBase):
+                vars(layer)["flatten_parameters"] = _leave_parameters
+        if problem._weights_file is not None and str(device) != "meta":
+            load_weights_(model, problem._weights_file)
+        if (models := _of_this_rank.get()) is not None and str(device) != "meta" and not problem.is_fake:
+            models.add(model, seed)
+        return model
+
+    return build
+
+
+def building_unwatched(loss: Callable[..., torch.Tensor]) -> Callable[..., torch.Tensor]:
+    """Return a problem's method `loss`, such that a model that it builds, such as a teacher, is in no snapshot."""
+
+    @wraps(loss)
+    def unwatched_loss(*arguments: Any, **options: Any) -> torch.Tensor:
+        with unwatched():
+            return loss(*arguments, **options)
+
+    return unwatched_loss
+
+
+def _leave_parameters() -> None:
+    """Stand in for `RNNBase.flatten_parameters`."""
+
+
+@contextmanager
+def _set(variable: ContextVar[Any], value: Any) -> Iterator[None]:
+    token = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(token)

@@ -1,0 +1,17 @@
+"""Commands as the user types them, for messages. It imports nothing heavy."""
+
+import sys
+from pathlib import Path
+
+from twinclock_imports import ROOT
+
+IS_TWINCLOCK = Path(sys.argv[0]).name == "twinclock"  # read now: running a command replaces sys.argv[0]
+_MODULES = {"launch": "harness.scripts", "lecture": "experiments.lectures"}  # others are harness.<word>
+
+
+def typed(word: str) -> str:
+    """Return a command as the user types it here: `twinclock run`, or `python run.py` in a clone of the project."""
+    file = Path("run.py")
+    if IS_TWINCLOCK or not (file.is_file() and file.samefile(ROOT / file)):
+        return f"twinclock {word}"
+    return "python run.py" if word == "run" else f"python -m {_MODULES.get(word, f'harness.{word}')}"

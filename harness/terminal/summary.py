@@ -1,0 +1,400 @@
+"""Prints the summary of a run on the console."""
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from rich.console import Console
+from rich.markup import escape
+
+from harness.terminal.goodput import goodput
+
+KEY = (  # explains the table of primitives; the last line is for virtual time only
+    "  each time is that of the slowest worker; in push and pull worker 0 serves the others one by one (sync)",
+    "  or all at once (async)",
+    "  in virtual time a CPU starts a message at no cost",
+)
+SHORT_S = 0.05  # wall time below which a baseline's speed is mostly chance
+DISTURBED = 0.1  # fraction of a worker's time lost to other programs from which a run counts as disturbed
+
+
+def show(console: Console, title: str, summary: dict[str, Any], files: str, tracking: str) -> None:
+    """Print a run's summary: target, efficiencies, speedups and where to look.
+
+    Args:
+        summary: with the keys of docs/metrics.md; a line whose keys are absent is left out.
+        files: the run's directory.
+        tracking: how to look at the run in W&B, or "".
+    """
+    lines = [
+        ("target", _target(summary)),
+        ("metrics", _metrics(summary)),
+        ("advice", summary.get("target/advice") or summary.get("speedup/advice", "")),
+        ("warning", summary.get("run/warning", "")),
+        ("deaths", _deaths(summary)),
+        ("goodput", goodput(summary, seconds)),
+        ("hardware", _hardware(summary)),
+        ("sim error", summary.get("sim/accuracy", "")),
+        ("network", _network(summary)),
+        ("messages", _messages(summary)),
+        ("predicted", _predicted(summary)),
+        ("accuracy", _known_error(summary)),
+        ("pipeline", _pipeline(summary)),
+        ("statistics", _statistics(summary)),
+        ("conflicts", _conflicts(summary)),
+        ("uneven", _uneven(summary)),
+        ("search", _search(summary)),
+        ("speedup", _speedup(summary)),
+        ("alone", _alone(summary)),
+        ("slower", summary.get("speedup/cause", "")),
+        ("try", summary.get("speedup/command", "")),
+        ("disturbed", _disturbed(summary)),
+        ("doubt", _doubt(summary)),
+        ("files", files),
+        ("W&B", tracking),
+    ]
+    console.print(f"\n[bold]{escape(title)}[/bold]", highlight=False, soft_wrap=True)
+    for name, text in lines:
+        if text:
+            console.print(f"  [bold]{name:<10}[/bold]  {escape(text)}", highlight=False, soft_wrap=True)
+    if table := primitives(summary):
+        console.print("\n".join(table), highlight=False, markup=False, soft_wrap=True)
+
+
+def primitives(summary: dict[str, Any]) -> list[str]:
+    r"""Return the lines of the table of primitives, with the times of the slowest worker; empty if none were timed.
+
+    >>> times = {"sync_s_max": 2e-5, "issue_s_max": 1e-6, "wait_s_max": 2e-5}
+    >>> found = {f"primitives/push/1024_bytes/{key}": value for key, value in times.items()}
+    >>> print("\n".join(primitives(found | {"time/clock": "virtual"})))
+      primitive           bytes               sync        async: issue               wait
+      push                 1024      20 virtual µs        1 virtual µs      20 virtual µs
+      each time is that of the slowest worker; in push and pull worker 0 serves the others one by one (sync)
+      or all at once (async)
+      in virtual time a CPU starts a message at no cost
+    """
+    found = [re.fullmatch(r"primitives/(\w+)/(\d+)_bytes/sync_s_max", key) for key in summary]
+    timed = [(match[1], match[2]) for match in found if match]
+    lines = [f"  {'primitive':<16}{'bytes':>9}{'sync':>19}{'async: issue':>20}{'wait':>19}"] if timed else []
+    for name, size in sorted(timed, key=lambda each: (each[0], int(each[1]))):
+        times = (summary[f"primitives/{name}/{size}_bytes/{part}_s_max"] for part in ("sync", "issue", "wait"))
+        sync, issue, wait = (seconds(value, summary) for value in times)
+        lines.append(f"  {name:<16}{size:>9}{sync:>19}{issue:>20}{wait:>19}")
+    return [*lines, *(KEY if summary.get("time/clock") == "virtual" else KEY[:2])] if lines else []
+
+
+def seconds(value: float, summary: dict[str, Any]) -> str:
+    """Return a time of the run's own clock in a suitable unit, marked as virtual if it is.
+
+    >>> seconds(0.00123, {"time/clock": "virtual"}), seconds(0.00123, {"time/clock": "wall"})
+    ('1.23 virtual ms', '1.23 ms')
+    """
+    virtual = "virtual " if summary.get("time/clock") == "virtual" else ""
+    for unit, size in (("s", 1.0), ("ms", 1e-3), ("µs", 1e-6)):
+        if value >= size:
+            return f"{written(value / size)} {virtual}{unit}"
+    return f"{value / 1e-9:.3g} {virtual}ns"
+
+
+def written(value: float, digits: int = 3) -> str:
+    """Return a number with this many significant digits, and without an exponent if it is large.
+
+    >>> written(7.2345), written(999.7), written(11008.6, digits=4), written(1234567)
+    ('7.23', '1,000', '11,010', '1,230,000')
+    """
+    short = f"{value:.{digits}g}"
+    return f"{float(short):,.0f}" if float(short) >= 1000 else short
+
+
+def _target(summary: dict[str, Any]) -> str:
+    if "train/loss" not in summary:
+        return ""
+    loss = f"train/loss {summary['train/loss']:.4g} at the end" if "train/loss" in summary else ""
+    if "target/value" not in summary:
+        return f"none set; {loss}"
+    goal = f"train/loss <= {summary['target/value']:.4g}"
+    if not summary.get("target/reached"):
+        return f"{goal} not reached; {loss}"
+    return f"{goal} reached after {seconds(summary['target/time_s'], summary)}; {loss}"
+
+
+def _metrics(summary: dict[str, Any]) -> str:
+    """Return the other metrics of the final model, and the means of those that workers measured.
+
+    >>> _metrics({"train/loss": 0.3, "eval/accuracy": 0.91234, "train/norm_mean": 2, "train/norm_max": 3})
+    'eval/accuracy 0.9123, train/norm_mean 2'
+    """
+    left_out = ("train/loss", "_p95", "_max", "_hist")  # of a distribution, the mean is enough here
+    return ", ".join(
+        f"{key} {value:.4g}"
+        for key, value in summary.items()
+        if key.startswith(("train/", "eval/")) and not key.endswith(left_out) and isinstance(value, int | float)
+    )
+
+
+def _hardware(summary: dict[str, Any]) -> str:
+    if "perf/time_per_epoch_s" not in summary:
+        return ""
+    rest = "waiting for the host to issue work" if summary.get("time/clock") == "virtual" else "other"
+    parts = [
+        f"{100 * summary[f'perf/{part}_frac']:.0f}% {name}"
+        for part, name in (("compute", "compute"), ("comm", "communication"), ("idle", "idle"), ("other", rest))
+        if summary.get(f"perf/{part}_frac", 0) >= 0.005
+    ]
+    if summary.get("perf/overlap_frac", 0) >= 0.005:
+        parts.append(f"{100 * summary['perf/overlap_frac']:.0f}% of communication hidden behind computing")
+    rate = f"{written(summary['perf/samples_per_s'])} samples/s"
+    return f"{seconds(summary['perf/time_per_epoch_s'], summary)} an epoch, {rate}: {', '.join(parts)}"
+
+
+def _deaths(summary: dict[str, Any]) -> str:
+    """Return which ranks died, and how much of the budget was lost.
+
+    >>> _deaths({"run/deaths": [{"rank": 1, "time_s": 2e-4}], "run/lost_samples": 140, "time/clock": "virtual"})
+    'rank 1 at 200 virtual µs; the others went on, and 140 samples of the budget were never reported as processed'
+    """
+    if "run/deaths" not in summary:
+        return ""
+    died = ", ".join(f"rank {each['rank']} at {seconds(each['time_s'], summary)}" for each in summary["run/deaths"])
+    lost = f"{summary['run/lost_samples']:,} samples" if summary["run/lost_samples"] else "no sample"
+    verb = "were" if summary["run/lost_samples"] else "was"
+    return f"{died}; the others went on, and {lost} of the budget {verb} never reported as processed"
+
+
+LINKS = {  # patterns of link names, see hardware/simulated/network/topologies.py
+    r"device\d+\.(out|in)": "what a device {0} within its host, such as over NVLink",
+    r"card\d+\.(up|down)": "what the network card of a device {0}",
+    r"host\d+\.(up|down)": "what a host {0}",
+    r"gloo\d+\.(up|down)": "what the rank of a GPU {0} through its host",
+    r"(?:leaf|site)\d+\.(up|down)": "between those of one switch or site and all others",
+}
+DIRECTIONS = {"out": "sends", "in": "receives", "up": "sends", "down": "receives"}
+
+
+def _network(summary: dict[str, Any]) -> str:
+    """Return the busiest link, and what it connects.
+
+    >>> _network({"sim/busiest_link": "device8.out", "sim/busiest_link_frac": 0.25})
+    'busiest link device8.out (what a device sends within its host, such as over NVLink), in use 25% of the time'
+    """
+    if "sim/busiest_link" not in summary:
+        return ""
+    name = summary["sim/busiest_link"]
+    found = ((re.fullmatch(pattern, name), words) for pattern, words in LINKS.items())
+    is_a = next((f" ({words.format(DIRECTIONS[match[1]])})" for match, words in found if match), "")
+    return f"busiest link {name}{is_a}, in use {100 * summary['sim/busiest_link_frac']:.0f}% of the time"
+
+
+def _messages(summary: dict[str, Any]) -> str:
+    """Return how much of the payload between GPUs passed through the host.
+
+    >>> _messages({"comm/host_bytes_total": 2.5e6, "comm/bytes_total": 1e7})
+    '2.5 MB (25% of the payload) passed through the host over gloo, not from GPU to GPU'
+    """
+    if not (summary.get("comm/host_bytes_total") and summary.get("comm/bytes_total")):
+        return ""
+    size, total = summary["comm/host_bytes_total"], summary["comm/bytes_total"]
+    amount = f"{written(size / 1e6)} MB ({size / total:.0%} of the payload)"
+    return f"{amount} passed through the host over gloo, not from GPU to GPU"
+
+
+def _predicted(summary: dict[str, Any]) -> str:
+    """Return the predicted time of a step, its efficiency and its memory.
+
+    >>> found = {"predicted/step_s": 0.5, "predicted/mfu": 0.4, "predicted/peak_memory_bytes_max": 2**34}
+    >>> _predicted(found | {"time/clock": "virtual"})
+    '500 virtual ms a step, MFU 40%, peak memory 16 GiB'
+    """
+    if "predicted/step_s" not in summary:
+        return ""
+    found = {key.removeprefix("predicted/"): value for key, value in summary.items()}
+    parts = [f"{seconds(found['step_s'], summary)} a step"]
+    if "tokens_per_s_per_device" in found:
+        parts.append(f"{written(found['tokens_per_s_per_device'], digits=4)} tokens/s a device")
+    if "mfu" in found:
+        above = " (above 100%: what causal attention skips counts as work, but takes no time)" * (found["mfu"] > 1)
+        parts.append(f"MFU {100 * found['mfu']:.3g}%{above}")
+    for key, words in (("exposed_comm_frac", "exposed communication"), ("bubble_frac", "bubble")):
+        if found.get(key, 0) >= 0.0005:
+            parts.append(f"{words} {100 * found[key]:.3g}%")
+    if "pipeline/bubble_frac" in summary and found.get("bubble_frac", 0) >= 0.0005:
+        parts[-1] += f" ({100 * summary['pipeline/bubble_frac']:.3g}% by the closed form of equal stages)"
+    parts.append(f"peak memory {found['peak_memory_bytes_max'] / 2**30:.4g} GiB")
+    return ", ".join(parts) + _presumed(found)
+
+
+def _known_error(summary: dict[str, Any]) -> str:
+    """Return how far predictions of this kind were from measurements.
+
+    >>> found = {"step_error_frac": 0.05, "step_error_frac_max": 0.2, "error_basis": "published steps"}
+    >>> _known_error({f"predicted/{key}": value for key, value in found.items()})
+    'such steps were off by 5% in the median and 20% at worst (published steps)'
+    """
+    basis = summary.get("predicted/error_basis", "")
+    if "predicted/step_error_frac" not in summary:
+        return basis
+    median, worst = summary["predicted/step_error_frac"], summary["predicted/step_error_frac_max"]
+    return f"such steps were off by {median:.0%} in the median and {worst:.0%} at worst ({basis})"
+
+
+def _pipeline(summary: dict[str, Any]) -> str:
+    """Return how long a pipeline's workers wait, in theory and as measured; predictions have their own line.
+
+    >>> _pipeline({"pipeline/bubble_frac": 0.2727, "perf/compute_frac": 0.5, "run/num_workers": 4})
+    'bubble 27.3% of a step by the closed form of equal stages; workers computed for 50% of the time'
+    """
+    if "pipeline/bubble_frac" not in summary or "perf/compute_frac" not in summary:
+        return ""
+    if "predicted/step_s" in summary or summary.get("run/num_workers") == 1:
+        return ""
+    bubble, computing = (100 * summary[key] for key in ("pipeline/bubble_frac", "perf/compute_frac"))
+    closed = f"bubble {bubble:.3g}% of a step by the closed form of equal stages"
+    return f"{closed}; workers computed for {computing:.3g}% of the time"
+
+
+def _presumed(found: dict[str, Any]) -> str:
+    """Return the assumptions of a prediction.
+
+    >>> _presumed({"optimizer": "adam", "parameter_dtype": "float32", "compute_dtype": "bfloat16"})
+    '; optimizer adam, float32 parameters, computed in bfloat16'
+    """
+    if "parameter_dtype" not in found:
+        return ""
+    optimizer = f"optimizer {found['optimizer']}, " if "optimizer" in found else ""
+    return f"; {optimizer}{found['parameter_dtype']} parameters, computed in {found['compute_dtype']}"
+
+
+def _statistics(summary: dict[str, Any]) -> str:
+    return f"{summary['stat/epochs_to_target']:.3g} epochs to target" if "stat/epochs_to_target" in summary else ""
+
+
+def _conflicts(summary: dict[str, Any]) -> str:
+    """Return staleness, conflicts and lost additions, if known; a single worker has none."""
+    if summary.get("run/num_workers") == 1:
+        return ""
+    parts = []
+    if "async/staleness_mean" in summary:
+        parts.append(f"staleness {summary['async/staleness_mean']:.3g} updates (mean)")
+    if "async/conflict_frac" in summary:
+        frac = summary["async/conflict_frac"]
+        parts.append(f"{_percent(frac, 'update')} wrote coordinates that had changed since they were read")
+    if "async/lost_frac" in summary:
+        frac = summary["async/lost_frac"]
+        parts.append(f"{'at most ' if frac else ''}{_percent(frac, 'addition')} lost")
+    return "; ".join(parts)
+
+
+def _uneven(summary: dict[str, Any]) -> str:
+    """Return the worker with the fewest batches if it took less than half an equal share.
+
+    >>> _uneven({"async/worker_batches": [86, 4]})
+    'worker 1 took 4.4% of the batches, where an equal share is 50%'
+    """
+    batches = summary.get("async/worker_batches", [])
+    if not batches or min(batches) >= sum(batches) / len(batches) / 2:
+        return ""
+    least, equal = batches.index(min(batches)), 100 / len(batches)
+    share = 100 * batches[least] / sum(batches)
+    return f"worker {least} took {share:.2g}% of the batches, where an equal share is {equal:.2g}%"
+
+
+def _percent(fraction: float, what: str) -> str:
+    """Return a fraction in words, such as `7% of additions`.
+
+    >>> _percent(0.004, "addition"), _percent(0.0, "update")
+    ('0.4% of additions', 'no update')
+    """
+    return f"{100 * fraction:.3g}% of {what}s" if fraction else f"no {what}"
+
+
+def _search(summary: dict[str, Any]) -> str:
+    if "search/trials" not in summary:
+        return ""
+    trials, diverged = summary["search/trials"], summary["search/diverged"]
+    found = f"{trials} trials" + (f", {diverged} of which diverged" if diverged else "")
+    if "search/best_trial" not in summary:
+        return found
+    (best,) = [each for each in summary["search/results"] if each["trial"] == summary["search/best_trial"]]
+    settings = ", ".join(f"{key}={value:.4g}" for key, value in best.items() if key not in RESULT)
+    return (
+        f"{found}; the best after {seconds(summary['search/best_time_s'], summary)}: {settings}, validation loss "
+        f"{summary['search/best_loss']:.4g}"
+    )
+
+
+RESULT = ("trial", "samples", "validation_loss")  # keys in search/results that are no settings
+
+
+def _speedup(summary: dict[str, Any]) -> str:
+    if "speedup/throughput" not in summary:
+        return ""
+    if summary["speedup/baseline_id"] == summary["run/id"]:
+        return "none: this run is the sequential baseline itself"
+    against = f"against {summary['speedup/baseline_name']} ({summary['speedup/baseline_kind']})"
+    throughput = f"{summary['speedup/throughput']:.3g}x throughput"
+    best = f"{summary['speedup/time_to_best']:.3g}x to the best loss; " if "speedup/time_to_best" in summary else ""
+    if "speedup/time_to_target" not in summary:
+        return f"{best}{throughput}, {against}; {_no_speedup(summary)}"
+    efficiency = f"{summary['stat/efficiency_ratio']:.3g}x statistical efficiency"
+    return f"{best}{summary['speedup/time_to_target']:.3g}x to target = {throughput} x {efficiency}, {against}"
+
+
+def _no_speedup(summary: dict[str, Any]) -> str:
+    """Return why there is no speedup to the target.
+
+    >>> _no_speedup({"target/value": 0.4, "target/reached": False})
+    'no speedup to the target, which was not reached'
+    """
+    if "target/value" not in summary:
+        return "no speedup to a target, since there is none"
+    if not summary["target/reached"]:
+        return "no speedup to the target, which was not reached"
+    missed = summary["target/time_s"] > 0
+    return f"no speedup to the target, which {'the baseline has not reached' if missed else 'the initial model meets'}"
+
+
+def is_disturbed(summary: Mapping[str, Any], key: str = "perf/disturbed_frac") -> bool:
+    """Return whether other programs took so much of a real run's cores that its times are wrong."""
+    return summary.get(key, 0.0) >= DISTURBED
+
+
+def _disturbed(summary: dict[str, Any]) -> str:
+    """Return how much time the run and its baseline lost to other programs, if it matters.
+
+    >>> _disturbed({"perf/disturbed_frac": 0.5, "speedup/baseline_disturbed_frac": 0.01})
+    "other programs took a worker's core for 50% of this run: repeat it on idle cores"
+    """
+    keys = {"this run": "perf/disturbed_frac", "the baseline": "speedup/baseline_disturbed_frac"}
+    lost = [f"{summary[key]:.0%} of {name}" for name, key in keys.items() if is_disturbed(summary, key)]
+    fix = "repeat it on idle cores" + " with baseline=fresh" * is_disturbed(summary, keys["the baseline"])
+    return f"other programs took a worker's core for {' and '.join(lost)}: {fix}" if lost else ""
+
+
+def _doubt(summary: dict[str, Any]) -> str:
+    """Return why a speedup in wall time is doubtful; virtual time is exact.
+
+    >>> found = {"speedup/throughput": 6.93, "run/num_workers": 2, "speedup/baseline_s": 0.012, "run/id": "1"}
+    >>> _doubt(found | {"speedup/baseline_id": "0", "time/clock": "wall"})
+    '6.93x throughput is more than 2 workers can give; a baseline of 12 ms is too short to time: measure it again with baseline=fresh, or raise budget.epochs'
+    """  # noqa: E501
+    ratio, base_s = summary.get("speedup/throughput", 0.0), summary.get("speedup/baseline_s", SHORT_S)
+    if summary.get("time/clock") != "wall" or summary.get("speedup/baseline_id") == summary["run/id"]:
+        return ""
+    reasons = []
+    if ratio > summary["run/num_workers"]:
+        reasons.append(f"{ratio:.3g}x throughput is more than {_count(summary['run/num_workers'], 'worker')} can give")
+    if base_s < SHORT_S:
+        reasons.append(f"a baseline of {seconds(base_s, summary)} is too short to time")
+    return f"{'; '.join(reasons)}: measure it again with baseline=fresh, or raise budget.epochs" if reasons else ""
+
+
+def _count(number: int, what: str) -> str:
+    return f"{number} {what}{'' if number == 1 else 's'}"
+
+
+def _alone(summary: dict[str, Any]) -> str:
+    if summary.get("run/num_workers") == 1:
+        return ""
+    return (
+        f"{summary['speedup/self']:.3g}x throughput against itself with one worker" if "speedup/self" in summary else ""
+    )

@@ -1,0 +1,56 @@
+"""Builds wheels whose top level hides none of a user's modules. pyproject.toml has all other settings.
+
+`twinclock_imports` explains how the packages are found.
+"""
+
+import shutil
+from pathlib import Path
+
+from setuptools import setup
+from setuptools.command.bdist_wheel import bdist_wheel
+from setuptools.command.build_py import build_py
+
+HERE = Path(__file__).parent.absolute()
+FOLDERS = ("algorithms", "conf", "experiments", "hardware", "harness")
+SUFFIXES = (".py", ".yaml", ".cpp", ".h")  # the C++ files are compiled where they are first needed
+AT_START = "import sys, twinclock_imports; del sys.modules['twinclock_imports']"
+
+
+class Build(build_py):
+    """Adds the folder `twinclock_source` and the file `twinclock.pth` to a wheel."""
+
+    refers_to_clone = False
+
+    def run(self) -> None:
+        """Copy the files."""
+        built, line = Path(self.build_lib), AT_START
+        shutil.rmtree(built, ignore_errors=True)  # it may have files of an earlier version
+        if self.refers_to_clone:
+            shutil.copytree("hydra_plugins", built / "hydra_plugins", ignore=shutil.ignore_patterns("__pycache__"))
+            line = f"import sys; sys.path.insert(0, {str(HERE)!a}); {AT_START}; del sys.path[0]"
+            line = f"import os; os.path.isdir({str(HERE / 'twinclock_imports')!a}) and exec({line!r})"
+        else:
+            super().run()
+            for file in self._hidden_files():
+                (built / "twinclock_source" / file).parent.mkdir(parents=True, exist_ok=True)
+                shutil.copyfile(file, built / "twinclock_source" / file)
+        (built / "twinclock.pth").write_text(line + "\n")
+
+    def get_source_files(self) -> list[str]:
+        """Return the files of a source distribution."""
+        return [*super().get_source_files(), *self._hidden_files()]
+
+    def _hidden_files(self) -> list[str]:
+        return ["run.py", *(str(file) for each in FOLDERS for file in Path(each).rglob("*") if file.suffix in SUFFIXES)]
+
+
+class EditableWheel(bdist_wheel):
+    """The wheel of `pip install -e`. Setuptools' own would add a second finder, and delay every start of Python."""
+
+    def run(self) -> None:
+        """Build a wheel that refers to this clone."""
+        Build.refers_to_clone = True
+        super().run()
+
+
+setup(cmdclass={"build_py": Build, "editable_wheel": EditableWheel})

@@ -1,0 +1,43 @@
+"""Workers in a box: who is whose neighbour along which axis."""
+
+import pytest
+
+from algorithms.parts.split_models.mesh import Mesh, Shape
+from harness.errors import UserError
+
+
+def test_tensor_parallel_ranks_are_adjacent_and_stages_far_apart():
+    shape = Shape(tensor=2, data=2, pipeline=2)
+    assert [shape.along("tensor", rank) for rank in (0, 3, 5)] == [[0, 1], [2, 3], [4, 5]]
+    assert [shape.along("data", rank) for rank in (0, 3, 5)] == [[0, 2], [1, 3], [5, 7]]
+    assert [shape.along("pipeline", rank) for rank in (0, 3, 5)] == [[0, 4], [3, 7], [1, 5]]
+
+
+@pytest.mark.parametrize("axis", Shape._fields)
+def test_each_worker_is_in_one_group_per_axis(axis):
+    shape = Shape(tensor=4, data=3, pipeline=2)
+    lines = {tuple(shape.along(axis, rank)) for rank in range(24)}
+    assert sorted(rank for line in lines for rank in line) == list(range(24))
+    for line in lines:
+        assert [getattr(shape.coordinates(rank), axis) for rank in line] == list(range(getattr(shape, axis)))
+
+
+def test_a_null_axis_is_inferred_from_the_number_of_workers():
+    assert Mesh(data=None, tensor=2, pipeline=2).shape(16) == Shape(tensor=2, data=4, pipeline=2)
+    assert Mesh(data=2, tensor=2, pipeline=2).shape(8) == Shape(2, 2, 2)
+    assert Mesh(data=2, tensor=2, pipeline=2).shape(1) == Shape(1, 1, 1)  # alone, for comparison
+
+
+@pytest.mark.parametrize(
+    ("sizes", "workers", "words"),
+    [
+        ((2, 2, 2), 16, "algorithm.mesh must multiply to hardware.num_workers=16, got"),
+        ((None, 3, 1), 8, "algorithm.mesh must multiply to a divisor of hardware.num_workers=8, got"),
+        ((None, None, 1), 8, "algorithm.mesh must leave at most one of data, tensor and pipeline null"),
+        ((0, 1, 1), 8, "data must be >= 1"),
+    ],
+)
+def test_a_mesh_that_does_not_match_the_workers_is_refused(sizes, workers, words):
+    with pytest.raises(UserError) as refusal:
+        Mesh(*sizes).shape(workers)
+    assert words in str(refusal.value)

@@ -1,0 +1,110 @@
+"""Finds a user's modules in packages that are named like Twinclock's, and refuses those that cannot be imported."""
+
+import ast
+import os
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import cache
+from importlib.machinery import ModuleSpec, PathFinder
+from importlib.util import resolve_name
+from pathlib import Path
+
+from twinclock_imports import PACKAGES, ROOT
+
+
+class NameClash(ImportError):
+    """A module of the user's and one of Twinclock's have the same full name, and one process needs both."""
+
+    @classmethod
+    def of(cls, users: ModuleSpec) -> "NameClash":
+        """Return the error for a module of the user's."""
+        path = Path(next(iter(users.submodule_search_locations or ()), None) or str(users.origin)).absolute()
+        return cls(
+            f"{path} and a module of Twinclock are both named {users.name}, and one process cannot import both: "
+            f"rename {path.name}, or rename your folder {path.parent}{os.sep}, for example to my_{path.parent.name}"
+        )
+
+
+def users_package(package: str) -> ModuleSpec | None:
+    """Return the package or module of this name on `sys.path` that is not Twinclock's, or None."""
+    folders = [each for each in sys.path if not os.path.isfile(os.path.join(each, "harness", "moved.py"))]
+    spec = PathFinder.find_spec(package, folders)
+    if spec and spec.origin is None:  # a namespace package would look for its folders again, on all of `sys.path`
+        found = (os.path.abspath(os.path.join(each, package)) for each in folders)
+        spec.submodule_search_locations = [*dict.fromkeys(filter(os.path.isdir, found))]
+    return spec
+
+
+def users_module(name: str) -> ModuleSpec | None:
+    """Return the user's module with the first two parts of a dotted name, such as `algorithms.mine`, or None."""
+    package, _, rest = name.partition(".")
+    folders = (spec.submodule_search_locations if rest and (spec := users_package(package)) else None) or ()
+    for folder in map(Path, folders):
+        path, child = folder / rest.partition(".")[0], f"{package}.{rest.partition('.')[0]}"
+        if path.is_dir() and not (path / "__init__.py").exists() and not path.with_suffix(".py").exists():
+            if any(path.rglob("*.py")):  # PathFinder cannot describe a namespace package before its parent is imported
+                spec = ModuleSpec(child, None, is_package=True)
+                spec.submodule_search_locations = [str(path)]
+                return spec
+        elif spec := PathFinder.find_spec(child, [str(folder)]):
+            return spec
+    return None
+
+
+def has_ours(name: str) -> bool:
+    """Return whether Twinclock has a module with the first two parts of a dotted name."""
+    package, _, rest = name.partition(".")
+    return package in PACKAGES and rest.partition(".")[0] in our_modules(package)
+
+
+@cache
+def our_modules(package: str) -> frozenset[str]:
+    """Return the names of the modules and packages directly in one of Twinclock's packages."""
+    folder = Path(ROOT, package)
+    packages = {path.parent.name for path in folder.glob("*/__init__.py")}
+    return frozenset({path.stem for path in folder.glob("[!_]*.py")} | packages)
+
+
+def is_ours(name: str) -> bool:
+    """Return whether a dotted name, also an old one, means something in `algorithms`, `hardware` or `harness`."""
+    package, _, rest = name.partition(".")
+    if package not in ("algorithms", "hardware", "harness"):
+        return False
+    if has_ours(name) or (users := users_package(package)) is None:
+        return True
+    return bool(rest) and not users_module(name) and not may_define(users, rest.partition(".")[0])
+
+
+def may_define(module: ModuleSpec, name: str) -> bool:
+    """Return whether the source of a module may define a name, without running it."""
+    if not (module.origin or "").endswith(".py"):
+        return False
+    source = Path(str(module.origin)).read_text("utf-8", "replace")
+    return name == "__all__" or bool(re.search(rf"\b{re.escape(name)}\b|import \*", source))
+
+
+def refuse_clashes(file: Path, package: str, among: set[str]) -> None:
+    """Refuse a user's file that would import one of Twinclock's modules in place of the user's own.
+
+    Args:
+        package: the package of the file, for relative imports.
+        among: the top-level packages in which Twinclock's modules have precedence.
+
+    Raises:
+        NameClash: naming the user's module.
+    """
+    for name in _imports(file, package):
+        if name.partition(".")[0] in among and has_ours(name) and (users := users_module(name)):
+            raise NameClash.of(users)
+
+
+def _imports(file: Path, package: str) -> Iterator[str]:
+    with suppress(OSError, SyntaxError, ValueError, ImportError):  # importing the file reports these
+        for node in ast.walk(ast.parse(file.read_bytes())):
+            if isinstance(node, ast.Import):
+                yield from (alias.name for alias in node.names)
+            elif isinstance(node, ast.ImportFrom):
+                module = resolve_name("." * node.level + (node.module or ""), package)
+                yield from (f"{module}.{alias.name}" for alias in node.names)
