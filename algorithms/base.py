@@ -22,20 +22,49 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, ClassVar, Literal
+from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
 from algorithms.earlier import EarlierHooks
 from harness.core.contract.preflight import Axis, Preflight
-from harness.rules import Count, Positive
+from harness.rules import Count, Positive, shared_settings
 
 if TYPE_CHECKING:
+    from algorithms.parts.optimizers.built_in import Optimizer
+    from algorithms.parts.optimizers.schedules import Schedule
     from harness.core.worker import Worker
     from harness.problems.base import Problem
+    from harness.sampling.splits import Split
 
-__all__ = ["Algorithm", "Axis", "Baseline", "Preflight", "Takes"]
+__all__ = ["Algorithm", "Axis", "Baseline", "KnownSettings", "Preflight", "Takes"]
 
 Takes = Literal["batches", "rows", "samples", "own"]
 Baseline = Literal["sgd", "itself", "nothing"]
+
+
+@dataclass(frozen=True)
+class KnownSettings:
+    """The settings that mean the same in every algorithm that has them. The defaults are for those that do not.
+
+    Args:
+        optimizer, schedule: the sequential baseline takes these too.
+        accumulate, micro_batches: into how many passes a batch is cut, by gradient accumulation and by a pipeline.
+        linear_scaling: whether the learning rate grows with the number of workers; None if it cannot.
+        param_dtype: the dtype of gathered parameters, if it is not the problem's.
+        balance: how the stages of a pipeline are chosen.
+        partition: how the algorithm itself divides the samples among its clients.
+        sharing, locking: how workers share a model in shared memory.
+    """
+
+    optimizer: Optimizer | None = None
+    schedule: Schedule | None = None
+    accumulate: int = 1
+    micro_batches: int = 1
+    linear_scaling: bool | None = None
+    param_dtype: str | None = None
+    balance: str | None = None
+    partition: Split | None = None
+    sharing: str = "shared"
+    locking: str = "none"
 
 
 @dataclass(frozen=True)
@@ -54,6 +83,9 @@ class Algorithm(EarlierHooks, ABC):
     supports_fake_tensors: ClassVar[bool] = False  # whether steps can be predicted with fake tensors
     is_sgd: ClassVar[bool] = True  # whether one worker alone does what sequential SGD does with the same settings
     max_workers: ClassVar[int | None] = None
+    tracks_state: ClassVar[bool] = False  # whether `worker.state.track` gets all its state; this is not inherited
+    starts_from_zeros: ClassVar[bool] = False  # whether it ignores the initial model, so that `weights.load` is refused
+    instead_on_gpus: ClassVar[str] = ""  # the nearest algorithm, if this one exists only as a native kernel
     takes: ClassVar[Takes] = "batches"
     """How workers get their samples.
 
@@ -67,6 +99,15 @@ class Algorithm(EarlierHooks, ABC):
 
     learning_rate: Positive
     batch_size: Count
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        cls.tracks_state = vars(cls).get("tracks_state", False)  # a subclass may have more state
+
+    @property
+    def known_settings(self) -> KnownSettings:
+        """The settings that the harness understands. Override this if yours have other names or meanings."""
+        return shared_settings(self, KnownSettings)
 
     @abstractmethod
     def train(self, worker: Worker, problem: Problem) -> None:

@@ -2,7 +2,7 @@
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, ClassVar, Literal
@@ -13,7 +13,7 @@ from harness.core.contract.place import Observation
 from harness.core.contract.preflight import Axis
 from harness.core.worker.program import Program
 from harness.errors import UserError, require
-from harness.rules import Component, Count
+from harness.rules import Component, Count, shared_settings
 
 MEMORY_POLICIES = r"first_touch|interleave|bind:(\d+)"  # see hardware/real/cores/placement.py
 PinPolicy = Literal["spread", "fill", "siblings"]  # see `hardware.real.cores.topology.Topology.seats`
@@ -102,6 +102,25 @@ class Execution:
 
 
 @dataclass(frozen=True)
+class KnownSettings:
+    """The settings that mean the same in all hardware that has them. The defaults are for hardware that does not.
+
+    Args:
+        compute: the `Compute` of simulated devices.
+        cores: the number of cores on which simulated workers take turns.
+        simd: the vector instructions to which torch is limited.
+        stragglers, slowdowns, deaths: what goes wrong, by rank.
+    """
+
+    compute: Any = None
+    cores: int | None = None
+    simd: str | None = None
+    stragglers: Mapping[int, Any] = field(default_factory=dict)
+    slowdowns: Mapping[int, Any] = field(default_factory=dict)
+    deaths: Mapping[int, Any] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
 class Hardware(Component, ABC):
     """The machine on which workers run, and the clock that measures them.
 
@@ -125,6 +144,11 @@ class Hardware(Component, ABC):
     @abstractmethod
     def workers_offered(self) -> int:
         """`num_workers`, or the number that None means on this machine."""
+
+    @property
+    def known_settings(self) -> KnownSettings:
+        """The settings that the harness understands. Override this if yours have other names or meanings."""
+        return shared_settings(self, KnownSettings)
 
     @property
     def runs_kernels(self) -> bool:

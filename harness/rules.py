@@ -16,7 +16,7 @@ from dataclasses import dataclass, fields
 from functools import cache
 from math import inf
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
 from harness.errors import require
 
@@ -46,6 +46,9 @@ class Within:
         if self.low < value < self.high:
             return True
         return (value == self.low and self.ends[0] == "[") or (value == self.high and self.ends[1] == "]")
+
+
+_Declared = TypeVar("_Declared")
 
 
 class Why(str):
@@ -90,6 +93,12 @@ def given_settings(component: Any) -> dict[str, Any]:
         elif dataclasses.is_dataclass(value):
             settings[each.name] = given_settings(value)
     return settings
+
+
+def shared_settings(component: Any, declared: type[_Declared]) -> _Declared:
+    """Return a dataclass with a component's settings of the same names, and its defaults for those that it lacks."""
+    names = [each.name for each in fields(cast(Any, declared))]
+    return declared(**{name: getattr(component, name) for name in names if hasattr(component, name)})
 
 
 @cache

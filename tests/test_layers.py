@@ -2,6 +2,7 @@
 
 import ast
 import functools
+import re
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -113,3 +114,10 @@ def test_no_module_imports_itself_through_others():
         named = {name if name in paths else name.rpartition(".")[0] for name in imports(path, for_types=False)}
         graph[module] = named & paths.keys() - {module}
     TopologicalSorter(graph).prepare()  # its CycleError lists the modules
+
+
+def test_the_runner_probes_no_algorithm_and_no_hardware():
+    """What it needs of them is declared in their base classes."""
+    for path in sources("harness/runner"):
+        probes = re.findall(r'(?:get|has)attr\((?:\w+\.)?(?:algorithm|own|hardware), "\w+"', path.read_text())
+        assert not probes, path

@@ -100,7 +100,7 @@ def sequential(setup: Setup) -> Setup:
     if problem.kernel is not None and setup.hardware.runs_kernels and (own.batch_size != 1 or not own.is_sgd):
         best = SGD(problem.learning_rate, batch_size=1, accumulate=1, optimizer=PlainSGD(0.0), schedule=CONSTANT)
     else:
-        optimizer, schedule = getattr(own, "optimizer", PlainSGD(0.0)), getattr(own, "schedule", CONSTANT)
+        optimizer, schedule = own.known_settings.optimizer or PlainSGD(0.0), own.known_settings.schedule or CONSTANT
         best = SGD(own.learning_rate, own.batch_size, accumulate=1, optimizer=optimizer, schedule=schedule)
         if isinstance(own, GradientAlgorithm):
             best = replace(best, max_grad_norm=own.max_grad_norm, autocast=own.autocast)

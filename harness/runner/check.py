@@ -110,7 +110,7 @@ def _check_weights(setup: Setup) -> None:
     rule = f"must be null with problem={setup.choices['problem']}, which has fake tensors"
     require(not setup.problem.is_fake, "weights.load", rule, path)
     rule = f"must be null with algorithm={setup.choices['algorithm']}, which starts from zeros"
-    require(not getattr(setup.algorithm, "starts_from_zeros", False), "weights.load", rule, path)
+    require(not setup.algorithm.starts_from_zeros, "weights.load", rule, path)
     setup.problem.build_model(torch.device("cpu"), setup.settings.seed)
 
 
@@ -172,7 +172,7 @@ def _check_values(setup: Setup) -> None:
 
 
 def _check_gpus(setup: Setup) -> None:
-    instead = getattr(setup.algorithm, "instead_on_gpus", "")
+    instead = setup.algorithm.instead_on_gpus
     if instead and setup.hardware.has_gpus and not setup.hardware.runs_kernels:
         raise UserError(
             f"algorithm={setup.choices['algorithm']} exists only for CPUs, as a native kernel, which "
@@ -233,7 +233,7 @@ def _check_kernel(setup: Setup) -> None:
 
 
 def _instructions(setup: Setup) -> str:
-    level = getattr(setup.hardware, "simd", None)
+    level = setup.hardware.known_settings.simd
     return "" if level is None else f" with hardware.simd={level}"
 
 
@@ -265,7 +265,7 @@ def _check_dealer(setup: Setup) -> None:
     if setup.algorithm.takes == "own" and local:
         algorithm, data = setup.choices["algorithm"], setup.choices["data"]
         instead = "data=partitioned"
-        if isinstance(setup.data, LocalData) and hasattr(setup.algorithm, "partition"):
+        if isinstance(setup.data, LocalData) and setup.algorithm.known_settings.partition is not None:
             instead += f" algorithm/partition={setup.data.rule.option}"
         raise UserError(
             f"algorithm={algorithm} gives samples to its workers itself, so that data={data} cannot: use {instead}"
@@ -291,7 +291,7 @@ def _check_streams(setup: Setup) -> None:
 
 def _check_compute(setup: Setup) -> None:
     """Refuse to charge time by samples if several workers share the work on a sample: each would pay for all of it."""
-    compute = getattr(setup.hardware, "compute", None)
+    compute = setup.hardware.known_settings.compute
     by_sample = compute is not None and compute.batch_s(2) > compute.batch_s(1)
     if by_sample and setup.preflight.batch_of(0, setup.num_workers)[1] < setup.num_workers:
         raise UserError(
@@ -327,14 +327,14 @@ def _notices_of_settings(setup: Setup) -> list[str]:
 
 
 def _notices_of_memory(setup: Setup) -> list[str]:
-    if getattr(getattr(setup.hardware, "compute", None), "memory_bytes", None) is not None:
+    if getattr(setup.hardware.known_settings.compute, "memory_bytes", None) is not None:
         return []
     return ["hardware.compute.memory_bytes=null: predictions are not checked for running out of memory"]
 
 
 def _notices_of_steps(setup: Setup) -> list[str]:
     """Return a warning if Adam has a learning rate for SGD: its steps are that long in every coordinate."""
-    optimizer, rate = getattr(setup.algorithm, "optimizer", None), setup.algorithm.learning_rate
+    optimizer, rate = setup.algorithm.known_settings.optimizer, setup.algorithm.learning_rate
     unused = "learning_rate" in setup.preflight.unused
     if unused or not isinstance(optimizer, Adam) or rate < LONG_FOR_ADAM:
         return []

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from algorithms.hogwild import Hogwild
+from algorithms.local_sgd import LocalSGD
 from harness.errors import UserError
 from harness.runner.baseline import FOUND, sequential
 from harness.runner.setup import Setup, changed
@@ -72,7 +73,9 @@ def _sequentially(setup: Setup, is_faster_alone: bool) -> list[str]:
 
 def _one_worker(setup: Setup) -> list[str]:
     """Return the overrides for one worker, without the faults of other ranks; none if the hardware refuses that."""
-    faults: dict[str, Any] = {name: {} for name in FAULTS if min(getattr(setup.hardware, name, ()), default=0) > 0}
+    faults: dict[str, Any] = {
+        name: {} for name in FAULTS if min(getattr(setup.hardware.known_settings, name), default=0) > 0
+    }
     try:
         replace(setup.hardware, num_workers=1, **faults).check()
     except UserError:
@@ -92,13 +95,13 @@ def _in_parallel(kind: Kind, setup: Setup) -> list[str]:
         return _replicas(setup, algorithm) if kind in ("contention", "waiting") else []
     if sequential(setup).algorithm.batch_size != algorithm.batch_size:  # the baseline is a compiled kernel
         return []
-    if kind == "communication" and path in REPLICATED and not getattr(algorithm, "linear_scaling", False):
+    if kind == "communication" and path in REPLICATED and not algorithm.known_settings.linear_scaling:
         return _switched(setup, "local_sgd")
-    if kind == "communication" and path == "algorithms.local_sgd.LocalSGD":
-        return _with(setup, period=2 * getattr(algorithm, "period", 1))
+    if kind == "communication" and type(algorithm) is LocalSGD:
+        return _with(setup, period=2 * algorithm.period)
     if kind == "communication" and path.startswith(SHARDED):
         return _switched(setup, "all_reduce")
-    if kind == "overhead" and getattr(algorithm, "micro_batches", 1) > setup.num_workers:
+    if kind == "overhead" and algorithm.known_settings.micro_batches > setup.num_workers:
         return _with(setup, micro_batches=setup.num_workers)
     return []
 

@@ -36,7 +36,7 @@ def check_lasting(setup: Setup) -> list[str]:
         f"{problem} has fake tensors, of which a few steps are predicted": setup.problem.is_fake,
         f"{algorithm} trains no model": setup.algorithm.compared_with == "nothing",
         "replay= repeats a run without any": setup.settings.replay is not None,
-        "hardware.deaths lets the other ranks go on without a restart": getattr(setup.hardware, "deaths", None),
+        "hardware.deaths lets the other ranks go on without a restart": setup.hardware.known_settings.deaths,
     }
     for reason in (reason for reason, holds in reasons.items() if holds):
         raise UserError(f"{asked[0]} cannot be set, since {reason}: leave out one of them")
@@ -51,14 +51,14 @@ def check_lasting(setup: Setup) -> list[str]:
 
 def _why_no_checkpoints(setup: Setup) -> str:
     kind = type(setup.algorithm)
-    if not vars(kind).get("tracks_state"):  # not inherited: a subclass may have more state
+    if not kind.tracks_state:
         fix = "call worker.state.track(...) in `train`, and set tracks_state = True in the class (docs/checkpoints.md)"
         return f"{kind.__name__} of algorithm={setup.choices['algorithm']} does not declare its state: {fix}"
     if not setup.tracking.writes_files:
         return "tracking=none keeps no files: use tracking=files"
     if setup.data.order == "permuted" and setup.num_workers > 1:
         return "workers of data.order=permuted wait for each other between epochs: use data.order=index"
-    if getattr(setup.algorithm, "balance", None) == "measured":
+    if setup.algorithm.known_settings.balance == "measured":
         return "algorithm.balance=measured may cut other stages when the run resumes: choose another balance"
     return ""
 

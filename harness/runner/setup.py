@@ -162,7 +162,7 @@ class Setup:
     def presumed(self) -> dict[str, str]:
         """Return the assumptions of a prediction that its numbers do not show, by key of docs/metrics.md."""
         dtype, parts = self.problem.dtype, self.invocation.choices
-        precision = getattr(getattr(self.hardware, "compute", None), "matmul_precision", None)
+        precision = getattr(self.hardware.known_settings.compute, "matmul_precision", None)
         computes_in = precision or self.preflight.compute_dtype or dtype
         found = {"predicted/parameter_dtype": dtype, "predicted/compute_dtype": computes_in}
         optimizer = parts.get("algorithm/optimizer")

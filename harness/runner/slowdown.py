@@ -57,7 +57,7 @@ def causes(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -> lis
     disturbance = Cause(_without(lost), "disturbance", f"other programs took {lost:.0%} of a worker's time")
     if lost >= SWAMPED:
         return [disturbance, *found]
-    if "oversubscribed" in run["run/tags"] or (getattr(setup.hardware, "cores", None) or inf) < setup.num_workers:
+    if "oversubscribed" in run["run/tags"] or (setup.hardware.known_settings.cores or inf) < setup.num_workers:
         return [Cause(setup.num_workers, "oversubscription", "the workers took turns on too few cores"), *found]
     comm, idle = run.get("perf/comm_frac", 0.0), run.get("perf/idle_frac", 0.0)
     found.append(Cause(_without(comm), "communication", f"communication took {comm:.0%} of the workers' time"))
@@ -70,7 +70,7 @@ def _epochs(setup: Setup, run: Summary, baseline: Summary) -> Iterator[Cause]:
         epochs = run.get("stat/epochs_to_target", run["progress/epoch"])
         took = f"{'' if run['target/reached'] else 'more than '}{epochs:.3g} epochs"
         sentence = f"the target needed {took}, against {needed:.3g} for the baseline"
-        if not getattr(setup.algorithm, "linear_scaling", True):
+        if setup.algorithm.known_settings.linear_scaling is False:
             sentence += " (algorithm.linear_scaling=true helps if the model tolerates a larger learning rate)"
         yield Cause(epochs / needed, "epochs", sentence)
 
@@ -88,10 +88,10 @@ def _work(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -> Iter
 
 def _why_longer(setup: Setup) -> str:
     algorithm = setup.algorithm
-    if getattr(setup.hardware, "stragglers", None) or getattr(setup.hardware, "slowdowns", None):
+    if setup.hardware.known_settings.stragglers or setup.hardware.known_settings.slowdowns:
         return ", with stragglers among the workers"
-    if algorithm.needs_shared_memory and getattr(algorithm, "sharing", "shared") != "replica_per_worker":
-        locks = getattr(algorithm, "locking", "none") not in ("none", "atomic")
+    if algorithm.needs_shared_memory and algorithm.known_settings.sharing != "replica_per_worker":
+        locks = algorithm.known_settings.locking not in ("none", "atomic")
         return ", because workers write to the same cache lines" + " and compete for locks" * locks
     return ", summed over the workers that split the model" * algorithm.splits_model
 

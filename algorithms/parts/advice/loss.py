@@ -16,7 +16,7 @@ def steadier(algorithm: Algorithm) -> list[str]:
 
 def smallest_batch(algorithm: Algorithm) -> int:
     """Return the smallest `batch_size` that the other settings allow: a sample for each micro-batch."""
-    return algorithm.least_batch if overrides(algorithm, "least_batch") else getattr(algorithm, "micro_batches", 1)
+    return algorithm.least_batch if overrides(algorithm, "least_batch") else algorithm.known_settings.micro_batches
 
 
 @singledispatch

@@ -12,6 +12,7 @@ from algorithms.fsdp import FSDP
 from algorithms.model_parallel import ModelParallel
 from algorithms.parallel_3d import Parallel3D
 from algorithms.parts.advice.loss import smallest_batch
+from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.pipeline.micro_batch_counts import fewer_held
 from algorithms.parts.pipeline.schedules import GPipe
 from algorithms.parts.pipeline.stages import most_stages
@@ -40,10 +41,10 @@ def savings_of(algorithm: EarlierHooks, problem: Problem, num_workers: int, use:
         saved_bytes = (1 - fits / size) * use.passing_bytes
         found.append(Saving(f"algorithm.batch_size={fits}", saved_bytes, saved_bytes))
     if "bfloat16" in problem.dtypes and problem.dtype != "bfloat16":
-        activations_too = getattr(algorithm, "param_dtype", None) in (None, problem.dtype)
+        activations_too = algorithm.known_settings.param_dtype in (None, problem.dtype)
         times = 4.0 if problem.dtype == "float64" else 2.0
         found.append(use.kept_less("problem.dtype=bfloat16", times, passing_too=activations_too))
-    if not getattr(getattr(algorithm, "optimizer", None), "is_stateless", True):
+    if isinstance(optimizer := algorithm.known_settings.optimizer, Optimizer) and not optimizer.is_stateless:
         found.append(Saving("algorithm/optimizer=sgd", use.state_bytes, use.state_bytes))
     if not algorithm.splits_model and num_workers > 1:
         # FSDP shards gradients too, which `kept_bytes` does not include

@@ -43,7 +43,6 @@ class SharedModelAlgorithm(Algorithm):
     synchronous: ClassVar[bool] = False
     needs_shared_memory: ClassVar[bool] = True
     takes: ClassVar[Takes] = "samples"
-    instead_on_gpus: ClassVar[str] = ""  # the nearest algorithm, if this one exists only as a native kernel
     why_full: ClassVar[str] = ""  # why the model must not be rounded; empty if it may be
     why_summed: ClassVar[str] = ""  # why replicas must not be averaged; empty if they may be
 

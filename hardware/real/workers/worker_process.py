@@ -120,7 +120,7 @@ def moved(program: Program, device: torch.device) -> Program:
 def _pass_size(program: Program) -> int:
     """Return the samples of a micro-batch, or of a batch without gradient accumulation."""
     algorithm = program.algorithm
-    passes = getattr(algorithm, "accumulate", 1) * getattr(algorithm, "micro_batches", 1)
+    passes = algorithm.known_settings.accumulate * algorithm.known_settings.micro_batches
     return max(1, -(-min(algorithm.batch_size, program.problem.num_samples) // passes))
 
 

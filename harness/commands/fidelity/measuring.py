@@ -17,6 +17,7 @@ from rich.console import Console
 from harness.calibration import everything
 from harness.commands.fidelity.errors import Result
 from harness.commands.fidelity.suites import Case, Suite
+from harness.records import stored_calibration
 from harness.records.accuracy import TWIN
 from harness.records.metrics import Summary
 from harness.runner.check import check
