@@ -11,8 +11,8 @@ from typing import Any
 
 import plotly.graph_objects as go
 
-from harness.compare import export
-from harness.compare.report import page
+from harness.compare.reports import export
+from harness.compare.reports.report import page
 from harness.errors import UserError
 
 BEGIN, END = "<metadata>", "</metadata>"

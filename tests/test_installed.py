@@ -6,6 +6,7 @@ import site
 import subprocess
 import sys
 import venv
+import zipfile
 from types import SimpleNamespace
 
 import pytest
@@ -44,7 +45,44 @@ def twinclock(request, tmp_path_factory):
         command = [environment / "bin/twinclock", *arguments]
         return subprocess.run(command, cwd=cwd, env=clean | extra, capture_output=True, text=True, check=False)
 
-    return SimpleNamespace(run=run, packages=packages)
+    return SimpleNamespace(run=run, packages=packages, wheel=next(folder.glob("*.whl")), bin=environment / "bin")
+
+
+def test_the_top_level_of_the_wheel_has_only_our_own_names(twinclock):
+    with zipfile.ZipFile(twinclock.wheel) as wheel:
+        names = wheel.namelist()
+    assert {name for name in names if "twinclock" not in name.partition("/")[0]} == {
+        "hydra_plugins/twinclock_sweeper.py"
+    }
+    assert "twinclock_source/hardware/launcher/simulated/cuda/native/call.h" in names
+
+
+def test_the_start_of_python_imports_nothing_for_twinclock_and_old_imports_work(twinclock, tmp_path):
+    def imported(code):
+        command = [twinclock.bin / "python", "-I", "-c", f"import sys; {code}; print(*sys.modules)"]
+        return set(subprocess.check_output(command, cwd=tmp_path, text=True).split())
+
+    assert not {name for name in imported("pass") if name.startswith(("twinclock", "importlib", "pathlib"))}
+    assert "harness.settings.folders" in imported("import harness.folders, conf, experiments.sweeping")
+
+
+def test_the_owners_command_runs_beside_a_users_folders(twinclock, tmp_path):
+    for name in ("algorithms/__init__", "algorithms/base", "algorithms/hogwild", "experiments/first", "run"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / f"{name}.py").write_text("raise SystemExit('a module of the user')")
+    small = ["budget.epochs=0.1", "baseline=none", "tracking=files"]
+    done = twinclock.run("run", "--config-dir", ".", "algorithm=hogwild", "hardware=numa2", *small, cwd=tmp_path)
+    assert done.returncode == 0 and "real-hogwild-numa2" in done.stdout, done.stderr
+
+
+def test_it_works_from_a_folder_whose_pth_file_is_not_read(twinclock, tmp_path):
+    subprocess.run([*PIP, "install", "--no-deps", "--target", tmp_path / "target", twinclock.wheel], check=True)
+    settings = ["algorithm=ddp", "hardware=cpu", "hardware.num_workers=2", *SMALL]
+    code = f"import twinclock; twinclock.run(*{settings}); import harness; print(harness.__file__)"
+    path = os.pathsep.join([str(tmp_path / "target"), *site.getsitepackages()])
+    venv.create(tmp_path / "bare")
+    command, environment = [tmp_path / "bare/bin/python", "-c", code], os.environ | {"PYTHONPATH": path}
+    assert f"{tmp_path}/target/" in subprocess.check_output(command, cwd=tmp_path, env=environment, text=True)
 
 
 def test_the_installed_command_works_next_to_modules_of_the_same_names(twinclock, tmp_path):

@@ -1,13 +1,14 @@
 """The names and YAML files of earlier versions still work. If one is missing, add a row to harness/moved.py.
 
 `old_versions/names.txt` lists each module with its public names. `conf_*.json` hold the YAML files that each version
-added or changed.
+added or changed. `interrupted_run` has a checkpoint.
 """
 
 import gzip
 import json
 import pickle
 import runpy
+import shutil
 import subprocess
 import sys
 from functools import reduce
@@ -24,6 +25,7 @@ from hydra import compose, initialize_config_dir
 from harness.errors import UserError
 from harness.moved import MOVED
 from harness.old_names import OldNameFinder, Table
+from harness.runner.setup import run_info
 from harness.settings.build import build
 
 OLD = Path(__file__).with_name("old_versions")
@@ -177,6 +179,18 @@ def test_copied_yaml_files_build(version, tmp_path):
             except Exception as error:
                 failures[name] = str(error)
     assert not failures, "\n".join(map(str, failures.items()))
+
+
+def test_a_run_with_old_targets_resumes_and_pairs_with_new_runs(tmp_path):
+    """Commit b369b6d2 wrote the run, and ended at this loss without the fault."""
+    run = shutil.copytree(OLD / "interrupted_run", tmp_path / "run")
+    manifest = json.loads((run / "manifest.json").read_text())
+    assert run_info(composed.unchecked(*manifest["arguments"]), {}, None).pair_id == manifest["pair_id"]
+    done = command(f"resume={run}", "faults.times_s=[]", cwd=tmp_path)
+    assert done.returncode == 0 and "resuming from epoch 0.401" in done.stdout, done.stderr
+    assert "_target_" not in done.stdout
+    loss = json.loads((run / "summary.json").read_text())["train/loss"]
+    assert loss == pytest.approx(2.1817299869411033, rel=1e-9)  # float64, which other processors round differently
 
 
 GROUPS = ("algorithm/", "hardware/", "problem/", "data/", "tracking/")

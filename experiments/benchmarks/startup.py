@@ -2,6 +2,7 @@
 
     python -m experiments.benchmarks.startup
 
+`python_start_delay_s` is what the installation's `twinclock.pth` adds to every start of Python.
 The first complete run is a warm-up: it fills the caches of compiled kernels and of the baseline.
 """
 
@@ -9,6 +10,7 @@ import json
 import statistics
 import subprocess
 import sys
+import sysconfig
 import tempfile
 import time
 from pathlib import Path
@@ -22,6 +24,14 @@ def seconds(arguments: list[str]) -> float:
     begin_s = time.perf_counter()
     subprocess.run([sys.executable, "run.py", *arguments], cwd=ROOT, check=True, capture_output=True)
     return time.perf_counter() - begin_s
+
+
+def start_delay_s() -> float:
+    """Return the host seconds that a new Python takes to execute `twinclock.pth`, as its module `site` does."""
+    line = Path(sysconfig.get_path("purelib"), "twinclock.pth").read_text()
+    timed = f"import site, time; begin = time.perf_counter(); exec({line!r}); print(time.perf_counter() - begin)"
+    path = f"import sys; sys.path.append({sysconfig.get_path('purelib')!r})"
+    return float(subprocess.check_output([sys.executable, "-ISc", f"{path}; {timed}"]))
 
 
 def main() -> None:
@@ -39,7 +49,9 @@ def main() -> None:
                 elapsed_s = seconds(arguments)
                 if repeat > 0:
                     times[name].append(elapsed_s)
-    print(json.dumps({"benchmark": "startup", **{name: round(statistics.median(t), 3) for name, t in times.items()}}))
+    found = {name: round(statistics.median(each), 3) for name, each in times.items()}
+    found["python_start_delay_s"] = round(statistics.median(start_delay_s() for _ in range(5 * REPEATS)), 5)
+    print(json.dumps({"benchmark": "startup", **found}))
 
 
 if __name__ == "__main__":

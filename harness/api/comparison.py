@@ -73,7 +73,7 @@ class Comparison:
 
     def to_html(self) -> str:
         """Return the report of `twinclock compare --html`, one page that works offline."""
-        from harness.compare.report import html  # noqa: PLC0415 - imports Plotly
+        from harness.compare.reports.report import html  # noqa: PLC0415 - imports Plotly
 
         return html(self._runs, self._skipped, self._metrics)
 

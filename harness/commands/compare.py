@@ -32,14 +32,14 @@ def write_timeline(runs: Sequence[Run], path: Path) -> None:
 
 def write_figures(runs: Sequence[Run], folder: Path, metrics: Sequence[str]) -> None:
     """Write every figure as PDF, SVG and PNG into a folder."""
-    from harness.compare import export  # noqa: PLC0415 - imports Plotly, which the table must not wait for
+    from harness.compare.reports import export  # noqa: PLC0415 - imports Plotly, which the table must not wait for
 
     export.write_figures(runs, folder, metrics)
 
 
 def write_html(runs: Sequence[Run], path: Path, metrics: Sequence[str], skipped: Sequence[Skipped]) -> None:
     """Write the tables and figures as one file that works offline."""
-    from harness.compare.report import html  # noqa: PLC0415 - imports Plotly, which the table must not wait for
+    from harness.compare.reports.report import html  # noqa: PLC0415 - imports Plotly, which the table must not wait for
 
     path.write_text(html(runs, skipped, metrics), encoding="utf-8")
 
@@ -121,7 +121,7 @@ def compare(arguments: Namespace) -> int:
             if option != "timeline":  # which says more
                 print(f"wrote {path}")
     if runs and arguments.wandb:
-        from harness.compare.upload import upload  # noqa: PLC0415 - imports Plotly and wandb, as above
+        from harness.compare.reports.upload import upload  # noqa: PLC0415 - imports Plotly and wandb, as above
 
         print(f"W&B: {upload(runs)}")
     return 0 if runs else 1

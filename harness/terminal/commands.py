@@ -3,8 +3,9 @@
 import sys
 from pathlib import Path
 
-from twinclock_imports import ROOT
+import twinclock_imports
 
+ROOT = Path(twinclock_imports.ROOT)
 IS_TWINCLOCK = Path(sys.argv[0]).name == "twinclock"  # read now: running a command replaces sys.argv[0]
 _MODULES = {"launch": "harness.scripts", "lecture": "experiments.lectures"}  # others are harness.<word>
 

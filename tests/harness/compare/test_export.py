@@ -7,9 +7,9 @@ from xml.etree import ElementTree
 import pytest
 from studies import write_study
 
-from harness.compare.export import save, write_figures
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.style import Axis
+from harness.compare.reports.export import save, write_figures
 from harness.compare.runs import read_runs
 from harness.errors import UserError
 
@@ -42,7 +42,7 @@ def test_what_is_missing_is_said_with_the_command_that_installs_it(monkeypatch, 
 
 def test_every_figure_has_a_file_of_its_own(monkeypatch, tmp_path):
     asked = {}
-    monkeypatch.setattr("harness.compare.export.save", asked.update)
+    monkeypatch.setattr("harness.compare.reports.export.save", asked.update)
     runs, _ = read_runs([write_study(tmp_path / "runs", ("all_reduce",), seeds=(0,), rows=3)])
     write_figures(runs, tmp_path / "new" / "figures")
     assert len(asked) > 20 and {path.suffix for path in asked} == {".pdf", ".svg", ".png"}

@@ -10,7 +10,7 @@ from run_folders import write_run
 from studies import write_planted, write_study
 
 from harness.compare.ranking import tables
-from harness.compare.report import html
+from harness.compare.reports.report import html
 from harness.compare.runs import read_runs
 from harness.compare.table import parts
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from run_folders import write_run
 
+from harness.compare.reports.upload import upload
 from harness.compare.runs import read_runs
-from harness.compare.upload import upload
 
 TIMES = {"real": (1.0, 1.1, 1.2), "simulated": (0.9, 1.0, 1.1)}
 
