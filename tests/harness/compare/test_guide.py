@@ -28,9 +28,7 @@ def test_comparisons_run_in_the_order_in_which_they_stand(tmp_path, monkeypatch,
     for name in ("before", "after"):
         shutil.copytree(tmp_path / "runs/sweeps/one", tmp_path / name)
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(
-        "harness.compare.reports.export.save", lambda figures: None
-    )  # test_export.py starts the browser
+    monkeypatch.setattr("harness.compare.reports.export.save", lambda figures: None)  # that starts a browser
     for line in COMPARISONS:
         assert compare(parser().parse_args(shlex.split(line))) == 0, line
     assert len(COMPARISONS) >= 5
