@@ -15,7 +15,7 @@ sum is 1.5 times the 2 n (P - 1) / P of an all-reduce, or as much if layers are 
 reduce-scatter as an all-reduce, so that it is twice as much, or 1.5 times.
 
 Torch pads shards: a worker keeps and sends r / S rows, rounded up, of a tensor with r rows, and the last workers may
-keep fewer rows or none. A single worker sends nothing. `sharding/blocks.py` chooses the blocks of a model.
+keep fewer rows or none. A single worker sends nothing. `parts/fsdp/blocks.py` chooses the blocks of a model.
 `fsdp_plain` is the same without torch's FSDP.
 """
 
@@ -70,7 +70,7 @@ class FSDP(GradientAlgorithm):
             replicated across groups. 0 for all workers.
         prefetch: the number of layers that are gathered ahead of the one that computes. 0 for torch's own choice: one
             in the backward pass, and in the forward pass as far as the host is ahead of its device.
-        checkpointing: whether to use activation checkpointing, or a kind of `sharding/selective.py`.
+        checkpointing: whether to use activation checkpointing, or a kind of `parts/fsdp/selective.py`.
         param_dtype: the dtype of all-gathered parameters and of computation; None for the problem's.
         reduce_dtype: the dtype in which gradients are reduced; None for `param_dtype`.
         optimizer: updates the parameters that a worker holds.

@@ -2,10 +2,10 @@
 
 Each axis of the mesh is a way to divide the work among the workers along it:
 
-    tensor     they split each layer (`splitting/layers.py`)
-    pipeline   they hold successive stages (`pipelining/micro_batches.py`)
+    tensor     they split each layer (`parts/tensor_parallel/layers.py`)
+    pipeline   they hold successive stages (`parts/pipeline/micro_batches.py`)
     data       they train on batches of their own, and average their gradients: by one all-reduce after the backward
-               passes of a batch, by a distributed optimizer (`sharding/master_parameters.py`), or with `shard_data` by
+               passes of a batch, by a distributed optimizer (`master_parameters.py`), or with `shard_data` by
                torch's FSDP2 (Zhao et al., VLDB 2023)
 """
 
@@ -73,14 +73,14 @@ class Parallel3D(GradientAlgorithm):
             wherever the model allows it.
         shard_data: whether the model is sharded along the data axis (FSDP2), and not replicated.
         checkpointing: whether to use activation checkpointing, which repeats collectives too, or a kind of
-            `sharding/selective.py`.
+            `parts/fsdp/selective.py`.
         micro_batches: the number of micro-batches of a batch.
         balance: the cost of layers by which stages are balanced.
         pipeline_schedule: the order of forward and backward passes.
         optimizer: updates the parameters that a worker holds.
         schedule: the learning rate schedule.
         shard_frozen: whether frozen parameters are sharded too, and so gathered in every pass.
-        tensor_overlap: which collectives of tensor parallelism overlap matmuls; see `splitting/overlap.py`.
+        tensor_overlap: which collectives of tensor parallelism overlap matmuls; see `parts/tensor_parallel/overlap.py`.
         distributed_optimizer: whether the optimizer state is sharded along the data axis (ZeRO-1).
         master_weights: whether the optimizer updates a float32 copy of 16-bit weights.
         float32_gradients: whether the gradients of 16-bit weights are accumulated and reduced in float32.

@@ -20,7 +20,7 @@ class Layer:
     Args:
         gradient: the shard's gradient.
         owned: a module with the parameters in the shard, if those are not all of `module`.
-        marks_unused: whether the gradients of unused parameters are marked (`common/unused.py`).
+        marks_unused: whether the gradients of unused parameters are marked (`step/unused.py`).
 
     Attributes:
         unused: the names in `owned` of the parameters that were marked in the last backward pass.

@@ -176,7 +176,7 @@ class Roofline(Compute):
         host_bytes_per_s: memory bandwidth of all workers of a host together; None if each has its own.
         kernels: how the rates of a GPU's kernels depend on their shapes; None if they do not. Matmuls and attention
             need `gpu` for it.
-        fused: whether a GPU runs successive elementwise operators and reductions as one kernel (`pricing/fusion.py`).
+        fused: whether a GPU runs successive elementwise operators and reductions as one kernel (`gpu/fusion.py`).
         link_ramp_s: the seconds that a large collective loses until the links in a host run at their rate.
     """
 
