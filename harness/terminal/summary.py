@@ -1,11 +1,11 @@
 """Prints the summary of a run on the console."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from rich.console import Console
-from rich.markup import escape
+from rich.text import Text
 
 from harness.terminal.goodput import goodput
 
@@ -53,12 +53,17 @@ def show(console: Console, title: str, summary: dict[str, Any], files: str, trac
         ("files", files),
         ("W&B", tracking),
     ]
-    console.print(f"\n[bold]{escape(title)}[/bold]", highlight=False, soft_wrap=True)
-    for name, text in lines:
-        if text:
-            console.print(f"  [bold]{name:<10}[/bold]  {escape(text)}", highlight=False, soft_wrap=True)
+    show_lines(console, title, lines)
     if table := primitives(summary):
         console.print("\n".join(table), highlight=False, markup=False, soft_wrap=True)
+
+
+def show_lines(console: Console, title: str, lines: Iterable[tuple[str, str]]) -> None:
+    """Print a title, and below it each pair of a label and a text, unless the text is empty."""
+    console.print(Text(f"\n{title}", style="bold"), soft_wrap=True)
+    for label, text in lines:
+        if text:
+            console.print(Text.assemble("  ", (f"{label:<10}", "bold"), "  ", text), soft_wrap=True)
 
 
 def primitives(summary: dict[str, Any]) -> list[str]:
@@ -135,16 +140,21 @@ def _metrics(summary: dict[str, Any]) -> str:
 def _hardware(summary: dict[str, Any]) -> str:
     if "perf/time_per_epoch_s" not in summary:
         return ""
-    rest = "waiting for the host to issue work" if summary.get("time/clock") == "virtual" else "other"
-    parts = [
-        f"{100 * summary[f'perf/{part}_frac']:.0f}% {name}"
-        for part, name in (("compute", "compute"), ("comm", "communication"), ("idle", "idle"), ("other", rest))
-        if summary.get(f"perf/{part}_frac", 0) >= 0.005
-    ]
-    if summary.get("perf/overlap_frac", 0) >= 0.005:
-        parts.append(f"{100 * summary['perf/overlap_frac']:.0f}% of communication hidden behind computing")
     rate = f"{written(summary['perf/samples_per_s'])} samples/s"
-    return f"{seconds(summary['perf/time_per_epoch_s'], summary)} an epoch, {rate}: {', '.join(parts)}"
+    return f"{seconds(summary['perf/time_per_epoch_s'], summary)} an epoch, {rate}: {time_fractions(summary)}"
+
+
+def time_fractions(summary: dict[str, Any]) -> str:
+    """Return how the workers spent their time, without fractions that round to 0%.
+
+    >>> time_fractions({"perf/compute_frac": 0.87, "perf/comm_frac": 0.128, "perf/idle_frac": 0.002})
+    '87% compute, 13% communication'
+    """
+    rest = "waiting for the host to issue work" if summary.get("time/clock") == "virtual" else "other"
+    names = {"compute": "compute", "comm": "communication", "idle": "idle", "other": rest}
+    names["overlap"] = "of communication hidden behind computing"
+    fractions = {name: summary.get(f"perf/{key}_frac", 0.0) for key, name in names.items()}
+    return ", ".join(f"{fraction:.0%} {name}" for name, fraction in fractions.items() if fraction >= 0.005)
 
 
 def _deaths(summary: dict[str, Any]) -> str:

@@ -9,7 +9,7 @@ from rich.text import Text
 from harness.commands.launch.metrics import STEP
 from harness.compare.table import BYTES
 from harness.records.metrics import Summary
-from harness.terminal.summary import is_disturbed, seconds, written
+from harness.terminal.summary import is_disturbed, seconds, show_lines, time_fractions, written
 
 SCALINGS = {
     "weak": "each rank adds a batch to a step (--scaling weak)",
@@ -28,7 +28,7 @@ def show(console: Console, summary: Summary, timeline: str, files: str, tracking
     """
     lines = [
         ("steps", _steps(summary)),
-        ("time", _shares(summary)),
+        ("time", time_fractions(summary)),
         ("sent", _sent(summary)),
         ("memory", _memory(summary)),
         ("losses", ", ".join(f"{key} {summary[key]:.4g}" for key in ("train/loss", "eval/loss") if key in summary)),
@@ -50,10 +50,7 @@ def show(console: Console, summary: Summary, timeline: str, files: str, tracking
         ("files", files),
         ("W&B", tracking),
     ]
-    console.print(Text(f"\n{summary['run/name']}", style="bold"), soft_wrap=True)
-    for name, text in lines:
-        if text:
-            console.print(Text.assemble("  ", (f"{name:<10}", "bold"), "  ", text), soft_wrap=True)
+    show_lines(console, summary["run/name"], lines)
 
 
 def show_curve(console: Console, runs: Sequence[tuple[str, Summary]]) -> None:
@@ -81,14 +78,6 @@ def _steps(summary: Summary) -> str:
     if STEP not in summary:
         return f"{count or 'no'} optimizer step{'s' * (count != 1)} in {whole}"
     return f"{seconds(summary[STEP], summary)} a step (median, without the first); {count:,} steps in {whole}"
-
-
-def _shares(summary: Summary) -> str:
-    rest = "waiting for the host to issue work" if summary["time/clock"] == "virtual" else "other"
-    names = {"compute": "compute", "comm": "communication", "idle": "idle", "other": rest}
-    names["overlap"] = "of communication hidden behind computing"
-    shares = {name: summary.get(f"perf/{key}_frac", 0.0) for key, name in names.items()}
-    return ", ".join(f"{share:.0%} {name}" for name, share in shares.items() if share >= 0.005)
 
 
 def _sent(summary: Summary) -> str:
