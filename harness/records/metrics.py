@@ -67,7 +67,7 @@ def next_row(
         "progress/update": observation.updates,
         "time/run_s": observation.time_s,
         "time/wall_s": observation.host_s - start_host_s,
-        **_finite(values),
+        **finite(values),
     }
     return row | (_interval_rates(before, row) if before else {})
 
@@ -77,7 +77,7 @@ def first_divergence(
 ) -> Observation | None:
     """Return the first observation with a value that is not finite, or None."""
     for observation, values in zip(observations, evaluations, strict=True):
-        if len(_finite(values)) < len(values):
+        if len(finite(values)) < len(values):
             return observation
     return None
 
@@ -96,16 +96,19 @@ def summarise(
     run_s = execution.run_s or rows[-1]["time/run_s"]
     last = {key: value for key, value in rows[-1].items() if key != "time/left_s"}
     return {
-        **_finite(execution.metrics),
+        **finite(execution.metrics),
         **last,
         "time/run_s": run_s,
         "run/num_workers": num_workers,
         **rates(last["progress/sample"], last["progress/update"], run_s, num_samples),
-        **_fractions(execution.workers, run_s),
-        **_traffic(execution.workers, last["progress/update"]),
-        **_memory(execution.workers),
+        **worker_metrics(execution.workers, run_s, last["progress/update"]),
         **to_target(rows, target_loss),
     }
+
+
+def worker_metrics(workers: Sequence[WorkerReport], run_s: float, updates: int) -> Summary:
+    """Return the fractions of time, the traffic and the peak memory from reports that cover `run_s` and `updates`."""
+    return _fractions(workers, run_s) | _traffic(workers, updates) | _memory(workers)
 
 
 def to_target(rows: Sequence[Row], target_loss: float | None) -> Summary:
@@ -152,9 +155,7 @@ def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None =
     Raises:
         UserError: if the runs had different targets (see `retarget`).
     """
-    found: Summary = {f"speedup/baseline_{key}": baseline[f"run/{key}"] for key in ("id", "name", "kind")}
-    if "perf/disturbed_frac" in baseline:
-        found["speedup/baseline_disturbed_frac"] = baseline["perf/disturbed_frac"]
+    found = baseline_entries(baseline)
     over, ratio = _throughput(summary, baseline)
     if ratio is not None:
         found |= {
@@ -172,6 +173,14 @@ def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None =
         over, ratio = _throughput(summary, self_baseline)
         if ratio is not None:
             found |= {"speedup/self": ratio, "speedup/self_over": over}
+    return found
+
+
+def baseline_entries(baseline: Summary) -> Summary:
+    """Return the entries of a summary that name its baseline, and tell how much other programs disturbed that run."""
+    found: Summary = {f"speedup/baseline_{key}": baseline[f"run/{key}"] for key in ("id", "name", "kind")}
+    if "perf/disturbed_frac" in baseline:
+        found["speedup/baseline_disturbed_frac"] = baseline["perf/disturbed_frac"]
     return found
 
 
@@ -203,7 +212,8 @@ def _throughput(summary: Summary, baseline: Summary) -> tuple[str, float | None]
     return "", None
 
 
-def _finite(values: Mapping[str, Any]) -> Row:
+def finite(values: Mapping[str, Any]) -> Row:
+    """Return the values without those that are nan or infinite."""
     return {key: value for key, value in values.items() if not isinstance(value, Real) or math.isfinite(value)}
 
 

@@ -8,7 +8,7 @@ from statistics import fmean, median
 
 from hardware.launcher.common.attempt import Attempt, Logged, measured
 from hardware.launcher.common.options import Options
-from harness.records.metrics import Row, Summary, summarise
+from harness.records.metrics import Row, Summary, baseline_entries, finite, worker_metrics
 
 STEP = "perf/step_s"
 LOSSES = {  # our key -> the keys under which scripts log it; the first that a script uses counts
@@ -40,7 +40,7 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
                 rows.append({"progress/update": before + step, "time/run_s": attempt.start_s + end_s})
                 rows[-1] |= {STEP: end_s - begin_s} if step > 1 else {}
             for logged in logs[step]:
-                values = dict(_renamed(logged.values, losses))
+                values = dict(_renamed(finite(logged.values), losses))
                 if values.keys() & rows[-1].keys():
                     time_s = max(rows[-1]["time/run_s"], attempt.start_s + logged.time_s)
                     rows.append({"progress/update": before + step, "time/run_s": time_s})
@@ -49,17 +49,16 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
 
 
 def _renamed(values: Mapping[str, float], losses: Mapping[str, str]) -> Iterator[tuple[str, float]]:
-    finite = {key: value for key, value in values.items() if math.isfinite(value)}
-    yield from ((f"script/{key}", value) for key, value in finite.items())
-    yield from ((ours, finite[theirs]) for ours, theirs in losses.items() if theirs in finite)
+    yield from ((f"script/{key}", value) for key, value in values.items())
+    yield from ((ours, values[theirs]) for ours, theirs in losses.items() if theirs in values)
 
 
 def summary(attempts: Sequence[Attempt], rows: Sequence[Row], options: Options, num_ranks: int) -> Summary:
     """Return the whole run in one row. Fractions of time, bytes of a step and memory are those of the last attempt."""
     last = attempts[-1]
     begin_s, end_s = measured(last.steps_s, last.end_s)
-    span = {"progress/sample": 0, "progress/update": max(0, len(last.steps_s) - 1), "time/run_s": end_s - begin_s}
-    found = {key: value for key, value in summarise(last, [span], 1, num_ranks, None).items() if key not in span}
+    found = finite(last.metrics) | {"run/num_workers": num_ranks}
+    found |= worker_metrics(last.workers, last.run_s or end_s - begin_s, updates=len(last.steps_s[1:]))
     found |= {key: value for row in rows for key, value in row.items()}
     found["time/run_s"] = last.start_s + last.end_s
     found["comm/bytes_total"] = sum(attempt.metrics.get("comm/bytes_total", 0) for attempt in attempts)
@@ -102,11 +101,7 @@ def speedup(summary: Summary, baseline: Summary, scaling: str) -> Summary:
         return {}
     more = summary["run/num_workers"] / baseline["run/num_workers"]
     ratio = baseline[STEP] / summary[STEP] * (more if scaling == "weak" else 1)
-    found: Summary = {
-        f"speedup/baseline_{key}": baseline[f"run/{key}"] for key in ("id", "name", "kind", "num_workers")
-    }
-    if "perf/disturbed_frac" in baseline:
-        found["speedup/baseline_disturbed_frac"] = baseline["perf/disturbed_frac"]
+    found = baseline_entries(baseline) | {"speedup/baseline_num_workers": baseline["run/num_workers"]}
     own_s, baseline_s = (each.get("perf/compute_frac", 0.0) * each[STEP] for each in (summary, baseline))
     if scaling == "weak" and more > 1 and 0 < own_s < STRONG * baseline_s:
         found["speedup/advice"] = (
