@@ -261,6 +261,7 @@ MOVED = {
     "harness.command_line.commands": "harness.terminal.commands",
     "harness.command_line.dashboard": "harness.commands.dashboard",
     "harness.command_line.exit_status": "harness.terminal.console",
+    "harness.commands.launch.launch:TIMELINE": "hardware.timeline:FILE",
     "harness.commands.run.hydra_main:CONF": "harness.settings.folders:CONF",
     "harness.commands.run.hydra_main:HYDRA_FUNCTIONS": "harness.settings.composing:HYDRA_FUNCTIONS",
     "harness.commands.run.hydra_main:composed": "harness.settings.composing:composed",

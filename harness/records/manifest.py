@@ -49,6 +49,11 @@ class RunInfo:
     config: dict[str, Any]
     varied: Mapping[str, Any] = field(default_factory=dict)
 
+    def stamp(self, tags: Sequence[str]) -> dict[str, Any]:
+        """Return the entries of a summary that identify the run, with `tags` as `run/tags`."""
+        named = {"run/id": self.id, "run/name": self.name, "run/kind": self.kind}
+        return named | {"run/tags": list(tags), "time/clock": self.clock_kind}
+
 
 def new_run_id() -> str:
     """Return ten random hexadecimal digits from the operating system: seeds repeat, run ids must not.

@@ -83,7 +83,7 @@ class Record:
             self._path(name).unlink(missing_ok=True)
 
     def amend(self, changes: dict[str, Any]) -> None:
-        """Add to the manifest what became known later (`facts`, `tags`)."""
+        """Add to the manifest what became known later (`facts`, `tags`, `notices`)."""
         self._write("manifest.json", self.manifest() | changes)
 
     def append(self, row: Row) -> None:

@@ -14,6 +14,7 @@ from harness.records import accuracy
 from harness.records.index import RunIndex
 from harness.records.manifest import RunInfo, manifest
 from harness.records.metrics import Summary
+from harness.records.outcome import Outcome
 from harness.records.record import Record
 from harness.runner.baseline import Origin, confirmed, find_references
 from harness.runner.check import check
@@ -22,7 +23,7 @@ from harness.runner.resuming import alone_in, how_to_resume, resumed
 from harness.runner.run_folder import leave_nothing
 from harness.runner.setup import Setup, compose, run_info
 from harness.runner.slowdown import explained
-from harness.runner.trial import Outcome, execute, failed
+from harness.runner.trial import execute, failed
 from harness.settings.folders import shown
 from harness.settings.invocation import Invocation
 from harness.settings.outside_hydra import as_hydra_run
@@ -78,7 +79,7 @@ def _run(config: DictConfig, invocation: Invocation, screen: Console | None, res
         outcome = recorded(setup, info, notices, directory, Progress(console, screen=screen), curves, resumes)
         try:
             curves.track(outcome.rows)
-            tracker.finish(outcome.summary, exit_code=int(outcome.failure is not None), tags=outcome.tags)
+            outcome.report(tracker)
         except KeyboardInterrupt as interrupt:
             raise KeyboardInterrupt(_interrupted(outcome, _when(outcome) or LATE, place)) from interrupt
     way_on = how_to_resume(setup, directory) if outcome.status in ("failed", "interrupted") else ""

@@ -1,21 +1,18 @@
 """Executes one setup and sums it up. It knows nothing of baselines or W&B."""
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from algorithms.parts.advice.loss import steadier
 from hardware.base import Execution
 from harness.core.checkpoints.folder import CheckpointFolder
-from harness.core.contract.interleaving import FILE, Interleaving, write
 from harness.core.contract.place import Observation
-from harness.errors import Diverged, UserError, WorkerFailed
+from harness.errors import Diverged, WorkerFailed
 from harness.kernels.compiling import announced
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary, rates, retarget, summarise
-from harness.records.record import Record, Status
+from harness.records.outcome import Outcome
 from harness.runner.advice import advised
 from harness.runner.attempts import Attempts
 from harness.runner.curves import Curves
@@ -30,64 +27,9 @@ from harness.terminal.progress import Progress
 __all__ = ["Outcome", "averaged", "evaluate", "execute", "failed", "missing"]
 
 
-@dataclass(frozen=True)
-class Outcome:
-    """The results of a run.
-
-    Args:
-        facts: what the machine actually did, for the manifest.
-        tags: marks that belong on every record of this run.
-        failure: why the run did not finish, or None; rows and summary hold what was observed until then.
-        timeline: writes a file of every worker's activities; None if they are unknown.
-        interleavings: the decisions that timing made, by rank; empty if the run cannot be replayed from them.
-        unevaluated: the number of last rows without losses, because the run ended while they were evaluated.
-        weights: writes the final model into a folder; None if it is not to be kept.
-        was_told_to_stop: whether SIGTERM came during a run with checkpoints, which may have finished all the same.
-    """
-
-    rows: list[Row]
-    summary: Summary
-    facts: dict[str, Any]
-    tags: list[str]
-    failure: BaseException | None
-    timeline: Callable[[Path], object] | None = None
-    interleavings: Sequence[Interleaving] = ()
-    unevaluated: int = 0
-    weights: Callable[[Path], object] | None = None
-    was_told_to_stop: bool = False
-
-    @property
-    def status(self) -> Status:
-        """The status, as summary.json has it."""
-        if self.failure is None:
-            return "finished"
-        if isinstance(self.failure, KeyboardInterrupt):
-            return "interrupted"
-        return "diverged" if isinstance(self.failure, Diverged) else "failed"
-
-    def keep(self, record: Record) -> None:
-        """Write rows, weights, summary, facts, tags and timeline to a record that was started."""
-        if self.rows:
-            try:
-                record.rewrite(self.rows)
-            except UserError:  # a full disk may still have room for some rows
-                for row in self.rows[len(record.rows()) :]:
-                    record.append(row)
-                raise
-        if self.weights is not None:
-            record.attach_all(self.weights)
-        tags = record.manifest()["tags"]
-        record.amend({"facts": self.facts, "tags": [*tags, *(tag for tag in self.tags if tag not in tags)]})
-        record.finish(self.summary, self.status, str(self.failure or ""))
-        if self.interleavings:
-            record.attach(FILE, partial(write, interleavings=self.interleavings))
-        if self.timeline is not None:
-            record.attach("timeline.pt.trace.json.gz", self.timeline)
-
-
 def failed(info: RunInfo, failure: BaseException) -> Outcome:
     """Return the outcome of a run that failed before anything was observed."""
-    return Outcome([], _stamp(info, []), {}, [], failure)
+    return Outcome([], info.stamp([]), {}, [], failure)
 
 
 def execute(
@@ -134,7 +76,7 @@ def execute(
         summary = {key: value for key, value in summary.items() if not key.startswith(("train/", "eval/"))}
     if failure is None:
         summary |= advised(summary, rows, setup.algorithm)
-    summary |= _stamp(info, execution.tags)
+    summary |= info.stamp(execution.tags)
     decided = [] if setup.algorithm.needs_shared_memory or attempts.goodput() else execution.interleavings
     asynchronous = any(each.claims or each.sources or each.times for each in decided)
     interleavings = decided if asynchronous else []
@@ -204,13 +146,3 @@ def _fruitless(setup: Setup, summary: Summary) -> Diverged | None:
     if not trials or trials > summary["search/diverged"]:
         return None
     return Diverged(f"all {trials} trials of the search diverged: try {', or '.join(steadier(setup.algorithm))}")
-
-
-def _stamp(info: RunInfo, tags: Sequence[str]) -> Summary:
-    return {
-        "run/id": info.id,
-        "run/name": info.name,
-        "run/kind": info.kind,
-        "run/tags": list(tags),
-        "time/clock": info.clock_kind,
-    }

@@ -6,6 +6,7 @@ import pytest
 
 from harness.errors import UserError
 from harness.records.manifest import RunInfo, manifest
+from harness.records.outcome import Outcome
 from harness.records.record import Record
 
 MANIFEST = manifest(RunInfo("ab12", "name", "real", "wall", 1, 0, "p", "q", None, [], {"seed": 0}), [])
@@ -121,3 +122,11 @@ def test_a_history_that_cannot_be_read_is_named(record):
     (record.directory / "history.jsonl").write_text("{}\nnonsense\n")
     with pytest.raises(UserError, match=r"history.jsonl"):
         record.rows()
+
+
+def test_an_outcome_adds_its_tags_and_notices_to_those_of_the_start(tmp_path):
+    record = Record(tmp_path)
+    record.start(MANIFEST | {"tags": ["fake"], "notices": ["early"]})
+    Outcome([], {}, {}, ["fake", "late"], KeyboardInterrupt(), notices=["late"]).keep(record)
+    assert (record.manifest()["tags"], record.manifest()["notices"]) == (["fake", "late"], ["early", "late"])
+    assert record.summary()["run/status"] == "interrupted"

@@ -26,12 +26,11 @@ from harness.records.canonical import digest
 from harness.records.index import RunIndex
 from harness.records.manifest import manifest
 from harness.records.metrics import Row, Summary
-from harness.records.record import Record, Status
+from harness.records.outcome import Outcome
+from harness.records.record import Record
 from harness.settings.folders import shown
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal
-
-TIMELINE = "timeline.pt.trace.json.gz"
 
 
 def launch_all(asked: Sequence[Options]) -> None:
@@ -96,19 +95,20 @@ def launch(
     with deferred() as heard:
         rows = metrics.history(attempts, has_values=not options.fake)
         summary = metrics.summary(attempts, rows, options, info.num_workers)
-        summary |= {"run/id": info.id, "run/name": info.name, "run/kind": info.kind, "run/tags": info.tags[3:]}
-        summary |= {"time/clock": info.clock_kind, "time/wall_s": time.perf_counter() - began_s}
+        summary |= info.stamp(info.tags[3:]) | {"time/wall_s": time.perf_counter() - began_s}
         if baseline is not None and last.failure is None:
             summary |= metrics.speedup(summary, baseline or summary, options.scaling)
+        outcome = _outcome(last, rows, summary, options)
         if record is not None:
-            _keep(setup, record, last, rows, summary)
+            outcome.keep(record)
+            RunIndex(setup.runs_dir).add(digest({"script run": info.id}), record)  # no other run can replace it
     if heard:
         raise KeyboardInterrupt
     if isinstance(last.failure, OutputClosed):
         raise last.failure
     with setup.tracking.open(info) as tracker:  # only now: ranks are forked, and the script may use W&B itself
         tracker.log(rows)
-        tracker.finish(summary, exit_code=int(last.failure is not None))
+        outcome.report(tracker)
     for note in last.notes:
         console.say(f"note: {note}")
     timeline, unwritten = _write_timeline(last, options.timeline)
@@ -130,15 +130,11 @@ def _execute(setup: ScriptSetup) -> list[Attempt]:
         return [Attempt(failure=failure)]
 
 
-def _keep(setup: ScriptSetup, record: Record, last: Attempt, rows: Sequence[Row], summary: Summary) -> None:
-    record.rewrite(rows)
-    record.amend({"facts": last.facts, "notices": [*setup.notices, *last.notes]})
-    is_interrupted = isinstance(last.failure, KeyboardInterrupt | OutputClosed)
-    status: Status = "finished" if last.failure is None else "interrupted" if is_interrupted else "failed"
-    record.finish(summary, status, str(last.failure or ""))
-    if last.timeline is not None and setup.options.timeline != "":
-        record.attach(TIMELINE, last.timeline)
-    RunIndex(setup.runs_dir).add(digest({"script run": setup.info.id}), record)  # no other run can replace it
+def _outcome(last: Attempt, rows: list[Row], summary: Summary, options: Options) -> Outcome:
+    """Return what is recorded of a run. A closed output, as behind `| head`, counts as an interrupt."""
+    failure = KeyboardInterrupt(str(last.failure)) if isinstance(last.failure, OutputClosed) else last.failure
+    timeline = None if options.timeline == "" else last.timeline
+    return Outcome(rows, summary, last.facts, [], failure, timeline, notices=last.notes)
 
 
 def _write_timeline(last: Attempt, path: str | None) -> tuple[str, UserError | None]:

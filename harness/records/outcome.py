@@ -1,0 +1,76 @@
+"""The results of a run that has ended, and how they are written to its record and reported to its tracker."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from hardware.timeline import FILE as TIMELINE
+from harness.core.contract.interleaving import FILE, Interleaving, write
+from harness.errors import Diverged, UserError
+from harness.records.metrics import Row, Summary
+from harness.records.record import Record, Status
+from harness.records.tracker import Tracker
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The results of a run of an algorithm or of a launched script.
+
+    Args:
+        facts: what the machine actually did, for the manifest.
+        tags: marks that belong on every record of this run.
+        failure: why the run did not finish, or None; rows and summary hold what was observed until then.
+        timeline: writes a file of every worker's activities; None if they are unknown.
+        interleavings: the decisions that timing made, by rank; empty if the run cannot be replayed from them.
+        unevaluated: the number of last rows without losses, because the run ended while they were evaluated.
+        weights: writes the final model into a folder; None if it is not to be kept.
+        was_told_to_stop: whether SIGTERM came during a run with checkpoints, which may have finished all the same.
+        notices: the differences from what was asked for that became known during the run, for the manifest.
+    """
+
+    rows: list[Row]
+    summary: Summary
+    facts: dict[str, Any]
+    tags: list[str]
+    failure: BaseException | None
+    timeline: Callable[[Path], object] | None = None
+    interleavings: Sequence[Interleaving] = ()
+    unevaluated: int = 0
+    weights: Callable[[Path], object] | None = None
+    was_told_to_stop: bool = False
+    notices: Sequence[str] = ()
+
+    @property
+    def status(self) -> Status:
+        """The status, as summary.json has it."""
+        if self.failure is None:
+            return "finished"
+        if isinstance(self.failure, KeyboardInterrupt):
+            return "interrupted"
+        return "diverged" if isinstance(self.failure, Diverged) else "failed"
+
+    def keep(self, record: Record) -> None:
+        """Write rows, weights, summary, facts, tags, notices and timeline to a record that was started."""
+        if self.rows:
+            try:
+                record.rewrite(self.rows)
+            except UserError:  # a full disk may still have room for some rows
+                for row in self.rows[len(record.rows()) :]:
+                    record.append(row)
+                raise
+        if self.weights is not None:
+            record.attach_all(self.weights)
+        started = record.manifest()
+        tags = [*started["tags"], *(tag for tag in self.tags if tag not in started["tags"])]
+        record.amend({"facts": self.facts, "tags": tags, "notices": [*started["notices"], *self.notices]})
+        record.finish(self.summary, self.status, str(self.failure or ""))
+        if self.interleavings:
+            record.attach(FILE, partial(write, interleavings=self.interleavings))
+        if self.timeline is not None:
+            record.attach(TIMELINE, self.timeline)
+
+    def report(self, tracker: Tracker) -> None:
+        """Report the summary and the tags to a tracker that has all rows, and finish it."""
+        tracker.finish(self.summary, exit_code=int(self.failure is not None), tags=self.tags)
