@@ -2,8 +2,8 @@
 
 (Megatron-LM: Shoeybi et al., arXiv:1909.08053, section 3; sequence parallelism: Korthikanti et al., arXiv:2205.05198.)
 Together the workers do what one worker would do with the same batch. They exchange activations within every layer, and
-wait for them (`parts/tensor_parallel/`), so that the bytes they send grow with the batch and not with the model. Layers that are
-not split are computed by every worker.
+wait for them (`parts/tensor_parallel/`), so that the bytes they send grow with the batch and not with the model.
+Layers that are not split are computed by every worker.
 """
 
 from dataclasses import dataclass

@@ -4,7 +4,7 @@
 2. Gradients are clipped by the norm over all ranks, in which a replicated element counts once.
 3. An elementwise optimizer updates the shards. Any other gets the unsharded parameters and their gathered gradients.
 
-The gradient of an unused parameter is -0.0 (`common/unused.py`), which survives all three.
+The gradient of an unused parameter is -0.0 (`step/unused.py`), which survives all three.
 """
 
 from collections import defaultdict
