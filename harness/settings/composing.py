@@ -13,7 +13,7 @@ from hydra import compose, initialize_config_dir
 from omegaconf import DictConfig
 
 from harness.errors import require
-from harness.settings import precedence, resolvers
+from harness.settings import hydra_parser, precedence, resolvers
 from harness.settings.folders import CONF
 from harness.settings.invocation import make_current
 
@@ -76,5 +76,6 @@ _UNUSUAL = re.compile(rf"(?<=[=,]){_OTHERS}(?<!\\)[^\w\s/\\+.$%*@?|:=,\[\]{{}}-]
 HYDRA_FUNCTIONS = "choice|range|interval|glob|shuffle|sort|tag|int|float|str|bool|json_str|extend_list"
 
 
+hydra_parser.allow_lazy_help()
 resolvers.register()
 precedence.prefer_users_options()
