@@ -1,7 +1,7 @@
 """A user's mistakes: each ends with a non-zero exit and one sentence that names the field, the value and the fix."""
 
 import pytest
-from commands import command
+from commands import command, python
 
 QUICK = ["experiment=smallest", "baseline=none"]
 REAL, SIMULATED = ["hardware=cpu"], ["hardware=sim_numa2"]
@@ -98,6 +98,8 @@ MISTAKES = {  # what is typed, and the field, the value and the fix that the sen
     ),
     "class of another kind": (["algorithm._target_=harness.sampling.policies.Partitioned"], ["algorithm"]),
     "unwritable folder": (["runs_dir=/proc/nowhere"], ["/proc/nowhere", "runs_dir"]),
+    "number for an option": (["algorithm=5"], ["command line", "must be a string"]),
+    "flags that exclude each other": (["-m", "--cfg", "job"], ["command line", "--multirun, --cfg"]),
     "folder of one's own that is not there": (["--config-dir", "/nowhere"], ["--config-dir /nowhere"]),
     "divergence": (
         ["problem=digits_mlp", "algorithm=sgd", "algorithm.batch_size=32", "algorithm.learning_rate=1e30", *REAL],
@@ -139,3 +141,10 @@ def test_mistake_gets_one_sentence(tmp_path, arguments, named):
     assert "Traceback" not in outcome.stdout + outcome.stderr
     (sentence,) = [line for line in outcome.stderr.splitlines() if line.startswith("error: ")]
     assert [word for word in named if word not in sentence] == [], sentence
+
+
+@pytest.mark.parametrize("fault", ["int('x')", "hydra_main.get_args_parser().add_argument('--x', action='x')"])
+def test_a_fault_of_the_program_is_not_called_a_mistake(fault):
+    outcome = python("-c", f"from harness.commands.run import hydra_main; hydra_main.command_line(lambda: {fault})")
+    assert outcome.returncode == 1 and "error: " not in outcome.stderr
+    assert "Traceback" in outcome.stderr and outcome.stderr.splitlines()[-1].startswith("ValueError: ")

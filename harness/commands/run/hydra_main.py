@@ -5,6 +5,7 @@ import select
 import signal
 import sys
 import threading
+import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import NoReturn
@@ -94,11 +95,18 @@ def _status(main: Callable[[], None]) -> int:
             raise
         message = unwritable(error.filename or "the folder of the run", error)
     except ValueError as error:
-        if wants_traceback or Invocation.current().config is not None:
+        if wants_traceback or Invocation.current().config is not None or not _is_from_hydra(error):
             raise
-        message = f"cannot understand the command line ({error}): write key=value"
+        reason = " ".join(str(error).split())
+        message = f"Hydra refuses the command line or a YAML file ({reason}): see --help for the key=value settings"
     say(message)
     return 1
+
+
+def _is_from_hydra(error: ValueError) -> bool:
+    """Return whether Hydra's own code has raised an error, as it does for some mistakes in flags and overrides."""
+    *_, (frame, _) = traceback.walk_tb(error.__traceback__)
+    return frame.f_globals.get("__name__", "").startswith("hydra.")
 
 
 def for_hydra(arguments: Sequence[str]) -> list[str]:
