@@ -11,6 +11,7 @@ not obvious, add it: `Annotated[float, Within(0, 1), Why("a ball loses energy")]
 """
 
 import dataclasses
+import sys
 from copy import copy
 from dataclasses import dataclass, fields
 from functools import cache
@@ -99,6 +100,15 @@ def shared_settings(component: Any, declared: type[_Declared]) -> _Declared:
     """Return a dataclass with a component's settings of the same names, and its defaults for those that it lacks."""
     names = [each.name for each in fields(cast(Any, declared))]
     return declared(**{name: getattr(component, name) for name in names if hasattr(component, name)})
+
+
+def annotated_in(cls: type) -> set[str]:
+    """Return the names that a class itself annotates, even if their types are not defined yet."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format, get_annotations  # noqa: PLC0415 - earlier versions lack it
+
+        return set(get_annotations(cls, format=Format.FORWARDREF))
+    return set(vars(cls).get("__annotations__", ()))
 
 
 @cache

@@ -21,7 +21,7 @@ from omegaconf.errors import OmegaConfBaseException
 
 from harness.data_files import reads
 from harness.errors import UserError, require
-from harness.rules import check, hints_of
+from harness.rules import annotated_in, check, hints_of
 from harness.settings.folders import found
 from twinclock_imports.users_modules import NameClash
 
@@ -195,7 +195,7 @@ def _no_field(cls: type, key: str, field: str) -> str:
     files = [file for file, text in texts.items() if f"_target_: {path}\n" in text and f"\n{key}: " in text]
     if not files:
         return ""
-    is_there = key in vars(cls).get("__annotations__", {})
+    is_there = key in annotated_in(cls)
     remedy = "decorate the class with @dataclass(frozen=True)" if is_there else f"add one, such as `{key}: float`"
     return f"{files[-1]} sets {key}, and {path} has no such field: {remedy}"
 

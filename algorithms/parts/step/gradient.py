@@ -14,7 +14,7 @@ from algorithms.base import Algorithm
 from harness.core.contract.repeats import equal_passes
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
-from harness.rules import Count, Positive, optional
+from harness.rules import Count, Positive, annotated_in, optional
 
 Block = Callable[[], AbstractContextManager[Any]]
 Loss = Callable[[Samples], torch.Tensor]
@@ -38,7 +38,7 @@ class GradientAlgorithm(Algorithm, ABC):
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
-        for name in {"accumulate", "max_grad_norm", "autocast"} & vars(cls).keys() & cls.__annotations__.keys():
+        for name in {"accumulate", "max_grad_norm", "autocast"} & vars(cls).keys() & annotated_in(cls):
             if not isinstance(vars(cls)[name], Field):  # make it keyword-only, or it would precede required fields
                 setattr(cls, name, optional(vars(cls)[name]))
 
