@@ -1,6 +1,7 @@
 """Ranks of the launcher are processes: programs that count on that, how they end, and that threads compute the same."""
 
 import json
+import multiprocessing
 import os
 import signal
 import subprocess
@@ -238,6 +239,19 @@ def test_pdb_stops_in_the_rank_that_is_shown(tmp_path):
         printed, errors = launcher.communicate("p rank + 41\nrank = 7\nc\n", PATIENCE_S)
     assert launcher.returncode == 0, errors
     assert "(Pdb) 42\n" in printed and "[rank1] after 7\n" in printed
+
+
+def test_a_rank_forks_unless_its_script_sets_another_start_method(launch, monkeypatch):
+    as_in_python_3_14 = {"_default_context": multiprocessing.get_context("forkserver"), "_actual_context": None}
+    for name, value in as_in_python_3_14.items():
+        monkeypatch.setattr(multiprocessing.context._default_context, name, value)
+    script = """
+        import multiprocessing, os
+        if os.environ["RANK"] == "1":
+            multiprocessing.set_start_method("spawn")
+        print(multiprocessing.get_start_method())
+    """
+    assert launch(script)[1] == ["[rank0] fork", "[rank1] spawn"]
 
 
 def test_async_save_works_during_training(launch, tmp_path):

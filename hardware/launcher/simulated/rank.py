@@ -6,6 +6,7 @@ import gc
 import io
 import logging
 import mmap
+import multiprocessing.context
 import multiprocessing.process
 import multiprocessing.util
 import os
@@ -86,6 +87,7 @@ class Life:
         )
         patches.become(rank, RankClock(engine, self.began_s), RankStore(engine))
         _forget_the_launcher()
+        _fork_by_default()
         _begin_anew(self.environments[rank], has_gpus(self.simulation.machine.compute))
         seed_rank(self.options.seed, rank)
         debugger.prepare(engine, self.terminal if rank == self.debugged else None)
@@ -158,6 +160,15 @@ def _forget_the_launcher() -> None:
     multiprocessing.process._children.clear()
     _left_alone.append(weakref.finalize._registry)
     weakref.finalize._registry, weakref.finalize._registered_with_atexit = {}, False
+
+
+def _fork_by_default() -> None:
+    """Make fork the default start method, as it is before Python 3.14. The script may still set another one.
+
+    Only a forked process, such as a DataLoader's worker, inherits virtual time and the simulated GPUs.
+    """
+    multiprocessing.set_start_method(None, force=True)
+    multiprocessing.context._default_context._default_context = multiprocessing.get_context("fork")
 
 
 def _begin_anew(environment: Mapping[str, str], with_gpus: bool) -> None:
