@@ -1,8 +1,12 @@
 """Time that workers lose to other programs is told apart from time that they lose to each other."""
 
+import subprocess
+import sys
+
 import pytest
 from composed import execution
 
+from hardware.launcher.real.rank import _Cores
 from hardware.real.timing import disturbance
 from hardware.real.timing.disturbance import TICK_S, CoreUsage, CoreWatch
 
@@ -50,3 +54,24 @@ def test_counters_are_read_where_the_system_has_them(tmp_path, monkeypatch):
 def test_threads_and_processes_record_it(algorithm):
     small = "hardware.num_workers=2", "problem.synthetic_samples=2000", "budget.epochs=1"
     assert 0 <= execution(f"algorithm={algorithm}", "hardware=cpu", *small).metrics["perf/disturbed_frac"] <= 1
+
+
+BUSY_GRANDCHILD = """
+import os, time
+if os.fork():
+    os.wait()
+else:
+    while time.process_time() < 0.3:
+        pass
+    input("done\\n")
+"""
+
+
+@pytest.mark.skipif(CoreWatch([0]).usage() is None, reason="needs Linux's scheduler statistics")
+def test_the_workers_of_a_scripts_fork_server_are_no_other_programs():
+    watch = _Cores([0])
+    with subprocess.Popen([sys.executable, "-c", BUSY_GRANDCHILD], stdin=-1, stdout=-1, text=True) as server:
+        server.stdout.readline()
+        own_s = watch.usage().own_s
+        server.communicate("\n")
+    assert own_s >= 0.3 - 3 * TICK_S  # user and system time are each rounded down to ticks

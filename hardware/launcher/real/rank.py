@@ -70,10 +70,15 @@ class _Cores(CoreWatch):
     @override
     def _cpu_times(self) -> tuple[float, float]:
         ended, ticks = os.times(), 0
-        for child in children(os.getpid()):
+        for child in _descendants(os.getpid()):
             with suppress(OSError):  # it has ended
                 ticks += sum(map(int, Path(f"/proc/{child}/stat").read_text().rpartition(")")[2].split()[11:15]))
         return time.process_time() + ended.children_user + ended.children_system + ticks * TICK_S, 0.0
+
+
+def _descendants(pid: int) -> list[int]:
+    """Return all processes below one. Since Python 3.14, a DataLoader's workers are children of a fork server."""
+    return [each for child in children(pid) for each in (child, *_descendants(child))]
 
 
 class Recorder:
