@@ -148,7 +148,8 @@ class RankProcess:
     def _place(self, known_bytes: int) -> CodePlace | None:
         """Return the innermost line of the user's code in the last stack that lies behind `known_bytes` of the file."""
         text = os.pread(self._stacks, 2**16, known_bytes).decode(errors="replace")
-        stack = re.findall(r'^  File "(.+)", line (\d+) in ', text.rpartition("most recent call first")[2], re.M)
+        last = text.rpartition("Stack (most recent call first)")[2]  # Python 3.14 adds a C stack trace behind it
+        stack = re.findall(r'^  File "(.+)", line (\d+) in ', last, re.M)
         return next((CodePlace(path, int(line)) for path, line in stack if is_the_users(path)), None)
 
 
