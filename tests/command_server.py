@@ -4,6 +4,7 @@ Requests and answers are lines of JSON on standard input and output.
 """
 
 import atexit
+import ctypes
 import fcntl
 import gc
 import importlib
@@ -30,6 +31,7 @@ IMPORTED = (
     "hardware.simulated.machine",
     "harness.commands.launch.launch",
 )
+PIDFD_OPEN = 434  # the number of Linux's system call
 
 
 def warm_up():
@@ -56,7 +58,7 @@ def serve():
 
 def wait(pid, timeout_s):
     """Return the exit status of a process, or None if it has not ended in time."""
-    process = os.pidfd_open(pid)
+    process = ctypes.CDLL(None).syscall(PIDFD_OPEN, pid, 0)  # conda's Python lacks os.pidfd_open
     ended, _, _ = select.select([process], [], [], timeout_s)
     os.close(process)
     return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) if ended else None
@@ -103,11 +105,12 @@ def prepare_fork_server():
     spawn, owner = util.spawnv_passfds, os.getpid()
 
     def use_spare(path, arguments, descriptors):
-        if os.getpid() != owner or "multiprocessing.forkserver" not in arguments[-1]:
+        command = arguments[arguments.index("-c") :] if "-c" in arguments else []  # Python 3.14 appends sys.argv
+        if os.getpid() != owner or not command or "multiprocessing.forkserver" not in command[1]:
             return spawn(path, arguments, descriptors)
         util.spawnv_passfds, numbers = spawn, [1, 2, *descriptors]
         with ours:
-            message = json.dumps([numbers, arguments[-2:], os.getcwd(), dict(os.environ)])
+            message = json.dumps([numbers, command, os.getcwd(), dict(os.environ)])
             socket.send_fds(ours, [message.encode()], numbers)
         return spare
 

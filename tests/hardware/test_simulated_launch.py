@@ -278,7 +278,7 @@ def test_stores_take_torchs_arguments(script, launch):
         try:
             dist.TCPStore("localhost", 1234, timeot=3)
         except TypeError as error:
-            print(error)
+            print(str(error).partition(". Did you mean")[0])  # Python suggests a name since 3.13
     """)
     for rank in range(2):
         status, lines, _ = launch(path, log=str(rank))
