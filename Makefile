@@ -1,7 +1,7 @@
 # make run [ARGS="algorithm=sgd hardware=cpu"]   make test   make test-ci   make check
 PYTHON ?= python3
 ARGS ?= algorithm=hogwild hardware=numa2
-# The build of torch in a new .venv: cpu, cuda, or auto for cpu unless there is an NVIDIA driver.
+# The build of torch in a new .venv: auto for the one that fits the NVIDIA driver and the GPUs, cpu, cuda, or cu126 etc.
 TORCH = auto
 PIP := .venv/bin/python -m pip --disable-pip-version-check
 
@@ -26,9 +26,11 @@ check: .venv/dev
 	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Twinclock needs Python >= 3.11, this is " + sys.version.split()[0])'
 	$(PYTHON) -m venv .venv
 
-.venv/torch: .venv/bin/python constraints.txt
+# A build that TORCH names is compared with the installed one every time.
+.PHONY: named-torch
+.venv/torch: .venv/bin/python constraints.txt $(if $(filter auto,$(TORCH)),,named-torch)
 	.venv/bin/python -P harness/environment/install_torch.py constraints.txt --build '$(TORCH)' $(if $(TORCH_INDEX),--index '$(TORCH_INDEX)')
-	touch $@
+	$(if $(filter-out named-torch,$?),touch $@)
 
 .venv/run: .venv/torch pyproject.toml
 	$(PIP) install --quiet -c constraints.txt -e .

@@ -1,51 +1,180 @@
-"""Install the CPU build of torch on Linux without an NVIDIA driver; the ordinary build brings 5 GB of CUDA libraries.
+"""Install the build of torch that fits the NVIDIA driver and the GPUs of a Linux machine, or else the CPU build.
 
-The Makefile runs this file in an empty environment, so it uses the standard library alone. If it installs nothing, pip
-takes the ordinary build with the other dependencies.
+The Makefile runs this file in an empty environment, so it uses the standard library alone. It installs torch without
+its dependencies. The next `pip install` keeps this build, and takes its CUDA libraries from pip's own sources.
 """
 
 import argparse
 import ctypes
+import os
+import platform
 import subprocess
 import sys
 from collections.abc import Sequence
+from dataclasses import dataclass
 from importlib.metadata import distributions
 from pathlib import Path
 
-CPU_INDEX = "https://download.pytorch.org/whl/cpu"
+INDEX = "https://download.pytorch.org/whl"  # it has an index for each build, such as /cpu and /cu126
+RELEASE = "2.13.0"  # the pin of constraints.txt, whose builds follow
+ON_PYPI = "cu130"
+# The compute capabilities that each build has kernels for, as in `torch.cuda.PYTORCH_RELEASES_CODE_CC`. Of builds that
+# fit equally well the first is chosen: PyPI's, then the one that runs on most drivers.
+KERNELS = {
+    "cu130": {"x86_64": (75, 80, 86, 90, 100, 120), "aarch64": (80, 90, 100, 110, 120)},
+    "cu126": {"x86_64": (50, 60, 70, 75, 80, 86, 90), "aarch64": (80, 90)},
+    "cu129": {"x86_64": (75, 80, 86, 90, 100, 120), "aarch64": (80, 90, 100, 120)},
+    "cu132": {"x86_64": (75, 80, 86, 90, 100, 120), "aarch64": (80, 90, 100, 110, 120)},
+}
+INTEGRATED = (53, 62, 72, 87, 101)  # Jetson's GPUs, which cannot run the kernels of other GPUs
+FIRST_DRIVER = {12: 525, 13: 580}  # for each major version of CUDA; it runs all minor versions
+_CAPABILITY_ATTRIBUTES = (75, 76)  # CU_DEVICE_ATTRIBUTE_COMPUTE_CAPABILITY_MAJOR and _MINOR
+
+
+@dataclass(frozen=True)
+class Gpu:
+    """A GPU, with its compute capability as in sm_86."""
+
+    name: str
+    capability: int
+
+    def __str__(self) -> str:
+        return f"{self.name} (compute capability {self.capability / 10})"
+
+
+@dataclass(frozen=True)
+class Driver:
+    """An NVIDIA driver, with the newest version of CUDA that it supports and the GPUs that it shows."""
+
+    cuda: tuple[int, int]
+    gpus: tuple[Gpu, ...] = ()
+
+    def __str__(self) -> str:
+        return f"the NVIDIA driver for CUDA {self.cuda[0]}.{self.cuda[1]}"
+
+
+def find_driver(library: str = "libcuda.so.1") -> Driver | None:
+    """Return the NVIDIA driver, or None without one. It has no GPUs if it cannot be initialized, as on login nodes."""
+    version, count = ctypes.c_int(), ctypes.c_int()
+    try:
+        cuda = ctypes.CDLL(library)
+        if cuda.cuDriverGetVersion(ctypes.byref(version)) or not version.value:  # the toolkit's stub fails here
+            return None
+        has_failed = cuda.cuInit(0) or cuda.cuDeviceGetCount(ctypes.byref(count))
+        gpus = [] if has_failed else [_gpu(cuda, number) for number in range(count.value)]
+    except (OSError, AttributeError):
+        return None
+    return Driver((version.value // 1000, version.value % 1000 // 10), tuple(filter(None, gpus)))
+
+
+def _gpu(cuda: ctypes.CDLL, number: int) -> Gpu | None:
+    device, name, parts = ctypes.c_int(), ctypes.create_string_buffer(256), (ctypes.c_int(), ctypes.c_int())
+    if cuda.cuDeviceGet(ctypes.byref(device), number) or cuda.cuDeviceGetName(name, len(name), device):
+        return None
+    for part, attribute in zip(parts, _CAPABILITY_ATTRIBUTES, strict=True):
+        if cuda.cuDeviceGetAttribute(ctypes.byref(part), attribute, device):
+            return None
+    return Gpu(name.value.decode(errors="replace"), 10 * parts[0].value + parts[1].value)
+
+
+def fitting_build(driver: Driver, machine: str) -> str | None:
+    """Return the CUDA build that runs on a driver and supports most of its GPUs, or None if none supports any.
+
+    Args:
+        machine: the architecture of the CPU, as `platform.machine` names it.
+    """
+    builds = [build for build in KERNELS if machine in KERNELS[build] and _cuda_major(build) <= driver.cuda[0]]
+    supported = {build: sum(_supports(build, machine, gpu) for gpu in driver.gpus) for build in builds}
+    best = max(builds, key=supported.__getitem__, default=None)
+    return best if best and (supported[best] or not driver.gpus) else None
+
+
+def why_none_fits(driver: Driver, machine: str) -> str:
+    """Return why no CUDA build fits, and what would help."""
+    newest = Driver((max(FIRST_DRIVER), 0), driver.gpus)
+    if fitting_build(newest, machine) is None:
+        lacking = _listed(driver.gpus) or "GPUs"
+        return f"no CUDA build of torch {RELEASE} supports {lacking} on {machine}: build torch from source for it"
+    major = min(each for each in FIRST_DRIVER if fitting_build(Driver((each, 0), driver.gpus), machine))
+    return f"no CUDA build of torch {RELEASE} fits {driver}: update the driver to {FIRST_DRIVER[major]} or newer"
+
+
+def choose(driver: Driver | None, machine: str) -> tuple[str, str]:
+    """Return the build for a machine, and the reason for it."""
+    if driver is None:
+        return "cpu", "there is no NVIDIA driver; for the GPUs of other nodes, delete .venv and run make TORCH=cuda"
+    build = fitting_build(driver, machine)
+    if build is None:
+        return "cpu", f"{why_none_fits(driver, machine)} (make keeps the cpu build until you delete .venv)"
+    if not driver.gpus:
+        low, *_, high = KERNELS[build][machine]
+        supports = f"the build supports compute capabilities {low / 10} to {high // 10}.x, and TORCH= chooses another"
+        return build, f"it fits {driver}, which shows no GPU here; {supports}"
+    supported = [gpu for gpu in driver.gpus if _supports(build, machine, gpu)]
+    others = _listed([gpu for gpu in driver.gpus if gpu not in supported])
+    lacks = f"; no build also supports {others}, so hide it with CUDA_VISIBLE_DEVICES" if others else ""
+    return build, f"it fits {driver} and {_listed(supported)}{lacks}"
+
+
+def _cuda_major(build: str) -> int:
+    return int(build.removeprefix("cu")) // 10
+
+
+def _supports(build: str, machine: str, gpu: Gpu) -> bool:
+    """Return whether a build has kernels for a GPU: those of its major version, and no higher minor version."""
+    kernels, capability = KERNELS[build][machine], gpu.capability
+    return capability not in INTEGRATED and any(capability // 10 * 10 <= each <= capability for each in kernels)
+
+
+def _listed(gpus: Sequence[Gpu]) -> str:
+    return " and ".join(dict.fromkeys(map(str, gpus)))
 
 
 def main(arguments: Sequence[str]) -> None:
     """Run the command."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("constraints", type=Path, help="a file with a line torch==VERSION")
-    parser.add_argument("--build", choices=["auto", "cpu", "cuda"], default="auto")
-    parser.add_argument("--index", default=CPU_INDEX, help="where to look if pip's sources have no CPU build")
+    parser.add_argument("--build", default="auto", help="auto, cpu, cuda for PyPI's build, or a name such as cu126")
+    parser.add_argument("--index", default=INDEX, help="where to look if pip's sources do not have the build")
     known = parser.parse_args(arguments)
+    if known.build not in (names := ("auto", "cpu", "cuda", *sorted(KERNELS))):
+        sys.exit(f"error: TORCH must be one of {', '.join(names)}, got {known.build!r}")
     (pin,) = (line for line in known.constraints.read_text().split() if line.startswith("torch=="))
-    if sys.platform != "linux" or known.build == "cuda":
+    if sys.platform == "linux":
+        _provide(pin.removeprefix("torch=="), ON_PYPI if known.build == "cuda" else known.build, known.index)
+
+
+def _provide(version: str, asked: str, index: str) -> None:
+    """Install a version of torch in the build that was asked for, unless it is installed."""
+    if installed := _installed_build(version):
+        if asked not in ("auto", installed):  # the libraries of CUDA 12 and 13 would overwrite each other's files
+            sys.exit(f"error: the {installed} build of torch is installed: delete .venv to change to {asked}")
         return
-    if known.build == "auto" and (_has_nvidia_driver() or _is_installed(pin)):
+    os.environ.pop("CUDA_VISIBLE_DEVICES", None)  # the environment will also serve shells that show other GPUs
+    build, reason = choose(find_driver(), platform.machine()) if asked == "auto" else (asked, "TORCH asks for it")
+    print(f"installing the {build} build of torch {version}, since {reason}", flush=True)
+    if any(_install(*source) for source in _sources(version, build, index)):
         return
-    print(f"installing the CPU build of {pin}; for GPUs, delete .venv and run make with TORCH=cuda", flush=True)
-    if _install(f"{pin}+cpu") or _install(f"{pin}+cpu", "--index-url", known.index, "--retries=1", "--timeout=15"):
-        return
-    missing = f"pip could not install {pin}+cpu from its own sources or from {known.index}"
-    if known.build == "cpu":
-        sys.exit(f"error: {missing}: name another index in TORCH_INDEX, or leave out TORCH=cpu")
-    print(f"note: {missing}: taking the ordinary build, which needs about 6 GB")
+    missing = f"pip could not install torch=={version}+{build} from its own sources or from {index}"
+    if asked != "auto":
+        sys.exit(f"error: {missing}: name a mirror in TORCH_INDEX, or leave out TORCH")
+    if build != "cpu":
+        sys.exit(f"error: {missing}: name a mirror in TORCH_INDEX, or do without GPUs and take PyPI's by TORCH=cuda")
+    print(f"note: {missing}: taking PyPI's build, which needs about 6 GB")
 
 
-def _has_nvidia_driver() -> bool:
-    try:
-        ctypes.CDLL("libcuda.so.1")
-    except OSError:
-        return False
-    return True
+def _installed_build(version: str) -> str | None:
+    installed = dict(each.version.partition("+")[::2] for each in distributions(name="torch"))
+    return (installed[version] or ON_PYPI) if version in installed else None
 
 
-def _is_installed(pin: str) -> bool:
-    return any(f"torch=={each.version.partition('+')[0]}" == pin for each in distributions(name="torch"))
+def _sources(version: str, build: str, index: str) -> list[list[str]]:
+    """Return pip's arguments for each place that may have a build, its own sources first."""
+    pin = f"torch=={version}+{build}"
+    own = f"torch==={version}" if build == ON_PYPI else pin  # == would also match VERSION+cpu
+    urls = [f"{index.rstrip('/').removesuffix('/cpu')}/{build}"]
+    urls += [index] * (index not in (INDEX, *urls))  # a mirror of one build's index may have any name
+    return [[own], *([pin, "--index-url", url, "--retries=1", "--timeout=15"] for url in urls)]
 
 
 def _install(*arguments: str) -> bool:
