@@ -45,12 +45,14 @@ class Gpus(Hardware):
         return self.num_workers or max(len(self._devices), 1)
 
     def check_there(self) -> None:
-        """Refuse a machine without a device."""
+        """Refuse a machine without a device, and a build of torch that has no kernels for a device in use."""
         if not self._devices:
             raise UserError(
-                f"hardware=gpus needs a CUDA device, and torch {torch.__version__} sees none here: use a machine with "
-                "an NVIDIA driver and a torch built for CUDA, or simulate it by hardware=sim_dgx"
+                f"hardware=gpus needs a CUDA device, and torch {torch.__version__} sees none here, since "
+                f"{cuda.why_no_device()}, or simulate it by hardware=sim_dgx"
             )
+        if reason := cuda.why_no_kernels(self._devices[: self.workers_offered]):
+            raise UserError(f"hardware=gpus cannot use torch {torch.__version__}, since {reason}")
 
     def check(self, num_servers: int = 0) -> list[str]:
         """Refuse what this machine lacks; return a notice if workers share devices.

@@ -26,6 +26,8 @@ from hardware.real.timing.meter import ASIDE, BLOCKED, NEVER, Meter
 from hardware.real.timing.metered_group import init_metered_group
 from hardware.real.timing.stopwatch import SettledStopwatch, StreamStopwatch
 from hardware.real.workers.fork_server import start_fork_server
+from harness.environment import install_torch
+from harness.environment.install_torch import Driver, Gpu
 from harness.errors import UserError
 from harness.records.metrics import summarise
 
@@ -68,6 +70,45 @@ def test_a_machine_without_a_device_is_refused_before_data_is_loaded(machine, mo
     monkeypatch.setattr("harness.problems.mlp.DigitsMLP.num_samples", None)
     with pytest.raises(UserError, match=r"hardware=gpus.*CUDA.*hardware=sim_dgx"):
         setup("algorithm=fsdp", "problem=digits_mlp", "hardware=gpus", "tracking=none")
+
+
+H100, V100 = Gpu("H100", 90), Gpu("V100", 70)
+
+
+@pytest.mark.parametrize(
+    ("built_for", "driver", "visible", "sentence"),
+    [
+        ("13.0", None, None, r"there is no NVIDIA driver"),
+        (None, Driver((13, 0), (H100,)), None, r"built without CUDA.*TORCH=cu130"),
+        ("13.0", Driver((12, 4), (H100,)), None, r"CUDA 13.0.*driver for CUDA 12.4.*TORCH=cu126.*whl/cu126"),
+        ("13.0", Driver((11, 4), (V100,)), None, r"CUDA 13.0.*update the driver to 525"),
+        ("12.6", Driver((12, 4)), "9", r"no GPU with CUDA_VISIBLE_DEVICES='9'"),
+        ("12.6", Driver((13, 0)), None, r"the driver shows no GPU: "),
+        ("13.0", Driver((13, 0), (H100,)), None, r"cannot initialize CUDA"),
+    ],
+)
+def test_the_refusal_says_why_torch_sees_no_device(machine, monkeypatch, built_for, driver, visible, sentence):
+    machine(0)
+    monkeypatch.setattr(torch.version, "cuda", built_for)
+    monkeypatch.setattr(install_torch, "find_driver", lambda: driver)
+    monkeypatch.setattr("platform.machine", lambda: "x86_64")
+    monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
+    if visible:
+        monkeypatch.setenv("CUDA_VISIBLE_DEVICES", visible)
+    with pytest.raises(UserError, match=sentence):
+        gpus(1).check_there()
+
+
+def test_a_build_without_kernels_for_a_device_in_use_is_refused(monkeypatch):
+    seen = [cuda.CudaDevice("GPU", 2**30, capability) for capability in ("8.9", "9.0", "13.0", "7.0")]
+    monkeypatch.setattr(cuda, "devices", lambda: seen)
+    monkeypatch.setattr(torch.version, "cuda", "13.0")
+    monkeypatch.setattr(torch.cuda, "get_arch_list", lambda: ["sm_75", "sm_86", "sm_90a", "compute_120"])
+    monkeypatch.setattr(install_torch, "find_driver", lambda: Driver((13, 0)))
+    monkeypatch.setattr("platform.machine", lambda: "x86_64")
+    gpus(3).check_there()
+    with pytest.raises(UserError, match=r"no kernels for GPU \(compute capability 7.0\).*TORCH=cu126"):
+        gpus(4).check_there()
 
 
 def test_another_library_is_refused():

@@ -1,11 +1,17 @@
 """The CUDA devices that torch sees on this machine."""
 
+import os
+import platform
+import re
 import subprocess
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import torch
 import torch.distributed as dist
+
+from harness.environment import install_torch
 
 
 @dataclass(frozen=True)
@@ -23,6 +29,46 @@ def devices() -> list[CudaDevice]:
         return []
     seen = [torch.cuda.get_device_properties(number) for number in range(torch.cuda.device_count())]
     return [CudaDevice(each.name, each.total_memory, f"{each.major}.{each.minor}") for each in seen]
+
+
+def why_no_device() -> str:
+    """Return why torch sees no device, and what to do about it."""
+    driver, built_for = install_torch.find_driver(), torch.version.cuda
+    if driver is None:
+        return "there is no NVIDIA driver: use a machine with one"
+    if built_for is None:
+        return f"it was built without CUDA: {_remedy(driver)}"
+    if int(built_for.partition(".")[0]) > driver.cuda[0]:
+        return f"it was built for CUDA {built_for}, which does not run on {driver}: {_remedy(driver)}"
+    if not driver.gpus and (visible := os.environ.get("CUDA_VISIBLE_DEVICES")) is not None:
+        return f"the driver shows no GPU with CUDA_VISIBLE_DEVICES={visible!r}: name a GPU that nvidia-smi lists"
+    if not driver.gpus:
+        return "the driver shows no GPU: use a machine or a job in which nvidia-smi lists one"
+    return f"it cannot initialize CUDA on {driver}: see the error of torch.cuda.init()"
+
+
+def why_no_kernels(used: Sequence[CudaDevice]) -> str:
+    """Return which of these devices torch has no kernels for, and what to do about it; "" if it has them for all."""
+    compiled = re.findall(r"(sm|compute)_(\d+)", " ".join(torch.cuda.get_arch_list())) if torch.version.cuda else []
+    gpus = tuple(install_torch.Gpu(device.name, int(device.capability.replace(".", ""))) for device in used)
+    for gpu in gpus if compiled else ():
+        lowest = {"sm": gpu.capability // 10 * 10, "compute": 0}  # the driver compiles PTX for any later GPU
+        if not any(lowest[kind] <= int(number) <= gpu.capability for kind, number in compiled):
+            driver = install_torch.find_driver()
+            remedy = _remedy(install_torch.Driver(driver.cuda, (gpu,))) if driver else "install another build"
+            return f"it has no kernels for {gpu}: {remedy}"
+    return ""
+
+
+def _remedy(driver: install_torch.Driver) -> str:
+    """Return how to get a build of torch that fits a driver and its GPUs."""
+    build = install_torch.fitting_build(driver, platform.machine())
+    if build is None:
+        return install_torch.why_none_fits(driver, platform.machine())
+    return (
+        f"delete .venv and run `make run TORCH={build}` (without a clone, install torch=={install_torch.RELEASE} "
+        f"from {install_torch.INDEX}/{build} into a new environment)"
+    )
 
 
 def has_nccl() -> bool:
