@@ -1,5 +1,6 @@
 """Workers as processes: what they compute, how they end, and that nothing stays."""
 
+import multiprocessing.util
 import os
 import signal
 import subprocess
@@ -14,6 +15,7 @@ from leftovers import SHARED, shared_by
 from naming import lacks
 from patience import PATIENCE_S, wait_for
 
+from hardware.real.workers.fork_server import FOLDER_VARIABLE
 from harness.errors import Diverged, UserError, WorkerFailed
 from tests.hardware.toys import (
     Averaging,
@@ -216,16 +218,17 @@ def test_a_path_too_long_for_a_socket_is_one_sentence(tmp_path):
     folder = tmp_path / ("long" * 25)
     folder.mkdir()
     done = python("-c", UNGUARDED, TMPDIR=str(folder))
-    assert done.stderr.splitlines()[-1].endswith(
-        f"TMPDIR={folder} is too long for the path of a socket: set a shorter one"
-    )
+    if hasattr(multiprocessing.util, "_get_base_temp_dir"):  # a newer Python takes /tmp instead
+        assert done.stdout == "None\n", done.stderr
+    else:
+        assert done.stderr.endswith(f"TMPDIR={folder} is too long for the path of a socket: set a shorter one\n")
 
 
 @pytest.mark.parametrize(
     ("sibling", "sentence"),
     [
         ("", "ended with exit code 1 in mid-run: see what it printed"),
-        ("import sys\nassert sys.argv != ['-c']", "the process that starts workers has ended"),
+        (f"import os\nassert {FOLDER_VARIABLE!r} not in os.environ", "the process that starts workers has ended"),
     ],
 )
 def test_a_script_that_cannot_be_imported_again_fails_with_a_hint(tmp_path, temporary, sibling, sentence):
