@@ -4,6 +4,7 @@ ARGS ?= algorithm=hogwild hardware=numa2
 # The build of torch in a new .venv: auto for the one that fits the NVIDIA driver and the GPUs, cpu, cuda, or cu126 etc.
 TORCH = auto
 PIP := .venv/bin/python -m pip --disable-pip-version-check
+PACKAGING := pyproject.toml setup.py hydra_plugins/twinclock_sweeper.py
 
 .PHONY: run test test-ci check
 
@@ -32,15 +33,15 @@ check: .venv/dev
 	.venv/bin/python -P harness/environment/install_torch.py constraints.txt --build '$(TORCH)' $(if $(TORCH_INDEX),--index '$(TORCH_INDEX)')
 	$(if $(filter-out named-torch,$?),touch $@)
 
-.venv/run: .venv/torch pyproject.toml
+.venv/run: .venv/torch $(PACKAGING)
 	$(PIP) install --quiet -c constraints.txt -e .
 	touch $@
 
-.venv/test: .venv/torch pyproject.toml
+.venv/test: .venv/torch $(PACKAGING)
 	$(PIP) install --quiet -c constraints.txt -e '.[test]'
 	touch $@
 
-.venv/dev: .venv/torch pyproject.toml
+.venv/dev: .venv/torch $(PACKAGING)
 	$(PIP) install --quiet -c constraints.txt -e '.[dev]'
 	touch .venv/run .venv/test $@  # it has what they have
 
