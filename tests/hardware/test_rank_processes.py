@@ -183,7 +183,7 @@ WORKING = """
     [
         (signal.SIGINT, 130),
         (signal.SIGKILL, -signal.SIGKILL),
-        pytest.param(signal.SIGTERM, -signal.SIGTERM, marks=pytest.mark.slow),
+        pytest.param(signal.SIGTERM, 130, marks=pytest.mark.slow),
         pytest.param("a rank is killed", 1, marks=pytest.mark.slow),
     ],
 )
