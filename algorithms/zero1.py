@@ -13,7 +13,7 @@ worker, where one rank stands for all of `zero1_plain`.
 from dataclasses import dataclass
 from functools import partial
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, ClassVar
 
 import torch.distributed as dist
 from torch.distributed.optim import ZeroRedundancyOptimizer
@@ -32,6 +32,8 @@ from harness.state.parameters import trainable
 @dataclass(frozen=True)
 class Zero1(ShardedOptimizerState):
     """ZeRO-1 by torch's ZeroRedundancyOptimizer, which assigns each tensor to one worker."""
+
+    tracks_state: ClassVar[bool] = True
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:

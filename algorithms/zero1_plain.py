@@ -9,6 +9,7 @@ to the length of the longest.
 
 from dataclasses import dataclass
 from functools import partial
+from typing import ClassVar
 
 import torch
 import torch.distributed as dist
@@ -32,6 +33,8 @@ from harness.state.parameters import Slot, layout_of, layout_of_shard, whole_par
 @dataclass(frozen=True)
 class PlainZero1(ShardedOptimizerState):
     """ZeRO-1 with equal shards of the flat model, by reduce-scatter and all-gather."""
+
+    tracks_state: ClassVar[bool] = True
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
