@@ -1,13 +1,15 @@
 """Runs with a record in the test's own process, and a small problem for them."""
 
 import io
-from dataclasses import replace
+from dataclasses import asdict, replace
 
 from own_models import ADAMW, Architecture, checked, problem_of
 from rich.console import Console
 
+from harness.records.manifest import manifest
 from harness.records.record import Record
 from harness.runner.curves import Curves
+from harness.runner.resuming import resumed
 from harness.runner.setup import run_info
 from harness.runner.trial import execute
 from harness.terminal.progress import Progress
@@ -25,11 +27,23 @@ def with_seed(setup, seed):
     return replace(setup, settings=replace(setup.settings, seed=seed))
 
 
+def admitted(setup, folder):
+    """Return the identity of a run in a folder. A run that continues another one is checked as `resume=` checks it."""
+    folder.mkdir(exist_ok=True)
+    if not setup.settings.checkpoint.is_on:
+        return run_info(setup, {}, None)
+    config = asdict(setup.settings) | {"algorithm": asdict(setup.algorithm), "data": asdict(setup.data)}
+    info, record = run_info(setup, config, None), Record(folder)
+    if (folder / "manifest.json").exists():
+        return resumed(setup, info, record)[0]
+    record.start(manifest(info, []) | {"num_samples": setup.problem.num_samples})
+    return info
+
+
 def outcome_of(setup, folder, curves=None, console=None):
     """Execute a run in a folder, from its checkpoint if it has one."""
-    folder.mkdir(exist_ok=True)
     progress = Progress(Console(file=console or io.StringIO(), width=200))
-    return execute(setup, run_info(setup, {}, None), "run", progress, curves or Curves(Record(folder)))
+    return execute(setup, admitted(setup, folder), "run", progress, curves or Curves(Record(folder)))
 
 
 def weights_of(outcome, folder):

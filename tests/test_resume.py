@@ -1,16 +1,19 @@
-"""Every algorithm in conf/ goes on from a checkpoint: bit for bit, unless timing decides its updates."""
+"""Every algorithm in conf/ goes on from a checkpoint: bit for bit, unless timing decides its updates.
+
+The checkpoints are asked for by a user's settings, so that each case passes the checks of a command and of `resume=`.
+"""
 
 from dataclasses import replace
 
 import pytest
 import torch
 from composed import options, setup
-from lasting import RANDOM
+from lasting import RANDOM, admitted
 from own_models import ADAMW, EVERYTHING, checked, problem_of
 from small_runs import COMMON, NATIVE, UNTRAINED, settings
 from split_models import PLAN, made, with_dropout
 
-from harness.core.checkpoints.attempt import Attempt, Checkpointing
+from harness.core.checkpoints.attempt import Attempt
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.runner.evaluation import averaged
 
@@ -58,16 +61,21 @@ REPEATABLE = ("federated", "ensemble")  # their workers are not in lockstep, yet
 DRAINS = ("pipedream",)  # its pipeline drains before a checkpoint, which changes the staleness of some steps
 
 
+def saving(epochs):
+    """Return the settings of a run that saves twice, the last time after 72 % of its budget."""
+    return [f"budget.epochs={epochs}", f"checkpoint.every_epochs={0.36 * epochs}", "tracking=files"]
+
+
 def composed(case, hardware="sim_ethernet", workers=2, architecture=None):
     name, *more = case.split()
     if name in NATIVE and not (name == "sgd" and more):
         hardware = "sim_numa2" if hardware.startswith("sim") else hardware
-        chosen = [f"hardware={hardware}", f"hardware.num_workers={workers}", "budget.epochs=3"]
+        chosen = [f"hardware={hardware}", f"hardware.num_workers={workers}", *saving(3)]
         return setup(f"algorithm={name}", *settings(name), *COMMON, *chosen, *more)
     chained = any(word in name for word in ("pipe", "parallel"))
     own = [*NEEDS.get(name, "").split(), *more]
     optimizer = [] if any(each.startswith("algorithm/optimizer=") for each in own) else ADAMW
-    chosen = [f"algorithm={name}", f"hardware={hardware}", "budget.epochs=2", "data.order=index", *optimizer, *own]
+    chosen = [f"algorithm={name}", f"hardware={hardware}", *saving(2), "data.order=index", *optimizer, *own]
     problem = problem_of(architecture or (RANDOM_CHAIN if chained else RANDOM), "float32")
     if name in ("tensor_parallel", "parallel_3d"):
         problem = made(with_dropout, PLAN, "float32")
@@ -85,10 +93,11 @@ def saved_and_resumed(setup, tmp_path):
     """The end of a run that saves checkpoints, and that of one that starts from the last of them."""
     folder = CheckpointFolder(tmp_path)
     folder.path.mkdir()
-    saving = Attempt(Checkpointing(every_epochs=0.36 * setup.settings.budget.epochs), folder)
-    saved, start = end_of(setup, saving), folder.latest()
+    first, info = Attempt(setup.settings.checkpoint, folder), admitted(setup, tmp_path)
+    saved, start = end_of(setup, first), folder.latest()
     assert 0 < start.samples < saved.samples
-    return saved, end_of(setup, replace(saving, start=start))
+    assert admitted(setup, tmp_path).id == info.id
+    return saved, end_of(setup, replace(first, start=start))
 
 
 def assert_same(one, other):

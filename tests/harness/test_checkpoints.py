@@ -142,7 +142,7 @@ def test_an_algorithm_that_does_not_declare_its_state_is_refused(tmp_path):
     setup = small(SAVING)
     with pytest.raises(UserError, match=r"checkpoint\.every_epochs .* Older .* does not declare its state"):
         check(replace(setup, algorithm=Older(**vars(setup.algorithm))))
-    twice = outcome_of(replace(setup, algorithm=Twice(**vars(setup.algorithm))), tmp_path)
+    twice = outcome_of(check(replace(setup, algorithm=Twice(**vars(setup.algorithm))))[0], tmp_path)
     assert "call worker.batches once" in str(twice.failure)
 
 
