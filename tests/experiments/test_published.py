@@ -214,7 +214,7 @@ def test_schedules_with_smaller_bubbles_win():
         run("pipeline_depth", *one_batch, order=order)["perf/samples_per_s"]
         for order in ("model parallel", "GPipe", "interleaved", "ZB-H1")
     ]
-    assert pace == sorted(pace) and pace[1] > 2.5 * pace[0]
+    assert pace == sorted(pace)  # test_stored_results.py has the margins, which depend on the cost of an operator
 
 
 def test_sharding_divides_memory_and_checkpointing_frees_activations():
