@@ -16,6 +16,7 @@ import signal
 import socket
 import sys
 import tempfile
+import threading
 import traceback
 from multiprocessing import util
 from pathlib import Path
@@ -136,6 +137,7 @@ def become(arguments, directory, environment):
         print(status, file=sys.stderr)
         status = 1
     try:
+        threading._shutdown()  # as in Python, this comes first: pools of processes end their workers in it
         atexit._run_exitfuncs()
         sys.stdout.flush()
     except OSError:
