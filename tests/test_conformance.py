@@ -97,10 +97,13 @@ def alone(algorithm, hardware, marks):
 )
 def test_one_worker_equals_sequential(algorithm, hardware):
     """SGD on the same hardware, or the same method on the other clock."""
-    composed, program, execution = run(algorithm, hardware, 1, budget := briefly(algorithm))
+    chosen = [briefly(algorithm)]
+    if algorithm == "sgld" and hardware.startswith(("gpus", "sim_pcie")):
+        chosen += ["algorithm.batch_size=2"]  # so that the CPU uses autograd too: its native kernel draws other noise
+    composed, program, execution = run(algorithm, hardware, 1, *chosen)
     other = usual(algorithm)[hardware == "cpu"]
     sgd = composed.algorithm.is_sgd
-    _, _, sequential = run("sgd", hardware, 1, budget, like=algorithm) if sgd else run(algorithm, other, 1, budget)
+    _, _, sequential = run("sgd", hardware, 1, *chosen, like=algorithm) if sgd else run(algorithm, other, 1, *chosen)
     mine, reference = execution.observations[-1], sequential.observations[-1]
     assert mine.samples == reference.samples == program.budget_samples
     # float64: a kernel and autograd sum in different orders; where torch computes both, a mean of one model rounds
