@@ -1,4 +1,4 @@
-# make run [ARGS="algorithm=sgd hardware=cpu"]   make test   make test-ci   make check
+# make run [ARGS="algorithm=sgd hardware=cpu"]   make test   make test-ci   make test-slice   make test-all   make check
 PYTHON ?= python3
 ARGS ?= algorithm=hogwild hardware=numa2
 # The build of torch in a new .venv: auto for the one that fits the NVIDIA driver and the GPUs, cpu, cuda, or cu126 etc.
@@ -6,7 +6,7 @@ TORCH = auto
 PIP := .venv/bin/python -m pip --disable-pip-version-check
 PACKAGING := pyproject.toml setup.py hydra_plugins/twinclock_sweeper.py
 
-.PHONY: run test test-ci check
+.PHONY: run test test-ci test-slice test-all check
 
 run: .venv/run
 	.venv/bin/python run.py $(ARGS)
@@ -17,6 +17,14 @@ test: .venv/test
 
 test-ci: .venv/ci
 	.venv/bin/python -m pytest -n 2 --max-worker-restart 0 $(ARGS_TEST) -m 'ci and not (slow or numa or gpu or netns)'
+
+# The commit chooses the slice; without git, the sources do.
+SLICE = $(shell git rev-parse HEAD 2> /dev/null || cat */*.py */*/*.py | cksum | cut -d ' ' -f 1)
+test-slice: .venv/ci
+	.venv/bin/python -m pytest -p slow_slice --slice $(SLICE) -n 2 --dist worksteal --max-worker-restart 0 $(ARGS_TEST) -m 'slow and not (numa or gpu or netns)'
+
+test-all: .venv/ci
+	.venv/bin/python -m pytest -n 3 --dist loadfile --max-worker-restart 0 $(ARGS_TEST) -m ''
 
 check: .venv/dev
 	.venv/bin/ruff check .

@@ -1,5 +1,9 @@
-"""After every test: no process, thread, shared-memory file or listening port that was not there before it."""
+"""After every test: no process, thread, shared-memory file or listening port that was not there before it.
 
+A test whose marker names hardware that this machine lacks is skipped.
+"""
+
+import functools
 import gc
 import os
 import signal
@@ -40,6 +44,35 @@ LISTENING = "0A"  # in /proc/net/tcp
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # a shell's background job, whose children would be deaf
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_runtest_setup(item):
+    for marker in item.iter_markers():
+        if need := _unmet_need(marker.name):
+            pytest.skip(need)
+
+
+@functools.cache
+def _unmet_need(marker):
+    """Return what this machine lacks for the tests with a marker; "" if it can run them."""
+    if marker == "gpu":
+        import torch
+
+        return "" if torch.cuda.is_available() else "needs a CUDA device"
+    if marker == "numa":
+        from hardware.real.cores.topology import read_topology
+
+        return "" if len({core.node for core in read_topology().cores}) > 1 else "needs 2 NUMA nodes"
+    if marker == "netns":
+        from composed import unchecked
+
+        from harness.errors import UserError
+
+        try:
+            unchecked("hardware=netns4").hardware.check_there()
+        except UserError as refusal:
+            return str(refusal)
+    return ""
 
 
 @pytest.fixture(autouse=True)

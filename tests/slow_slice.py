@@ -1,0 +1,66 @@
+"""A pytest plugin: `--slice SEED` keeps a random part of the selected tests that takes about five minutes on two cores.
+
+The part depends only on the seed and the names of the tests, so all xdist workers and all machines choose the same.
+"""
+
+import hashlib
+import re
+
+import pytest
+
+BUDGET_S = 500  # processor time of all workers together
+USUAL_S = 2
+# The processor time of a longer case that runs without its neighbours, by a pattern of its name.
+LONG_S = {
+    "test_whole_lectures": 80,
+    "test_installed.py": 30,
+    "test_the_sweep_runs": 30,
+    "test_library_overheads_are_fitted": 30,
+    "test_every_parallel_program_and_collective": 25,
+    "test_minibatch_sgd_reaches_the_target": 25,
+    "test_commands_of_the_page_run": 20,
+    "test_jobs_in_other_processes": 20,
+    r"\[(sgd|sgld|hogwild|svrg)-sim_pcie": 20,  # on GPUs autograd takes the thousands of steps of a native kernel
+    "test_control_variates_remove_the_drift": 15,
+    "test_gpu_scripts.py": 15,
+    "test_torchrun.py": 10,
+    "test_interrupts.py": 10,
+    "test_readme.py": 10,
+    "test_sigterm_to_one_rank": 10,
+    "test_every_algorithm_reaches_the_target": 8,
+    "test_a_stored_row_repeats": 8,
+    "test_every_setting_changes_the_simulated_time": 8,
+    "test_(blocks|layout).py": 4,  # some cases compile a kernel of their own
+}
+
+
+def pytest_addoption(parser):
+    parser.addoption("--slice", metavar="SEED", help="run only the part of the selected tests that this word chooses")
+
+
+@pytest.hookimpl(trylast=True)  # after -m and -k
+def pytest_collection_modifyitems(config, items):
+    if (seed := config.getoption("slice")) is not None:
+        kept = chosen([item.nodeid for item in items], seed)
+        config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in kept])
+        items[:] = [item for item in items if item.nodeid in kept]
+
+
+def pytest_terminal_summary(terminalreporter, config):
+    if (seed := config.getoption("slice")) is not None:
+        terminalreporter.write_line(f"To run this slice again: make test-slice SLICE={seed}")
+
+
+def chosen(names, seed):
+    """Shuffle the names of tests by a seed, and return those that still fit into the budget when their turn comes."""
+    kept, left_s = set(), BUDGET_S
+    for name in sorted(names, key=lambda name: hashlib.sha256(f"{seed} {name}".encode()).digest()):
+        if (cost_s := expected_s(name)) <= left_s:
+            kept.add(name)
+            left_s -= cost_s
+    return kept
+
+
+def expected_s(name):
+    """Return the processor time that the budget allows for a test."""
+    return next((seconds for pattern, seconds in LONG_S.items() if re.search(pattern, name)), USUAL_S)
