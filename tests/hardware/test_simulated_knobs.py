@@ -71,11 +71,20 @@ ELSEWHERE |= {"compute_from_rank"}  # of mixed clusters: test_plan
 ELSEWHERE |= {"replay_equal_work"}  # changes no virtual time: test_replay
 WITHOUT_EFFECT = {  # where a preset says so, or has only one of the two things the number tells apart
     ("sim_dgx", "protocol.buffer_bytes"): "these messages pass through the host: test_simulated_nccl",
+    ("sim_pcie_rtx4090", "protocol.inside_overhead_s.LL128"): "for the two GPUs of a host Simple is always faster",
     ("sim_ring", "network.shape"): "one dimension",
     ("sim_netns4", "protocol.segment_bytes"): "links without latency",
     ("sim_netns4", "protocol.window_bytes"): "links without latency",
     ("sim_netns4", "protocol.first_window_bytes"): "links without latency",
 }
+PCIE = [name for name in PRESETS if name.startswith("sim_pcie")]
+for name, reason in {
+    "protocol.buffer_bytes": WITHOUT_EFFECT["sim_dgx", "protocol.buffer_bytes"],
+    "protocol.switch_efficiency": "no NVSwitch",
+    "protocol.switch_s": "no NVSwitch",
+    "protocol.ramp_s": "links that run at their rate at once",
+}.items():
+    WITHOUT_EFFECT |= {(preset, name): reason for preset in PCIE}
 
 
 def leaves(node, path=""):
@@ -173,6 +182,8 @@ def test_every_setting_changes_the_simulated_time(preset, part):
     def fresh():
         node = composed.node(f"hardware/{preset}")
         OmegaConf.update(node, "num_workers", node.num_workers or 4)
+        if preset in PCIE and part in ("protocol", "network"):  # one host uses no link between hosts
+            node.num_workers = 2 * node.network.devices_per_host
         if preset == "sim_netns4":  # its own core is a calibration's, as that of sim_here
             node.compute = composed.node("hardware/sim_cpu").compute
         return node
