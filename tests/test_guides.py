@@ -95,5 +95,5 @@ dist.all_reduce(torch.ones(1000))
 def test_own_script_runs(tmp_path, line):
     (tmp_path / "train.py").write_text(SCRIPT)
     words = line.replace("train.py", str(tmp_path / "train.py"))
-    outcome = module("hardware.launcher.simulated", "tracking=none", *shlex.split(words))
+    outcome = module("harness.commands.launch", "tracking=none", *shlex.split(words))
     assert outcome.returncode == 0, outcome.stderr

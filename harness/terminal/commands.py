@@ -7,7 +7,11 @@ import twinclock_imports
 
 ROOT = Path(twinclock_imports.ROOT)
 IS_TWINCLOCK = Path(sys.argv[0]).name == "twinclock"  # read now: running a command replaces sys.argv[0]
-_MODULES = {"launch": "harness.scripts", "lecture": "experiments.lectures"}  # others are harness.<word>
+_MODULES = {  # the other commands are harness.<word>
+    "dashboard": "harness.commands.dashboard",
+    "launch": "harness.scripts",
+    "lecture": "experiments.lectures",
+}
 
 
 def typed(word: str) -> str:

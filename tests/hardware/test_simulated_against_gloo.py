@@ -31,7 +31,7 @@ def same(one, other):
 @pytest.mark.parametrize("num_ranks", NUM_RANKS)
 def test_every_parallel_program_and_collective_computes_what_it_does_on_gloo(num_ranks):
     real = values(forked_torchrun(num_ranks, SCRIPT))
-    launch = ["hardware.launcher.simulated", "--num-workers", str(num_ranks), "--log-rank", "all", "tracking=none"]
+    launch = ["harness.commands.launch", "--num-workers", str(num_ranks), "--log-rank", "all", "tracking=none"]
     simulated = values(module(*launch, SCRIPT))
     assert len(real) == 32 * num_ranks
     assert real.keys() == simulated.keys()

@@ -442,7 +442,7 @@ COMPILED = """
 def launched(*arguments):
     """The command as a process of its own, in which warnings are no errors; its output and what it says at the end."""
     options = ["--num-workers", "2", "tracking=none", "--log-rank", "all"]
-    done = module("hardware.launcher.simulated", *options, *arguments)
+    done = module("harness.commands.launch", *options, *arguments)
     assert done.returncode == 0, done.stderr
     return done.stdout.splitlines(), done.stderr
 
@@ -1129,6 +1129,6 @@ def test_a_failed_wait_inside_backward_raises_as_in_torch(script, hardware, hook
     """Not by taking the error for the tensors it expects: as a process, which that would end."""
     path = script(DIES_IN_BACKWARD.format(hook=hook, join=join))
     options = ["--hardware", hardware, "--num-workers", "3", "tracking=none", "hardware.deaths={1: 0.002}"]
-    done = module("hardware.launcher.simulated", *options, path)
+    done = module("harness.commands.launch", *options, path)
     assert done.returncode == 1, done.stderr
     assert "error: rank" in done.stderr and "rank 1 died at 0.002 s" in done.stderr

@@ -11,7 +11,7 @@ shared_cache_s: 2.8e-8               # s; a line that its last writer has evicte
 local_memory_s: 8.08e-8              # s; idle latency, own socket's memory: same file
 remote_memory_s: 1.404e-7            # s; idle latency, other socket's memory: same file
 outstanding_misses: 10               # cache misses that a core has in flight at once; assumed: line fill buffers of an Intel core
-outstanding_clashes: 1.8             # concurrent misses on lines that another core took between a read and its write; measured: harness.calibration, another Xeon
+outstanding_clashes: 1.8             # concurrent misses on lines that another core took between a read and its write; measured: twinclock calibrate, another Xeon
 outstanding_atomics: 1.0             # the same for atomic operations; assumed: each waits for its line
 migrates: true                       # whether a read of a line that another core wrote also gives the right to write it; measured likewise
 atomic_s: 7.0e-9                     # s; 18 cycles of a locked instruction (Agner Fog, instruction tables, Skylake-X) at 2.5 GHz
@@ -20,7 +20,7 @@ spin_s: 3.6e-6                       # s for which a worker polls a spin lock wi
 yield_s: 4.0e-7                      # s between its polls after that; assumed: a system call
 wake_s: 1.5e-6                       # s; assumed: a futex wake, a system call
 sleep_s: 5.0e-6                      # s; assumed: from then until the sleeper runs
-doze_s: 2.0e-7                       # s from finding a mutex held until the thread sleeps; measured: harness.calibration, another Xeon
+doze_s: 2.0e-7                       # s from finding a mutex held until the thread sleeps; measured: twinclock calibrate, another Xeon
 futex_s: 4.0e-7                      # s of a system call for a mutex on which no thread sleeps yet; measured likewise
 threads_per_core: 2                  # hardware threads of a core: hyperthreads, which workers use only with pin_policy=siblings
 siblings_throughput: 1.3             # throughput of a core with two busy hardware threads, relative to one: up to 30% more on servers' benchmarks (Intel, How to Determine the Effectiveness of Hyper-Threading Technology with an Application); dense matmuls gain nothing: 1.0
