@@ -18,10 +18,10 @@ test: .venv/test
 test-ci: .venv/ci
 	.venv/bin/python -m pytest -n 2 --max-worker-restart 0 $(ARGS_TEST) -m 'ci and not (slow or numa or gpu or netns)'
 
-# The commit chooses the slice; without git, the sources do.
+# The commit chooses the slice; without git, the sources do. SLICE_S limits its seconds.
 SLICE = $(shell git rev-parse HEAD 2> /dev/null || cat */*.py */*/*.py | cksum | cut -d ' ' -f 1)
 test-slice: .venv/ci
-	.venv/bin/python -m pytest -p slow_slice --slice $(SLICE) -n 2 --dist worksteal --max-worker-restart 0 $(ARGS_TEST) -m 'slow and not (numa or gpu or netns)'
+	.venv/bin/python -m pytest -p slow_slice --slice $(SLICE) $(if $(SLICE_S),--slice-seconds $(SLICE_S)) -n 2 --dist worksteal --max-worker-restart 0 $(ARGS_TEST) -m 'slow and not (numa or gpu or netns)'
 
 test-all: .venv/ci
 	.venv/bin/python -m pytest -n 3 --dist loadfile --max-worker-restart 0 $(ARGS_TEST) -m ''

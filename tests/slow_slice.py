@@ -1,13 +1,16 @@
 """A pytest plugin: `--slice SEED` keeps a random part of the selected tests that takes about five minutes on two cores.
 
 The part depends only on the seed and the names of the tests, so all xdist workers and all machines choose the same.
+On a slow machine, the tests that have not begun after `--slice-seconds` are skipped.
 """
 
 import hashlib
 import re
+import time
 
 import pytest
 
+BEGIN_S = time.monotonic()
 BUDGET_S = 500  # processor time of all workers together
 USUAL_S = 2
 # The processor time of a longer case that runs without its neighbours, by a pattern of its name.
@@ -36,6 +39,7 @@ LONG_S = {
 
 def pytest_addoption(parser):
     parser.addoption("--slice", metavar="SEED", help="run only the part of the selected tests that this word chooses")
+    parser.addoption("--slice-seconds", type=float, default=float("inf"), help="begin no test after this time")
 
 
 @pytest.hookimpl(trylast=True)  # after -m and -k
@@ -44,6 +48,13 @@ def pytest_collection_modifyitems(config, items):
         kept = chosen([item.nodeid for item in items], seed)
         config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in kept])
         items[:] = [item for item in items if item.nodeid in kept]
+        items.sort(key=lambda item: _shuffled(item.nodeid.partition("::")[0], seed))  # no file always comes last
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    if time.monotonic() - BEGIN_S > item.config.getoption("slice_seconds"):
+        pytest.skip("the time of this slice is over")
 
 
 def pytest_terminal_summary(terminalreporter, config):
@@ -54,11 +65,15 @@ def pytest_terminal_summary(terminalreporter, config):
 def chosen(names, seed):
     """Shuffle the names of tests by a seed, and return those that still fit into the budget when their turn comes."""
     kept, left_s = set(), BUDGET_S
-    for name in sorted(names, key=lambda name: hashlib.sha256(f"{seed} {name}".encode()).digest()):
+    for name in sorted(names, key=lambda name: _shuffled(name, seed)):
         if (cost_s := expected_s(name)) <= left_s:
             kept.add(name)
             left_s -= cost_s
     return kept
+
+
+def _shuffled(name, seed):
+    return hashlib.sha256(f"{seed} {name}".encode()).digest()
 
 
 def expected_s(name):

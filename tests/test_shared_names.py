@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 import pytest
+from cases import slow_unless
 from commands import ROOT, command, module
 
 from twinclock_imports import PACKAGES
@@ -94,8 +95,8 @@ def test_a_module_that_both_have_is_refused_in_a_script(tmp_path, order):
     ("files", "model", "hardware"),
     [
         ({"experiments/net.py": NETWORK}, "experiments.net.Net", "sim_ethernet"),
-        ({"conf/net.py": NETWORK}, "conf.net.Net", "sim_ethernet"),
-        ({"algorithms.py": NETWORK}, "algorithms.Net", "sim_ethernet"),
+        slow_unless(False, {"conf/net.py": NETWORK}, "conf.net.Net", "sim_ethernet"),
+        slow_unless(False, {"algorithms.py": NETWORK}, "algorithms.Net", "sim_ethernet"),
         ({"algorithms/net.py": NETWORK, "algorithms/sgd.py": "1 / 0"}, "algorithms.net.Net", "sim_ethernet"),
         ({"algorithms/net.py": NETWORK, "algorithms/__init__.py": "from .net import *"}, "algorithms.Net", "cpu"),
     ],

@@ -41,3 +41,7 @@ def test_workers_agree_on_the_slice_and_the_run_says_how_to_repeat_it(tmp_path):
     assert done.returncode == 0 and "make test-slice SLICE=abc" in done.stdout, done.stdout + done.stderr
     names = [f"test_toy.py::test_slow[{number}]" for number in range(1000)]
     assert set(re.findall(r"PASSED (\S+)", done.stdout)) == chosen(names, "abc")
+    late = subprocess.run(
+        [*command, "--slice-seconds=0"], cwd=tmp_path, env=environment, capture_output=True, text=True
+    )
+    assert f"{len(chosen(names, 'abc'))} skipped" in late.stdout
