@@ -288,6 +288,7 @@ MOVED = {
     "harness.datasets:signs": "harness.deprecated.files:signs",
     "harness.dealing": "harness.core.worker.index_sampler",
     "harness.deprecated.imports": "harness.old_names",
+    "harness.environment.install_torch:CPU_INDEX": "harness.deprecated.choices:CPU_INDEX",
     "harness.fidelity": "harness.commands.fidelity",
     "harness.files": "harness.data_files",
     "harness.folders": "harness.settings.folders",

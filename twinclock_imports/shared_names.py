@@ -22,6 +22,7 @@ from twinclock_imports.users_modules import (
     may_define,
     our_modules,
     refuse_clashes,
+    refuse_hidden,
     users_module,
     users_package,
 )
@@ -84,8 +85,7 @@ def last_resort(name: str, path: Any) -> ModuleSpec | None:
     if not rest:
         return PathFinder.find_spec(name, [HOME if name == "twinclock" else ROOT])
     if package in claimed:
-        if has_ours(name) and (users := users_module(name)) and _has(users, rest.split(".")[1:]):
-            raise NameClash.of(users)
+        refuse_hidden(name)
     elif has_ours(name) and "." not in rest and ("twinclock" in sys.modules or not _has_code(sys.modules[package])):
         claim(package)  # for a script that has imported twinclock, or beside a folder hardware/ of YAML files
         return SharedFinder.find_spec(name)
@@ -194,9 +194,3 @@ def _is_ours(module: ModuleType) -> bool:
 
 def _has_code(package: ModuleType) -> bool:
     return any(file for folder in package.__path__ for file in Path(folder).rglob("*.py"))
-
-
-def _has(package: ModuleSpec, parts: list[str]) -> bool:
-    """Return whether a package of the user's has a module at these further parts of a dotted name."""
-    paths = (Path(folder, *parts) for folder in package.submodule_search_locations or ())
-    return any(path.is_dir() or path.with_suffix(".py").exists() for path in paths)

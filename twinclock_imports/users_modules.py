@@ -96,8 +96,23 @@ def refuse_clashes(file: Path, package: str, among: set[str]) -> None:
         NameClash: naming the user's module.
     """
     for name in _imports(file, package):
-        if name.partition(".")[0] in among and has_ours(name) and (users := users_module(name)):
-            raise NameClash.of(users)
+        if name.partition(".")[0] in among:
+            refuse_hidden(name)
+
+
+def refuse_hidden(name: str) -> None:
+    """Refuse a dotted name that means something in a module of the user's which one of Twinclock's hides.
+
+    Raises:
+        NameClash: naming the user's module.
+    """
+    if not (has_ours(name) and (users := users_module(name))):
+        return
+    folders, inner = users.submodule_search_locations, name.split(".")[2:3]
+    paths = (Path(folder, *inner) for folder in folders or ())
+    is_in_package = any(path.is_dir() or path.with_suffix(".py").exists() for path in paths)
+    if folders is None or is_in_package or may_define(users, inner[0]):
+        raise NameClash.of(users)
 
 
 def _imports(file: Path, package: str) -> Iterator[str]:

@@ -17,6 +17,7 @@ GPU_BACKENDS = ("nccl", "gloo")
 ORDERS = ("index", "storage", "permuted")
 PIN_POLICIES = ("spread", "fill")
 POPULARITIES = ("zipf", "uniform")
+CPU_INDEX = "https://download.pytorch.org/whl/cpu"
 ROUNDS = 7
 STRATEGIES = ("grid", "random", "successive_halving", "asha")
 TORCHRUN_BACKENDS = ("gloo", "nccl")

@@ -6,10 +6,10 @@ from importlib.metadata import version
 import pytest
 from composed import execution
 
+from harness.commands import dispatch
 from harness.commands.run.help_page import help_page
 from harness.settings.composing import composed
 from harness.settings.options import names_of
-from harness.terminal import commands
 
 
 @pytest.fixture
@@ -49,5 +49,5 @@ def test_a_preset_may_have_settings_for_one_algorithm():
 
 def test_version_flag(monkeypatch, capsys):
     monkeypatch.setattr("sys.argv", ["twinclock", "--version"])
-    assert commands.dispatch() == 0
+    assert dispatch.main() == 0
     assert capsys.readouterr().out == f"twinclock {version('twinclock')}\n"

@@ -12,6 +12,7 @@ from commands import ROOT, command
 from omegaconf import OmegaConf
 
 from harness.commands.run import hydra_main
+from harness.commands.run.resume import continued
 from harness.commands.sweeps import journal, resume
 from harness.commands.sweeps.journal import Ended
 from harness.commands.sweeps.log import logged
@@ -211,9 +212,9 @@ def test_the_objective_is_a_summary_value_or_the_worst_possible(monkeypatch):
     [({"target/reached": True}, "speedup/time_to_target", "a baseline"), ({}, "target/time_s", "a target.loss")],
 )
 def test_an_objective_that_cannot_exist_is_refused_if_a_sweeper_optimises_it(summary, key, needed, monkeypatch):
-    monkeypatch.setattr("harness.runner.objective._direction", lambda: None)
+    monkeypatch.setattr("harness.settings.invocation.Invocation.direction", None)
     assert objective(summary, key) == math.inf
-    monkeypatch.setattr("harness.runner.objective._direction", lambda: "maximize")
+    monkeypatch.setattr("harness.settings.invocation.Invocation.direction", "maximize")
     assert objective({"target/reached": False}, key) == -math.inf
     with pytest.raises(UserError, match=f"^objective={key} needs {needed}"):
         objective(summary, key)
@@ -251,7 +252,7 @@ def test_an_invalid_resume_is_refused(tmp_path, arguments, said):
     old = tmp_path / "sweeps/2026-01-01"
     resume.begin(old, ["-m", "seed=0,1"], continues=False)
     with pytest.raises(UserError, match=said):
-        resume.continued([f"runs_dir={tmp_path}", *(each.format(old) for each in arguments)])
+        continued([f"runs_dir={tmp_path}", *(each.format(old) for each in arguments)])
 
 
 def test_resume_last_picks_the_newest_sweep_with_the_same_overrides(tmp_path):
@@ -259,7 +260,7 @@ def test_resume_last_picks_the_newest_sweep_with_the_same_overrides(tmp_path):
         resume.begin(tmp_path / f"sweeps/{day}", ["-m", f"seed={seeds}", f"runs_dir={tmp_path}"], continues=False)
     here = f"runs_dir={tmp_path}"
     for others, day in ((["seed=0,1"], 2), ([], 3)):
-        found = resume.continued([here, "resume=last", "-m", *others, "hydra/launcher=joblib"])
+        found = continued([here, "resume=last", "-m", *others, "hydra/launcher=joblib"])
         assert f"hydra.sweep.dir='{tmp_path}/sweeps/{day}'" in found and "hydra/launcher=joblib" in found
     with pytest.raises(UserError, match="another sweep"):
         resume.begin(tmp_path / "sweeps/0", [], continues=False)
