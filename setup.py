@@ -24,17 +24,18 @@ class Build(build_py):
     def run(self) -> None:
         """Copy the files."""
         built, line = Path(self.build_lib), AT_START
+        needed = "'twinclock_imports' not in repr(sys.meta_path)"  # a virtual environment executes .pth files twice
         shutil.rmtree(built, ignore_errors=True)  # it may have files of an earlier version
         if self.refers_to_clone:
             shutil.copytree("hydra_plugins", built / "hydra_plugins", ignore=shutil.ignore_patterns("__pycache__"))
             line = f"import sys; sys.path.insert(0, {str(HERE)!a}); {AT_START}; del sys.path[0]"
-            line = f"import os; os.path.isdir({str(HERE / 'twinclock_imports')!a}) and exec({line!r})"
+            needed += f" and os.path.isdir({str(HERE / 'twinclock_imports')!a})"
         else:
             super().run()
             for file in self._hidden_files():
                 (built / "twinclock_source" / file).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copyfile(file, built / "twinclock_source" / file)
-        (built / "twinclock.pth").write_text(line + "\n")
+        (built / "twinclock.pth").write_text(f"import os, sys; {needed} and exec({line!r})\n")
 
     def get_source_files(self) -> list[str]:
         """Return the files of a source distribution."""

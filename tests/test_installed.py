@@ -75,6 +75,7 @@ def test_the_owners_command_runs_beside_a_users_folders(twinclock, tmp_path):
     assert done.returncode == 0 and "real-hogwild-numa2" in done.stdout, done.stderr
 
 
+@pytest.mark.slow
 def test_it_works_from_a_folder_whose_pth_file_is_not_read(twinclock, tmp_path):
     subprocess.run([*PIP, "install", "--no-deps", "--target", tmp_path / "target", twinclock.wheel], check=True)
     settings = ["algorithm=ddp", "hardware=cpu", "hardware.num_workers=2", *SMALL]
