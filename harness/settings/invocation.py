@@ -15,7 +15,7 @@ from harness.settings.varied import varied_in
 
 @dataclass(frozen=True)
 class Invocation:
-    """What a run needs to know besides its settings: its folder, its options and its command line.
+    """The folder, the options and the command line of a run, which its settings do not hold.
 
     Args:
         config: a configuration with Hydra's own section, or None if Hydra has composed none.
