@@ -15,7 +15,9 @@ BUDGET_S = 500  # processor time of all workers together
 USUAL_S = 2
 # The processor time of a longer case that runs without its neighbours, by a pattern of its name.
 LONG_S = {
+    r"\[(locks|goodput)\]$": 250,  # two of the lectures
     "test_whole_lectures": 80,
+    "--fake experiments": 80,
     "test_installed.py": 30,
     "test_the_sweep_runs": 30,
     "test_library_overheads_are_fitted": 30,
