@@ -18,7 +18,11 @@ budget:
   epochs: 10.0  # epochs, counting the samples of all workers together
   observations: 40  # evaluations of the model, evenly spaced and not timed
 target:
-  loss: ${problem.target_loss}  # train/loss to reach; null for none
+  loss: ${problem.target_loss}  # loss to reach; null for none
+  metric: train/loss  # the metric that is to reach the target, such as eval/loss or eval/accuracy
+  value: null  # value to reach, for any metric; null for target.loss
+  mode: auto  # min if the metric is to fall, max if it is to rise; auto goes by its name
+  resolution: 0.02  # the crossing is located to this fraction of its samples, by extra evaluations; null for none
 weights:
   save: true  # write the final model to model.safetensors in the run's folder
   load: null  # start from a safetensors file, or from the model.safetensors in a folder

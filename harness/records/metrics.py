@@ -16,6 +16,7 @@ from numbers import Real
 from typing import TYPE_CHECKING, Any
 
 from harness.errors import require
+from harness.records.target import KEYS, Target
 
 if TYPE_CHECKING:
     from hardware.base import Execution, WorkerReport
@@ -24,14 +25,7 @@ if TYPE_CHECKING:
 Row = dict[str, Any]
 Summary = dict[str, Any]
 
-TARGET_KEYS = (
-    "target/value",
-    "target/reached",
-    "target/time_s",
-    "target/samples_per_s",
-    "target/advice",
-    "stat/epochs_to_target",
-)
+TARGET_KEYS = KEYS
 
 
 def history(
@@ -111,34 +105,22 @@ def worker_metrics(workers: Sequence[WorkerReport], run_s: float, updates: int) 
     return _fractions(workers, run_s) | _traffic(workers, updates) | _memory(workers)
 
 
-def to_target(rows: Sequence[Row], target_loss: float | None) -> Summary:
-    """Return when `train/loss` first reached the target, interpolated linearly between two rows.
+def to_target(rows: Sequence[Row], target_loss: Target | float | None, probes: Sequence[Row] = ()) -> Summary:
+    """Return when a target, or a value of `train/loss`, was first reached; see `Target.summary`."""
+    return (target_loss if isinstance(target_loss, Target) else Target(target_loss)).summary(rows, probes)
 
-    Time, samples and epochs are interpolated by the same fraction. A target met by the initial model has time 0 and no
-    rate.
+
+def retarget(summary: Summary, rows: Sequence[Row], target_loss: Target | float | None) -> Summary:
+    """Return the same summary for another target, so that an old run can be the baseline of a new one.
 
     Args:
-        target_loss: with None the result is empty.
+        rows: all evaluations of the run. They are not needed if it has probed for this very target.
     """
-    if target_loss is None:
-        return {}
-    found: Summary = {"target/value": target_loss, "target/reached": False}
-    crossing = _crossing(rows, target_loss)
-    if crossing is None:
-        return found
-    found |= {
-        "target/reached": True,
-        "target/time_s": crossing["time/run_s"],
-        "stat/epochs_to_target": crossing["progress/epoch"],
-    }
-    if crossing["time/run_s"] > 0 and crossing["progress/sample"] > 0:
-        found["target/samples_per_s"] = crossing["progress/sample"] / crossing["time/run_s"]
-    return found
-
-
-def retarget(summary: Summary, rows: Sequence[Row], target_loss: float | None) -> Summary:
-    """Return the same summary for another target, so that an old run can be the baseline of a new one."""
-    return {key: value for key, value in summary.items() if key not in TARGET_KEYS} | to_target(rows, target_loss)
+    found = to_target(rows, target_loss)
+    is_own = bool(found) and all(
+        summary.get(key) == found[key] for key in ("target/value", "target/metric", "target/mode")
+    )
+    return summary if is_own else {key: value for key, value in summary.items() if key not in KEYS} | found
 
 
 def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None = None) -> Summary:
@@ -269,18 +251,3 @@ def _memory(workers: Sequence[WorkerReport]) -> Summary:
         peaks = [getattr(worker, field) for worker in workers if getattr(worker, field) is not None]
         found |= {key: max(peaks)} if peaks else {}
     return found
-
-
-def _crossing(rows: Sequence[Row], target_loss: float) -> Row | None:
-    axes = ("time/run_s", "progress/sample", "progress/epoch")
-    before: Row | None = None
-    for row in rows:
-        if "train/loss" not in row:
-            continue
-        if row["train/loss"] <= target_loss:
-            if before is None:
-                return {axis: row[axis] for axis in axes}
-            fraction = (before["train/loss"] - target_loss) / (before["train/loss"] - row["train/loss"])
-            return {axis: before[axis] + fraction * (row[axis] - before[axis]) for axis in axes}
-        before = row
-    return None

@@ -25,7 +25,8 @@ FILES: tuple[str, ...] = (
     "timeline.pt.trace.json.gz",
     "interleaving.json",
 )
-FILES += ("model.safetensors",)
+PROBES = "probes.jsonl"
+FILES += ("model.safetensors", PROBES)
 ASIDE = ".unfinished-"
 Status = Literal["running", "finished", "failed", "diverged", "interrupted"]
 
@@ -100,10 +101,10 @@ class Record:
                 file.truncate(end)
                 raise
 
-    def rewrite(self, rows: Sequence[Row]) -> None:
-        """Replace the history."""
+    def rewrite(self, rows: Sequence[Row], name: str = "history.jsonl") -> None:
+        """Replace the history, or the probes."""
         text = "".join(to_json(row) + "\n" for row in rows)
-        self.attach("history.jsonl", lambda path: path.write_text(text, encoding="utf-8"))
+        self.attach(name, lambda path: path.write_text(text, encoding="utf-8"))
 
     def attach_all(self, write: Callable[[Path], object]) -> None:
         """Add the files that a function writes into a folder, each atomically."""
@@ -157,7 +158,17 @@ class Record:
         Raises:
             UserError: if it cannot be read.
         """
-        path = self._path("history.jsonl")
+        return self._lines(self._path("history.jsonl"))
+
+    def probes(self) -> list[Row]:
+        """Return the evaluations that located the target, with the keys of `rows`; none if the run made none.
+
+        Raises:
+            UserError: if they cannot be read.
+        """
+        return self._lines(self._path(PROBES))
+
+    def _lines(self, path: Path) -> list[Row]:
         if not path.exists():
             return []
         try:

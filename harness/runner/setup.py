@@ -25,6 +25,7 @@ from harness.problems.base import Problem
 from harness.records.canonical import digest
 from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
 from harness.records.stored_calibration import REFERENCE
+from harness.records.target import Target
 from harness.records.tracking import Tracking
 from harness.rules import Component, Count, Natural, Positive, given_settings
 from harness.runner.faults import Faults
@@ -53,17 +54,6 @@ class Budget(Component):
 
     epochs: Positive
     observations: Count
-
-
-@dataclass(frozen=True)
-class Target:
-    """The loss at which the problem counts as solved.
-
-    Args:
-        loss: value of train/loss to reach, or None.
-    """
-
-    loss: float | None
 
 
 @dataclass(frozen=True)

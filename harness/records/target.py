@@ -1,0 +1,131 @@
+"""The target of a run, and when the run reached it.
+
+    metric   o                         o: the probes, evaluations at sample counts that do not depend on the budget
+              o   o                       or on budget.observations
+    target  - - - - - o x - - - - -    x: the crossing, on the straight line between the last probe that misses the
+                          o               target and the first that meets it
+
+A run without probes, and any target but the run's own, has only the rows of its history to go by.
+"""
+
+import math
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Literal
+
+from harness.errors import require
+from harness.rules import Component
+
+LOSS = "train/loss"
+ROUGH = 0.05  # a crossing is rough if the evaluations around it are further apart than this fraction of its samples
+KEYS = ("target/value", "target/metric", "target/mode", "target/reached", "target/time_s", "target/samples_per_s")
+KEYS += ("target/advice", "target/uncertainty_frac", "stat/epochs_to_target", "stat/steps_to_target")
+
+_RISING = re.compile(r"(^|[/_])(acc|accuracy|auc|auroc|bleu|f1|iou|miou|precision|recall|r2|reward|rouge|top\d+)(_|$)")
+_AXES = ("time/run_s", "progress/sample", "progress/epoch", "progress/update")
+
+_Row = Mapping[str, Any]
+
+
+@dataclass(frozen=True)
+class Target(Component):
+    """The value of a metric at which the problem counts as solved.
+
+    Args:
+        loss: the value to reach if `metric` is a loss and `value` is None; None for no target.
+        metric: a key of the problem's `evaluate`.
+        value: the value to reach, for any metric.
+        mode: whether the metric is to fall (`min`) or to rise (`max`); `auto` goes by its name.
+        resolution: the distance of two probes, as a fraction of the samples so far; None for no probes.
+    """
+
+    loss: float | None
+    metric: str = LOSS
+    value: float | None = None
+    mode: Literal["auto", "min", "max"] = "auto"
+    resolution: float | None = 0.02
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        rule = f"must be set for target.metric={self.metric}, such as target.value=0.9"
+        require(self.value is not None or self.metric.endswith("loss"), "target.value", rule, self.value)
+        is_valid = self.resolution is None or 0.001 <= self.resolution <= 1
+        require(is_valid, "target.resolution", "must lie between 0.001 and 1, or be null", self.resolution)
+
+    @classmethod
+    def of(cls, summary: _Row) -> "Target":
+        """Return the target of a recorded run. Runs of earlier versions name no metric."""
+        return cls(
+            None, summary.get("target/metric", LOSS), summary.get("target/value"), summary.get("target/mode", "min")
+        )
+
+    @property
+    def level(self) -> float | None:
+        """The value to reach, or None if there is no target."""
+        return self.loss if self.value is None else self.value
+
+    @property
+    def rises(self) -> bool:
+        """Whether larger values of the metric are better."""
+        return self.mode == "max" or (self.mode == "auto" and _RISING.search(self.metric) is not None)
+
+    def __str__(self) -> str:
+        return "none" if self.level is None else f"{self.metric} {'>=' if self.rises else '<='} {self.level:.4g}"
+
+    def gap(self, row: _Row) -> float:
+        """Return by how much a row misses the target: at most 0 if it meets it, infinite if it lacks the metric."""
+        if self.level is None or self.metric not in row:
+            return math.inf
+        return self.level - row[self.metric] if self.rises else row[self.metric] - self.level
+
+    def summary(self, rows: Sequence[_Row], probes: Sequence[_Row] = ()) -> dict[str, Any]:
+        """Return when the target was first reached, by keys of docs/metrics.md; nothing if there is no target.
+
+        Time, samples and steps are interpolated by the same fraction. A target met by the initial model has time 0 and
+        no rate.
+
+        Args:
+            rows: the history. It counts only if no probe meets the target.
+            probes: those that the run made for this target; pass those of another target among `rows`.
+        """
+        if self.level is None:
+            return {}
+        found = {
+            "target/value": self.level,
+            "target/metric": self.metric,
+            "target/mode": "max" if self.rises else "min",
+        }
+        pair = self._around([*rows[:1], *probes]) or self._around(in_order(rows, probes))
+        if pair is None:
+            return found | {"target/reached": False}
+        before, after = pair
+        fraction = 1.0 if before is after else self.gap(before) / (self.gap(before) - self.gap(after))
+        at = {axis: before.get(axis, 0) + fraction * (after.get(axis, 0) - before.get(axis, 0)) for axis in _AXES}
+        found |= {"target/reached": True, "target/time_s": at["time/run_s"]}
+        found |= {"stat/epochs_to_target": at["progress/epoch"], "stat/steps_to_target": at["progress/update"]}
+        if at["time/run_s"] > 0 and at["progress/sample"] > 0:
+            found["target/samples_per_s"] = at["progress/sample"] / at["time/run_s"]
+            is_exact = after.get("progress/update", math.inf) - before.get("progress/update", 0) <= 1
+            width = 0 if is_exact else after["progress/sample"] - before["progress/sample"]
+            found["target/uncertainty_frac"] = width / at["progress/sample"]
+        return found
+
+    def _around(self, rows: Sequence[_Row]) -> tuple[_Row, _Row] | None:
+        """Return the first row that meets the target and the row before it, or None."""
+        before = None
+        for row in (each for each in rows if self.metric in each):
+            if self.gap(row) <= 0:
+                return before or row, row
+            before = row
+        return None
+
+
+def in_order(rows: Sequence[_Row], probes: Sequence[_Row]) -> list[_Row]:
+    """Return the rows of a history and its probes together, in the order of their samples."""
+    return sorted([*rows, *probes], key=lambda row: row["progress/sample"]) if probes else [*rows]
+
+
+def is_rough(summary: _Row) -> bool:
+    """Return whether the time to the target lies between evaluations that are far apart."""
+    return summary.get("target/uncertainty_frac", 0.0) > ROUGH
