@@ -14,8 +14,12 @@ defaults:
   - override hydra/sweeper: twinclock
 
 seed: 0  # seed of the initial model and the order of samples; problem.seed is the seed of the data
-budget:
-  epochs: 10.0  # epochs, counting the samples of all workers together
+budget:  # the run ends at the first of its limits
+  epochs: ${unless_limited:10.0}  # epochs, counting the samples of all workers together; 10 unless another limit is set
+  steps: null  # batches of each worker; of all workers together if the algorithm is asynchronous
+  tokens: null  # tokens of all workers together
+  seconds: null  # time on the run's own clock, wall or virtual
+  until_target: false  # end once the target is reached; without another limit, after 1000 epochs at most
   observations: 40  # evaluations of the model, evenly spaced and not timed
 target:
   loss: ${problem.target_loss}  # loss to reach; null for none
@@ -37,7 +41,7 @@ faults:  # each kills a rank, and the run restarts from its last checkpoint
   detect_s: 0.0  # s until a fault is noticed; real runs add it to their own delay; assumed: none
   restart_s: 0.0  # s from noticing a fault until new ranks start; real runs add it to their own delay; assumed: none
   max_restarts: 1000  # the run fails if it has more faults than this
-baseline: auto  # auto: find the sequential run in the index or run it first; fresh: run it again; none; or a run id
+baseline: auto  # auto: find the sequential run in the index or run it first; fresh: run it again; tuned: tune it first; none; or a run id
 replay: null  # folder of a run whose order of batches and messages is repeated; it needs the same workers and budget.epochs
 objective: target/time_s  # what a sweeper such as hydra/sweeper=optuna minimises: a key of summary.json
 runs_dir: runs  # run directories, the run index, baselines and W&B's files

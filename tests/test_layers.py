@@ -10,7 +10,7 @@ import pytest
 
 ROOT = Path(__file__).parents[1]
 FLOOR = ("environment", "state", "inspection", "kernels", "data_files", "problems", "sampling", "core")
-BETWEEN = ("terminal", "records", "settings", "calibration", "runner", "compare")
+BETWEEN = ("terminal", "records", "settings", "calibration", "tuning", "runner", "compare")
 ROOF = ("commands", "api", "deprecated")
 HARNESS = (*FLOOR, *BETWEEN, *ROOF)  # each folder imports only from those before it
 ABOVE_FLOOR = (*(f"harness.{folder}" for folder in (*BETWEEN, *ROOF)), "experiments", "tests")

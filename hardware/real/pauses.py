@@ -25,7 +25,7 @@ class PauseFlag:
     """Whether workers should stop, and how long they have so far, in memory that other processes can get too."""
 
     def __init__(self, segment: Segment | None = None) -> None:
-        self._segment = segment or Segment(16)
+        self._segment = segment or Segment(24)
         self._values = memoryview(self._segment.map()).cast("d")
 
     def __reduce__(self) -> tuple:
@@ -35,6 +35,15 @@ class PauseFlag:
     def is_raised(self) -> bool:
         """Whether workers should stop."""
         return bool(self._values[0])
+
+    @property
+    def probes_from(self) -> float:
+        """`Monitor.probes_from` at the end of the last pause."""
+        return self._values[2]
+
+    @probes_from.setter
+    def probes_from(self, samples: float) -> None:
+        self._values[2] = samples
 
     def stopped_s(self) -> float:
         """Return the seconds for which the run's clock stood still in all pauses that have ended."""
@@ -120,5 +129,6 @@ class Pauses:
         with self._lowering:
             if was_raised := self._flag.is_raised:
                 self.spans.append((self._last_stop_s, time.perf_counter()))
+                self._flag.probes_from = self._monitor.probes_from
                 self._flag.lower(self.spans[-1][1] - self._last_stop_s)
         return was_raised

@@ -65,6 +65,11 @@ class ThreadPlace(Place):
     def nodes(self) -> tuple[int, ...]:
         return tuple(self._run.crew.nodes)
 
+    @property
+    @override
+    def probes_from(self) -> float:
+        return self._run.flag.probes_from
+
     @override
     def add(self, counter: str, amount: int) -> int:
         self._leave_if_stopping()

@@ -81,6 +81,11 @@ class SimulatedPlace(Place):
         memory, ranks = self._machine.memory, range(self.num_workers)
         return super().nodes if memory is None else tuple(memory.socket(rank) for rank in ranks)
 
+    @property
+    @override
+    def probes_from(self) -> float:
+        return self._machine.monitor.probes_from
+
     @override
     def add(self, counter: str, amount: int) -> int:
         self._machine.engine.sync()

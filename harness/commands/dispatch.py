@@ -12,6 +12,7 @@ from twinclock_imports.shared_names import claim
 COMMANDS = {  # word: module, and its description
     "run": ("run", "train, for real or in virtual time"),
     "compare": ("harness.commands.compare", "compare runs: which is faster, and why, and was the simulator right"),
+    "tune": ("harness.commands.tune", "tune algorithms and their baseline: which is fastest, on how many workers"),
     "plan": ("harness.commands.plan", "find the fastest layout in which a model fits on a cluster of GPUs"),
     "calibrate": ("harness.commands.calibrate", "measure this machine, so that the simulator can predict it"),
     "fidelity": ("harness.commands.fidelity", "measure the simulator's error on this machine"),

@@ -90,6 +90,13 @@ def ratio(of: Sequence[Sequence[float]], to: Sequence[Sequence[float]]) -> Inter
     return _exponential([one - other for one, other in zip(*logarithms, strict=True)])
 
 
+def unpaired_ratio(of: Sequence[Sequence[float]], to: Sequence[Sequence[float]]) -> Interval:
+    """Return the ratio of two geometric means over different seeds, with an interval from those of both."""
+    one, other = geometric_mean(of), geometric_mean(to)
+    value, half = one.value / other.value, math.hypot(*(math.log(each.high / each.value) for each in (one, other)))
+    return Interval(value, value / _exp(half), value * _exp(half), min(one.size, other.size))
+
+
 def spread(values: Sequence[float]) -> float | None:
     """Return the relative spread of runs: the standard deviation of their logarithms; None for one run."""
     return math.expm1(stdev(map(math.log, values))) if len(values) > 1 else None

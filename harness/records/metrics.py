@@ -66,6 +66,30 @@ def next_row(
     return row | (_interval_rates(before, row) if before else {})
 
 
+class SteadyRates:
+    """The rates in the rows of an asynchronous run, whose workers may report at nearly the same moment.
+
+    A rate is that since the latest row which lies at least half the mean distance of rows before.
+
+    Args:
+        marks: the time, samples and updates of the rows so far.
+    """
+
+    def __init__(self, marks: Sequence[tuple[float, int, int]]) -> None:
+        self._marks = [*marks]
+
+    def until(self, seen: Observation) -> Row:
+        """Return the rates of the next row."""
+        least_s = seen.time_s / max(1, len(self._marks)) / 2
+        earlier = (mark for mark in reversed(self._marks) if seen.time_s - mark[0] > least_s and mark[1] < seen.samples)
+        found = next(earlier, None)
+        self._marks.append((seen.time_s, seen.samples, seen.updates))
+        if found is None:
+            return {}
+        seconds, samples, updates = (now - then for now, then in zip(self._marks[-1], found, strict=True))
+        return {"perf/samples_per_s": samples / seconds, "perf/updates_per_s": updates / seconds}
+
+
 def first_divergence(
     observations: Sequence[Observation], evaluations: Sequence[Mapping[str, float]]
 ) -> Observation | None:
@@ -77,14 +101,20 @@ def first_divergence(
 
 
 def summarise(
-    execution: Execution, rows: Sequence[Row], num_samples: int, num_workers: int, target_loss: float | None
+    execution: Execution,
+    rows: Sequence[Row],
+    num_samples: int,
+    num_workers: int,
+    target_loss: Target | float | None,
+    probes: Sequence[Row] = (),
 ) -> Summary:
     """Return the whole run in one row: final losses, rates, the division of time, traffic, and the way to the target.
 
     Args:
         rows: from `history`.
         num_samples: size of the training set.
-        target_loss: value of `train/loss` to reach, or None.
+        target_loss: the target, or a value of `train/loss` to reach, or None.
+        probes: the evaluations that have located it.
     """
     # A failed run has no reports; its last observation is the best estimate of its length.
     run_s = execution.run_s or rows[-1]["time/run_s"]
@@ -96,7 +126,7 @@ def summarise(
         "run/num_workers": num_workers,
         **rates(last["progress/sample"], last["progress/update"], run_s, num_samples),
         **worker_metrics(execution.workers, run_s, last["progress/update"]),
-        **to_target(rows, target_loss),
+        **to_target(rows, target_loss, probes),
     }
 
 

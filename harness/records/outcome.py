@@ -10,7 +10,7 @@ from hardware.timeline import FILE as TIMELINE
 from harness.core.contract.interleaving import FILE, Interleaving, write
 from harness.errors import Diverged, UserError
 from harness.records.metrics import Row, Summary
-from harness.records.record import Record, Status
+from harness.records.record import PROBES, Record, Status
 from harness.records.tracker import Tracker
 
 
@@ -28,6 +28,7 @@ class Outcome:
         weights: writes the final model into a folder; None if it is not to be kept.
         was_told_to_stop: whether SIGTERM came during a run with checkpoints, which may have finished all the same.
         notices: the differences from what was asked for that became known during the run, for the manifest.
+        probes: the evaluations that located the target, with the keys of `rows`.
     """
 
     rows: list[Row]
@@ -41,6 +42,7 @@ class Outcome:
     weights: Callable[[Path], object] | None = None
     was_told_to_stop: bool = False
     notices: Sequence[str] = ()
+    probes: Sequence[Row] = ()
 
     @property
     def status(self) -> Status:
@@ -60,6 +62,8 @@ class Outcome:
                 for row in self.rows[len(record.rows()) :]:
                     record.append(row)
                 raise
+        if self.probes:
+            record.rewrite(self.probes, PROBES)
         if self.weights is not None:
             record.attach_all(self.weights)
         started = record.manifest()

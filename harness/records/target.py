@@ -12,7 +12,7 @@ import math
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 from harness.errors import require
 from harness.rules import Component
@@ -26,6 +26,7 @@ _RISING = re.compile(r"(^|[/_])(acc|accuracy|auc|auroc|bleu|f1|iou|miou|precisio
 _AXES = ("time/run_s", "progress/sample", "progress/epoch", "progress/update")
 
 _Row = Mapping[str, Any]
+_AnyRow = TypeVar("_AnyRow", bound=_Row)
 
 
 @dataclass(frozen=True)
@@ -64,6 +65,11 @@ class Target(Component):
     def level(self) -> float | None:
         """The value to reach, or None if there is no target."""
         return self.loss if self.value is None else self.value
+
+    @property
+    def setting(self) -> str:
+        """The name of the setting that holds `level`, for messages."""
+        return "target.loss" if self.value is None else "target.value"
 
     @property
     def rises(self) -> bool:
@@ -121,7 +127,7 @@ class Target(Component):
         return None
 
 
-def in_order(rows: Sequence[_Row], probes: Sequence[_Row]) -> list[_Row]:
+def in_order(rows: Sequence[_AnyRow], probes: Sequence[_AnyRow]) -> list[_AnyRow]:
     """Return the rows of a history and its probes together, in the order of their samples."""
     return sorted([*rows, *probes], key=lambda row: row["progress/sample"]) if probes else [*rows]
 

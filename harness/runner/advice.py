@@ -13,6 +13,7 @@ from statistics import correlation, linear_regression
 from algorithms.base import Algorithm
 from algorithms.parts.advice.loss import smallest_batch, steadier
 from harness.records.metrics import Row, Summary
+from harness.records.target import LOSS, Target
 
 FEWEST = 4  # rows that a law is fitted to
 RESERVE = 1.5  # times the epochs that a fit says: enough for 97% of the recorded curves that were cut off to try it
@@ -29,6 +30,8 @@ def advised(summary: Summary, rows: Sequence[Row], algorithm: Algorithm) -> Summ
     """
     if summary.get("target/reached", True) or "run/warning" in summary:
         return {}
+    if (target := Target.of(summary)).metric != LOSS:
+        return {"target/advice": f"{_best(rows, target)}: set budget.until_target=true, or another {target.setting}"}
     if "search/trials" in summary:
         found = search_advice(rows, summary["target/value"], summary["search/trials"])
     else:
@@ -65,15 +68,27 @@ def advice(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_wo
     return f"{fell}: going by its curve, budget.epochs={rounded_up(needed)}{smaller} reaches the target"
 
 
-def baseline_advice(rows: Sequence[Row], target_loss: float) -> str:
+def _best(rows: Sequence[Row], target: Target) -> str:
+    best = min(rows, key=target.gap)
+    value, epochs = best.get(target.metric, math.nan), best["progress/epoch"]
+    return f"{target.metric} was {value:.4g} at best, after {epochs:.3g} epochs"
+
+
+def baseline_advice(rows: Sequence[Row], target_loss: Target | float) -> str:
     """Return a sentence about a baseline that missed the target which its run reached, with settings that mend it."""
+    if isinstance(target := target_loss, Target):
+        if target.metric != LOSS:
+            return f"the baseline missed the target: its {_best(rows, target)}: raise the budget, or set baseline=tuned"
+        assert target.level is not None
+        target_loss = target.level
+    assert not isinstance(target_loss, Target)
     curve = [(row["progress/epoch"], row["train/loss"]) for row in rows if "train/loss" in row]
     lowest, half = min(loss for _, loss in curve), [point for point in curve if point[0] >= curve[-1][0] / 2]
     needed = epochs_to(half, target_loss) if len(half) >= FEWEST and target_loss > 0 else None
     fixes = [f"set budget.epochs={rounded_up(needed)}" if needed and needed < math.inf else "raise budget.epochs"]
     if (reached := float(Context(3, ROUND_CEILING).create_decimal(str(lowest)))) < curve[0][1]:
         fixes.append(f"set target.loss={reached:g}")
-    fixes.append("or name a sequential run with a better learning rate by baseline=<run id>")
+    fixes.append("or set baseline=tuned for a better learning rate")
     return f"the baseline missed the target, with a train/loss of {lowest:.4g} at best: {', '.join(fixes)}"
 
 

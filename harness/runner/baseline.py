@@ -17,13 +17,16 @@ from algorithms.parts.optimizers.schedules import Constant
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.sgd import SGD
 from harness.core.checkpoints.attempt import Checkpointing
-from harness.errors import TwinclockError, UserError, WorkerFailed, require
+from harness.errors import Diverged, TwinclockError, UserError, WorkerFailed, require
 from harness.records.dependencies import Dependencies, installed_packages
 from harness.records.index import RunIndex, code_digest, key
 from harness.records.manifest import host, manifest, versions
 from harness.records.metrics import Row, Summary, compare, retarget, time_to_best
 from harness.records.record import Record
+from harness.records.target import Target, in_order
 from harness.runner.advice import baseline_advice
+from harness.runner.budget import Budget
+from harness.runner.budget_check import why_length_matters
 from harness.runner.faults import Faults
 from harness.runner.setup import Setup, run_info
 from harness.runner.trial import Outcome, execute
@@ -34,6 +37,7 @@ from harness.terminal.summary import is_disturbed
 PACKAGES = ("algorithms", "harness", "hardware")
 ROUNDING = 1e-6  # relative difference of a float32 loss that another number of threads may cause
 FOUND = ("auto", "fresh")  # the harness finds the baseline; any other value is the id of a run
+RESERVE = 4  # the baselines of a run that ends at its target get at least this many times its epochs
 CONSTANT = Constant(warmup_epochs=0.0, warmup_start=0.1)  # as in its YAML file
 
 _measured_here: set[str] = set()  # ids of this process's runs: a sweep on busy cores measures each baseline once
@@ -54,21 +58,21 @@ class References:
 
     Args:
         baseline: the sequential run; None if it is the run itself.
-        alone: the same algorithm with one worker; None if it is the run itself.
+        alone: the same algorithm with one worker; None if it is the run itself. One that has diverged has no rows.
     """
 
     baseline: Reference | None
     alone: Reference | None
 
-    def compare(self, outcome: Outcome, target_loss: float | None) -> Summary:
+    def compare(self, outcome: Outcome, target_loss: Target | float | None) -> Summary:
         """Return speedups and statistical efficiency against both, at the run's own target."""
         own = Reference(outcome.rows, outcome.summary)
         baseline, alone = (retarget(r.summary, r.rows, target_loss) for r in (self.baseline or own, self.alone or own))
-        found = compare(outcome.summary, baseline, alone)
+        found = compare(outcome.summary, baseline, alone if (self.alone or own).rows else None)
         if "search/trials" in outcome.summary:
             found |= time_to_best(own.rows, (self.baseline or own).rows)
         if outcome.summary.get("target/reached") and self.baseline and not baseline["target/reached"]:
-            found["speedup/advice"] = baseline_advice(self.baseline.rows, baseline["target/value"])
+            found["speedup/advice"] = baseline_advice(self.baseline.rows, Target.of(baseline))
         return found
 
 
@@ -114,12 +118,31 @@ def in_sequence(setup: Setup) -> Setup:
 
 def alone(setup: Setup) -> Setup:
     """Return the setup of the same algorithm with one worker, without checkpoints and faults."""
-    settings = replace(setup.settings, replay=None, weights=replace(setup.settings.weights, save=False))
+    budget = replace(setup.settings.budget, epochs=setup.epochs, steps=None, tokens=None)  # the same work
+    settings = replace(setup.settings, budget=budget, replay=None, weights=replace(setup.settings.weights, save=False))
     return replace(setup.with_workers(1), settings=replace(settings, checkpoint=Checkpointing(), faults=Faults()))
 
 
-def find_references(setup: Setup, index: RunIndex, progress: Progress) -> References | None:
-    """Find or run what `setup` is compared with, as `baseline=auto|fresh|none|<run id>` says.
+def as_long_as(setup: Setup, outcome: Outcome) -> Setup:
+    """Return a run that could end early, with a budget in epochs for its baselines, which are run after it.
+
+    They get some times its epochs, a power of two so that other runs can reuse them, and end at the target.
+    """
+    target, epochs = setup.settings.target, setup.epochs
+    has_target = target.level is not None and target.resolution is not None
+    if not why_length_matters(setup):
+        epochs = min(
+            epochs, 2.0 ** math.ceil(math.log2((RESERVE if has_target else 1) * outcome.summary["progress/epoch"]))
+        )
+    budget = Budget(epochs, setup.settings.budget.observations, until_target=has_target)
+    return replace(setup, settings=replace(setup.settings, budget=budget))
+
+
+def find_references(setup: Setup, index: RunIndex, progress: Progress, tuned: Setup | None = None) -> References | None:
+    """Find or run what `setup` is compared with, as `baseline=auto|fresh|tuned|none|<run id>` says.
+
+    Args:
+        tuned: the sequential run of `baseline=tuned`.
 
     Returns:
         None for `baseline=none`.
@@ -131,14 +154,12 @@ def find_references(setup: Setup, index: RunIndex, progress: Progress) -> Refere
     wanted = setup.settings.baseline
     if wanted == "none" or setup.algorithm.compared_with == "nothing" or setup.problem.is_fake:
         return None
-    if wanted in FOUND and setup.algorithm.compared_with == "itself":
-        itself = _find_or_run(in_sequence(setup), setup, index, progress)
-        return References(itself, _find_or_run(alone(setup), setup, index, progress))
-    if wanted not in FOUND:
-        return References(_given(wanted, setup, index), _find_or_run(alone(setup), setup, index, progress))
-    return References(
-        _find_or_run(sequential(setup), setup, index, progress), _find_or_run(alone(setup), setup, index, progress)
-    )
+    if wanted in FOUND or tuned:
+        best = tuned or (in_sequence(setup) if setup.algorithm.compared_with == "itself" else sequential(setup))
+        baseline = _find_or_run(best, setup, index, progress)
+    else:
+        baseline = _given(wanted, setup, index)
+    return References(baseline, _find_or_run(alone(setup), setup, index, progress, may_diverge=True))
 
 
 def confirmed(
@@ -159,13 +180,16 @@ def confirmed(
 
 
 def run_key(setup: Setup) -> str:
-    """Return a hash of what decides the result of a run, except its target and its `Dependencies`."""
+    """Return a hash of what decides the result of a run, except its `Dependencies`."""
     components = (setup.algorithm, setup.problem, setup.data, setup.hardware)
+    target = setup.settings.target
     return key(
         {
             "components": [[class_path(component), asdict(component)] for component in components],
             "data": [setup.problem.data_version(), *setup.settings.weights.version()],
-            "settings": [setup.settings.seed, asdict(setup.settings.budget), setup.settings.replay],
+            "settings": [setup.settings.seed, _budget_of(setup), setup.settings.replay],
+            "stop_epochs": setup.stop_epochs,
+            "target": [target.metric, target.level, target.rises, target.resolution],  # which its probes locate
             "lasting": [asdict(setup.settings.checkpoint), asdict(setup.settings.faults)],
             "code": _own_code(),
             "versions": [versions(), installed_packages()],
@@ -174,7 +198,13 @@ def run_key(setup: Setup) -> str:
     )
 
 
-def _find_or_run(wanted: Setup, setup: Setup, index: RunIndex, progress: Progress) -> Reference | None:
+def _budget_of(setup: Setup) -> dict[str, Any]:
+    return asdict(replace(setup.settings.budget, epochs=setup.epochs, steps=None, tokens=None))
+
+
+def _find_or_run(
+    wanted: Setup, setup: Setup, index: RunIndex, progress: Progress, may_diverge: bool = False
+) -> Reference | None:
     if run_key(wanted) == run_key(setup):
         return None
     origin = Origin(wanted)
@@ -182,35 +212,48 @@ def _find_or_run(wanted: Setup, setup: Setup, index: RunIndex, progress: Progres
     if found and (changed := origin.dependencies.changed(found)):
         progress.say(f"note: {found.summary()['run/name']} is measured again, since {changed[0]} may have changed")
         found = None
-    usable = _unspoilt(found, setup.settings.target.loss) if found else None
+    usable = _unspoilt(found, setup.settings.target) if found else None
     if usable and is_disturbed(usable.summary) and usable.summary["run/id"] not in _measured_here:
         progress.say(f"note: {usable.summary['run/name']} is measured again, since other programs disturbed it")
         usable = None
-    return usable or _run(wanted, index, progress)
+    return usable or _run(wanted, index, progress, may_diverge)
 
 
-def _unspoilt(record: Record, target_loss: float | None) -> Reference | None:
+def _unspoilt(record: Record, target: Target) -> Reference | None:
     """Return a recorded run, or None if its files were edited so that nothing can be compared with it."""
     try:
         reference = _reference(record)
-        summary = retarget(reference.summary, reference.rows, target_loss)
+        summary = retarget(reference.summary, reference.rows, target)
         compare(summary, summary)
     except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
         return None
     return reference
 
 
-def _run(setup: Setup, index: RunIndex, progress: Progress) -> Reference:
+def measured(setup: Setup, index: RunIndex, progress: Progress) -> tuple[Outcome, Record | None]:
+    """Run a baseline, and return its outcome and its record in the index, if it keeps files."""
     info, origin = run_info(setup, _described(setup), None), Origin(setup)
-    outcome = execute(setup, info, f"running the baseline first: {info.name}", progress)
-    if setup.tracking.writes_files:
-        record = Record(index.root / "baselines" / info.id)
-        record.start(manifest(info, []))
-        outcome.keep(record)
-        origin.add(index, record)
+    outcome = execute(
+        setup, info, f"running the baseline{' first' * (not setup.settings.budget.until_target)}: {info.name}", progress
+    )
+    if not setup.tracking.writes_files:
+        return outcome, None
+    record = Record(index.root / "baselines" / info.id)
+    record.start(manifest(info, []))
+    outcome.keep(record)
+    origin.add(index, record)
+    return outcome, record
+
+
+def _run(setup: Setup, index: RunIndex, progress: Progress, may_diverge: bool) -> Reference:
+    outcome, _ = measured(setup, index, progress)
+    if may_diverge and isinstance(outcome.failure, Diverged):  # a learning rate for many workers is too large for one
+        return Reference([], outcome.summary)
     if isinstance(outcome.failure, TwinclockError):
         details = getattr(outcome.failure, "details", "")
-        raise WorkerFailed(f"the baseline {info.name} failed: {outcome.failure} (or set baseline=none)", details)
+        raise WorkerFailed(
+            f"the baseline {outcome.summary['run/name']} failed: {outcome.failure} (or set baseline=none)", details
+        )
     if outcome.failure is not None:
         raise outcome.failure
     return Reference(outcome.rows, outcome.summary)
@@ -220,12 +263,12 @@ def _given(run_id: str, setup: Setup, index: RunIndex) -> Reference:
     record = index.get(run_id)
     if record is None:
         rule = "there is no such run in"
-        raise UserError(f"baseline={run_id}: {rule} {index.path}; use baseline=auto, fresh, none or an id of it")
+        raise UserError(f"baseline={run_id}: {rule} {index.path}; use baseline=auto, fresh, tuned, none or an id of it")
     reference, manifest, info = _reference(record), record.manifest(), run_info(setup, {}, None)
     field, status = f"baseline={run_id}", reference.summary["run/status"]
     require(status == "finished", field, "must name a run that finished: use baseline=auto", status)
     require(manifest["kind"] == info.kind, field, f"must name a {info.kind} run: use baseline=auto", manifest["kind"])
-    usable = _unspoilt(record, setup.settings.target.loss) is not None
+    usable = _unspoilt(record, setup.settings.target) is not None
     require(usable, field, "must name a run whose files nobody has changed: use baseline=auto", run_id)
     rule = "must name a run of the same problem, data and seed: use baseline=auto"
     require(manifest.get("problem_id") == info.problem_id, field, rule, manifest["name"])
@@ -237,7 +280,8 @@ def _given(run_id: str, setup: Setup, index: RunIndex) -> Reference:
 def _described(setup: Setup) -> dict[str, Any]:
     """Return the settings of a baseline, which no command line has named."""
     components = ("algorithm", "hardware", "problem", "data", "settings")
-    return {name: _as_in_yaml(getattr(setup, name)) for name in components}
+    given_up = {"stop_epochs": setup.stop_epochs} if setup.stop_epochs < math.inf else {}
+    return {name: _as_in_yaml(getattr(setup, name)) for name in components} | given_up
 
 
 def _as_in_yaml(component: Any) -> dict[str, Any]:
@@ -246,7 +290,7 @@ def _as_in_yaml(component: Any) -> dict[str, Any]:
 
 
 def _reference(record: Record) -> Reference:
-    return Reference(record.rows(), record.summary(), is_reused=True)
+    return Reference(in_order(record.rows(), record.probes()), record.summary(), is_reused=True)
 
 
 @cache

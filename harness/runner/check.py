@@ -17,6 +17,7 @@ from harness.errors import Unfit, UserError, require
 from harness.problems.base import Problem
 from harness.records.canonical import first_difference, plain
 from harness.records.record import Record
+from harness.runner.budget_check import check_budget
 from harness.runner.model_check import check_model, with_embeddings_named
 from harness.runner.resuming import check_lasting
 from harness.runner.setup import Setup, changed, run_info
@@ -58,6 +59,7 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
         _ask_algorithm(setup)  # some settings need the kernel
     _check_compute(setup)
     notices += check_lasting(setup)
+    check_budget(setup)
     _check_replay(setup)
     setup.data.parts(setup.problem, setup.num_workers, setup.settings.seed)
     notices += [*setup.problem.notices(), *_notices_of_room(setup), *check_model(setup)]
@@ -84,7 +86,7 @@ def _ask_algorithm(setup: Setup) -> None:
 def _fits(setup: Setup, problem: Problem) -> bool:
     """Return whether the algorithm can train a problem here, perhaps with other settings."""
     try:
-        ask(setup.algorithm, problem, setup.num_workers, setup.settings.budget.epochs)
+        ask(setup.algorithm, problem, setup.num_workers, setup.settings.budget.epochs or 1.0)
     except Unfit:
         return False
     except UserError:
@@ -210,7 +212,7 @@ def _check_replay(setup: Setup) -> None:
     workers, config = {"num_workers": other.get("num_workers")}, other.get("config", {})
     config = {**config.get("settings", {}), **config}  # those of a baseline are a part of it
     budgets = config.get("budget", {}), asdict(setup.settings.budget)
-    ended, epochs = ({"epochs": each.get("epochs")} for each in budgets)
+    ended, epochs = ({key: each.get(key) for key in ("epochs", "steps", "tokens")} for each in budgets)
     if other.get("pair_id") == own.pair_id and ended == epochs:
         return
     parts = {group: getattr(setup, group) for group in ("algorithm", "problem", "data")}

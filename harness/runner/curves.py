@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from harness.records.metrics import Row
-from harness.records.record import Record
+from harness.records.record import PROBES, Record
 from harness.records.tracking import Tracker
 
 
@@ -19,6 +19,7 @@ class Curves:
         self._record, self._tracker = record, tracker
         self.folder: Path | None = record.directory if record else None
         self._tracked = -1  # the samples of the last row that the tracker has
+        self._probes: list[Row] = []
 
     def recorded(self) -> list[Row]:
         """Return the rows that a resumed run has so far, and let its tracker catch up with them."""
@@ -27,6 +28,16 @@ class Curves:
             self._tracker.catch_up(rows)
         self._tracked = max([self._tracked, *(row["progress/sample"] for row in rows)])
         return rows
+
+    def recorded_probes(self) -> list[Row]:
+        """Return the probes that a resumed run has so far."""
+        return self._record.probes() if self._record else []
+
+    def keep_probes(self, probes: Sequence[Row]) -> None:
+        """Write the probes so far, if they have changed, so that a resumed run finds them."""
+        if self._record is not None and probes != self._probes:
+            self._record.rewrite(probes, PROBES)
+            self._probes = [*probes]
 
     def rewind(self, rows: Sequence[Row]) -> None:
         """Replace the history by the rows up to a checkpoint. The tracker keeps those beyond it."""

@@ -3,7 +3,8 @@
 import math
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from dataclasses import replace
 
@@ -15,9 +16,10 @@ from harness.core.checkpoints.attempt import Attempt
 from harness.core.contract.monitor import Monitor
 from harness.core.contract.place import Observation
 from harness.errors import TwinclockError, Unexpected
-from harness.records.metrics import Row, first_divergence, next_row
+from harness.records.metrics import Row, SteadyRates, first_divergence, next_row
 from harness.runner.curves import Curves
 from harness.runner.evaluation import Evaluator, Point, joined, points, stamp_of
+from harness.runner.probes import Probes
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
 
@@ -34,16 +36,24 @@ class Live(Monitor):
         budget_samples: the samples of the whole run.
         curves: takes new rows during the run. Their wall times are those of single workers, and corrected later.
         update: takes the samples processed so far.
+        grid: the sample counts of the run's probes.
 
     Attributes:
         rows: the rows of executions that have ended.
+        probes: the evaluations that locate the target.
         last: the snapshots of the last complete evaluation point.
         diverged: the first snapshot with a metric that is not finite, or None.
         began_host_s: the host time at which the wall clock of the last execution started; None for a virtual one.
     """
 
     def __init__(
-        self, setup: Setup, budget_samples: int, curves: Curves, console: Progress, update: Callable[[int], None]
+        self,
+        setup: Setup,
+        budget_samples: int,
+        curves: Curves,
+        console: Progress,
+        update: Callable[[int], None],
+        grid: Sequence[int] = (),
     ) -> None:
         super().__init__(lambda samples: update(max(samples, self._first_samples)), curves.folder)
         self._console, self._first_samples = console, 0
@@ -58,18 +68,35 @@ class Live(Monitor):
         self.began_host_s: float | None = None
         self._lock = threading.Lock()
         self._due_s = time.perf_counter() + EVERY_S if self.trains else math.inf
+        self._initial_metrics: dict[str, float] | None = None
+        evaluate, target = self.evaluator.metrics, setup.settings.target
+        self.probes = Probes(target, grid, setup.num_workers, evaluate, self.initial_metrics, self._probe_row)
+        self._probing: ThreadPoolExecutor | None = None
+
+    @property
+    @override
+    def probes_from(self) -> float:
+        return self.probes.wanted_from
+
+    def initial_metrics(self) -> dict[str, float]:
+        """Return the metrics of the model before the first step."""
+        if self._initial_metrics is None:
+            seeds = self._setup.algorithm.seeds(self._setup.settings.seed)
+            self._initial_metrics = self.evaluator.initial_metrics(seeds)
+        return self._initial_metrics
 
     def begin(self, attempt: Attempt) -> None:
         """Get ready for an execution. That of a resumed run goes on after the rows up to its checkpoint."""
         self._attempt, self.began_host_s, self.last = attempt, None, []
         self._first_samples = attempt.start.samples if attempt.start else 0
         if not self.rows and (recorded := self._curves.recorded()):
+            self.probes.restart(self._curves.recorded_probes())
             self._keep_rows(recorded, self._first_samples)
             self._start_host_s -= self.rows[-1]["time/wall_s"]
         self._open: dict[int, Point] = {}  # by milestone, the points that some worker has not reached
         self._waiting: list[Point] = [] if self.rows else [self._initial]
         self._metrics: dict[_Key, dict[str, float]] = {}
-        self._last_row = self.rows[-1] if self.rows else None
+        self._last_row, self._rates = self.rows[-1] if self.rows else None, self._new_rates()
 
     @override
     def began(self, host_s: float) -> None:
@@ -77,6 +104,26 @@ class Live(Monitor):
 
     @override
     def keep(self, observation: Observation) -> Observation:
+        if observation.is_probe:
+            self._keep_probe(observation)
+        else:
+            self._keep_for_row(observation)
+        return replace(observation, parameters=_NOTHING, part=None, buffers={})
+
+    def _keep_probe(self, observation: Observation) -> None:
+        """Take a probe. A simulation evaluates it at once, so that its course does not depend on the host's speed.
+
+        That needs another thread, since the rank's own has the simulator's modes and the algorithm's autocast.
+        """
+        with self._lock:
+            self.probes.keep(observation)
+        if self.probes.are_waiting and self._setup.hardware.clock_kind == "virtual":
+            self._probing = self._probing or ThreadPoolExecutor(
+                1, "probes", torch.set_num_threads, (torch.get_num_threads(),)
+            )
+            self._probing.submit(self.probes.evaluate).result()
+
+    def _keep_for_row(self, observation: Observation) -> None:
         with self._lock:
             point = [observation]
             if observation.member is not None:
@@ -86,11 +133,13 @@ class Live(Monitor):
                 self._waiting.append(point)
                 if not self.last or _key(point)[:2] >= _key(self.last)[:2]:
                     self.last = point
-        return replace(observation, parameters=_NOTHING, part=None, buffers={})
 
     @override
     def wants_pause(self) -> bool:
-        return time.perf_counter() >= self._due_s and any(each is not self._initial for each in self._waiting)
+        is_waiting = self.probes.are_waiting and self._setup.hardware.clock_kind == "wall"
+        return time.perf_counter() >= self._due_s and (
+            is_waiting or any(each is not self._initial for each in self._waiting)
+        )
 
     @override
     def evaluate(self) -> None:
@@ -105,6 +154,8 @@ class Live(Monitor):
                     self._curves.add(self._last_row)
                     if "train/loss" in self._last_row:
                         self._console.show_loss(self._last_row["train/loss"])
+            self.probes.evaluate()
+            self._curves.keep_probes(self.probes.rows)
         except TwinclockError:
             raise
         except Exception as error:
@@ -135,8 +186,12 @@ class Live(Monitor):
             the number of rows without losses, and the error that has stopped the evaluation, or None.
         """
         observations = [seen if seen.parameters is _NOTHING else self.keep(seen) for seen in observations]
+        if self._probing is not None:
+            self._probing, _ = None, self._probing.shutdown(wait=False)
         self._waiting.sort(key=_key)
-        failure = self._evaluate_rest(label) if self.trains and self._waiting else None
+        failure = self._evaluate_rest(label) if self.trains and (self._waiting or self.probes.are_waiting) else None
+        self.probes.conclude([seen for seen in observations if seen.is_probe])
+        observations, self._rates = [seen for seen in observations if not seen.is_probe], self._new_rates()
         found = [*([] if self.rows else [self._initial]), *points(observations, self._setup.num_workers)]
         with deferred() as heard:  # until there is something to keep
             for point in found:
@@ -149,6 +204,7 @@ class Live(Monitor):
         """Keep the rows up to a checkpoint."""
         self.rows = [row for row in rows if row["progress/sample"] <= samples]
         self._curves.rewind(self.rows)
+        self.probes.restart([row for row in self.probes.rows if row["progress/sample"] <= samples])
 
     def _evaluate_rest(self, label: str | None) -> BaseException | None:
         count, silent = len(self._waiting), nullcontext(lambda done: None)
@@ -158,6 +214,7 @@ class Live(Monitor):
                 for done in range(count):
                     self._evaluate_next()
                     update(done + 1)
+                self.probes.evaluate()
             except KeyboardInterrupt:
                 return KeyboardInterrupt("while the observed models were evaluated")
             except Exception as error:
@@ -168,7 +225,7 @@ class Live(Monitor):
         """Evaluate the first point that waits, and free it. Return its counts and times."""
         point = self._waiting[0]
         if point is self._initial:
-            values = self.evaluator.initial_metrics(self._setup.algorithm.seeds(self._setup.settings.seed))
+            values = self.initial_metrics()
         else:
             model, spread = joined(point)
             values = self.evaluator.metrics(model) | spread
@@ -182,9 +239,25 @@ class Live(Monitor):
             stamp = replace(stamp, time_s=self._attempt.before(self.began_host_s).total_s + stamp.time_s)
         row = next_row(before, stamp, values, self._setup.problem.num_samples, self._start_host_s)
         self.diverged = self.diverged or first_divergence([stamp], [values])
-        if stamp.samples and stamp.time_s > 0:
-            row["time/left_s"] = stamp.time_s * max(0, self._budget - stamp.samples) / stamp.samples
+        if not self._setup.algorithm.synchronous:
+            row |= self._rates.until(_with_in_flight(stamp))
+        if stamp.samples and stamp.time_s > 0 and not self._setup.settings.budget.until_target:
+            left_s = stamp.time_s * max(0, self._budget - stamp.samples) / stamp.samples
+            row["time/left_s"] = min(left_s, max(0.0, (self._setup.settings.budget.seconds or math.inf) - stamp.time_s))
         return row
+
+    def _probe_row(self, stamp: Observation, values: Mapping[str, float]) -> Row:
+        stamp = replace(stamp, time_s=self._attempt.before(self.began_host_s).total_s + stamp.time_s)
+        return next_row(None, _with_in_flight(stamp), values, self._setup.problem.num_samples, self._start_host_s)
+
+    def _new_rates(self) -> SteadyRates:
+        return SteadyRates([(row["time/run_s"], row["progress/sample"], row["progress/update"]) for row in self.rows])
+
+
+def _with_in_flight(stamp: Observation) -> Observation:
+    """Return a snapshot whose counts include the samples that other workers have processed and not yet counted."""
+    updates = stamp.updates + round(stamp.in_flight * stamp.updates / max(1, stamp.samples))
+    return replace(stamp, samples=stamp.samples + stamp.in_flight, updates=updates, in_flight=0)
 
 
 def _key(point: Point) -> _Key:

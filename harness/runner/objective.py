@@ -13,6 +13,7 @@ NEEDS_TARGET = (  # keys that exist only if the run and its baseline reached the
     "target/time_s",
     "target/samples_per_s",
     "stat/epochs_to_target",
+    "stat/steps_to_target",
     "stat/efficiency_ratio",
     "speedup/time_to_target",
 )

@@ -5,14 +5,17 @@ import os
 import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import fields, replace
 from pathlib import Path
+from typing import Any
 
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError, require
 from harness.records.canonical import differences, first_difference, plain
 from harness.records.manifest import RunInfo
 from harness.records.record import Record
+from harness.records.target import Target
+from harness.runner.budget import Budget
 from harness.runner.setup import Setup
 from harness.settings.folders import shown
 from harness.terminal.commands import typed
@@ -74,7 +77,8 @@ def resumed(setup: Setup, info: RunInfo, record: Record) -> tuple[RunInfo, list[
     require(status not in ("finished", "diverged"), field, "must name a run that was cut short", status)
     if not setup.settings.checkpoint.is_on:
         raise UserError(f"{field} names a run without checkpoints: start a new one with checkpoint.every_s=600")
-    then = {key: manifest["config"].get(key) for key in FIXED} | {key: manifest[key] for key in ("num_workers", "kind")}
+    before = _with_defaults(manifest["config"], info.config)
+    then = {key: before.get(key) for key in FIXED} | {key: manifest[key] for key in ("num_workers", "kind")}
     now = {key: info.config.get(key) for key in FIXED} | {"num_workers": info.num_workers, "kind": info.kind}
     then["weights.load"], now["weights.load"] = manifest["config"]["weights"]["load"], setup.settings.weights.load
     then["hardware"], now["hardware"] = manifest["tags"][1], setup.choices["hardware"]  # which names the run
@@ -85,12 +89,21 @@ def resumed(setup: Setup, info: RunInfo, record: Record) -> tuple[RunInfo, list[
     require(manifest.get("num_samples", size) == size, field, rule, size)
     whence = f"epoch {start.samples / size:.3g}, checkpoint {start.number}" if start else "the start: none was saved"
     notes = [f"resuming from {whence}"]
-    changes = [each for each in differences(manifest["config"], plain(info.config)) if each[0] != "resume"]
+    changes = [each for each in differences(before, plain(info.config)) if each[0] != "resume"]
     notes += [f"{key} was {old!r}, and is {new!r} from {whence}" for key, old, new in changes]
     if manifest["problem_id"] != info.problem_id:
         notes.append("the files of the data or of the initial model were changed or copied since the run began")
     kept = {key: manifest[key] for key in ("id", "name", "group", "pair_id", "problem_id", "varied")}
     return replace(info, **kept), notes
+
+
+def _with_defaults(config: dict[str, Any], now: dict[str, Any]) -> dict[str, Any]:
+    """Return the settings of a stored run, with the defaults of those that its version did not have yet."""
+    filled = dict(config)
+    for section, kind in (("budget", Budget), ("target", Target)):
+        defaults = {each.name: each.default for each in fields(kind) if each.name in now[section]}
+        filled[section] = defaults | config.get(section, {})
+    return filled
 
 
 @contextmanager

@@ -1,6 +1,7 @@
 """One run: build and check its components, find or run its baselines, execute it, record it, print the summary."""
 
 from contextlib import ExitStack, nullcontext, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
 
@@ -9,14 +10,14 @@ from rich.console import Console
 
 from hardware.real.signals import deferred
 from harness.core.checkpoints.folder import CheckpointFolder
-from harness.errors import TwinclockError, Unexpected, UserError
+from harness.errors import TwinclockError, Unexpected, UserError, WorkerFailed
 from harness.records import accuracy
 from harness.records.index import RunIndex
 from harness.records.manifest import RunInfo, manifest
 from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
 from harness.records.record import Record
-from harness.runner.baseline import Origin, confirmed, find_references
+from harness.runner.baseline import Origin, References, as_long_as, confirmed, find_references
 from harness.runner.check import check
 from harness.runner.curves import Curves
 from harness.runner.resuming import alone_in, how_to_resume, resumed
@@ -24,6 +25,7 @@ from harness.runner.run_folder import leave_nothing
 from harness.runner.setup import Setup, compose, run_info
 from harness.runner.slowdown import explained
 from harness.runner.trial import execute, failed
+from harness.runner.tuned import tuned_baseline, tuning_entries
 from harness.settings.folders import shown
 from harness.settings.invocation import Invocation
 from harness.settings.outside_hydra import as_hydra_run
@@ -177,9 +179,7 @@ def _changes(earlier: dict[str, Any], setup: Setup, info: RunInfo, notices: list
 
 def _compared(setup: Setup, info: RunInfo, progress: Progress, curves: Curves) -> Outcome:
     try:
-        references = find_references(setup, _index(setup), progress)
-        outcome = execute(setup, info, info.name, progress, curves)
-        references = confirmed(references, outcome, setup, _index(setup), progress)
+        outcome, references = _with_references(setup, info, progress, curves)
     except (TwinclockError, KeyboardInterrupt) as failure:
         return failed(info, failure)
     except Exception as error:
@@ -188,9 +188,33 @@ def _compared(setup: Setup, info: RunInfo, progress: Progress, curves: Curves) -
         algorithm, hardware, problem, *_ = info.tags
         outcome.summary["sim/accuracy"] = accuracy.sentence(hardware, algorithm, problem, info.num_workers)
     if references is not None and outcome.failure is None:
-        outcome.summary.update(references.compare(outcome, setup.settings.target.loss))
+        outcome.summary.update(references.compare(outcome, setup.settings.target))
+        outcome.summary.update(tuning_entries(setup))
         outcome.summary.update(explained(setup, outcome.summary, references))
     return outcome
+
+
+def _with_references(
+    setup: Setup, info: RunInfo, progress: Progress, curves: Curves
+) -> tuple[Outcome, References | None]:
+    """Execute a run after its baselines; before them if its length is not known, since theirs follows from it."""
+    index = _index(setup)
+    tuned = tuned_baseline(setup, index, progress) if setup.settings.baseline == "tuned" else None
+    if not setup.settings.budget.may_end_early:
+        references = find_references(setup, index, progress, tuned)
+        outcome = execute(setup, info, info.name, progress, curves)
+        return outcome, confirmed(references, outcome, setup, index, progress)
+    outcome = execute(setup, info, info.name, progress, curves)
+    if outcome.failure is not None:
+        return outcome, None
+    setup = as_long_as(setup, outcome)
+    try:
+        return outcome, confirmed(find_references(setup, index, progress, tuned), outcome, setup, index, progress)
+    except WorkerFailed as failure:
+        progress.say(f"note: there is no speedup, since {failure}")
+        return outcome, None
+    except (UserError, KeyboardInterrupt) as failure:
+        return replace(outcome, failure=failure), None
 
 
 def _index(setup: Setup) -> RunIndex:

@@ -1,5 +1,6 @@
 """One run, composed from its algorithm, problem, hardware, data policy, tracking and settings."""
 
+import math
 import sys
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, is_dataclass, replace
@@ -18,7 +19,8 @@ from algorithms.parts.step.gradient import GradientAlgorithm
 from hardware.base import Hardware
 from harness.core.checkpoints.attempt import Checkpointing
 from harness.core.contract.interleaving import FILE, Interleaving, read
-from harness.core.worker.program import Program
+from harness.core.worker.index_sampler import chunk_size
+from harness.core.worker.program import Ending, Program
 from harness.data_files.stamps import stamp
 from harness.errors import UserError, require
 from harness.problems.base import Problem
@@ -27,7 +29,8 @@ from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
 from harness.records.stored_calibration import REFERENCE
 from harness.records.target import Target
 from harness.records.tracking import Tracking
-from harness.rules import Component, Count, Natural, Positive, given_settings
+from harness.rules import Component, Natural, given_settings
+from harness.runner.budget import Budget, growing
 from harness.runner.faults import Faults
 from harness.sampling.policies import DataPolicy
 from harness.settings.build import build, class_path, instantiate
@@ -41,19 +44,7 @@ from harness.terminal.progress import Progress
 
 FAKE_STEPS = 3  # steps to simulate with fake tensors; the first is not measured, and DDP rebuilds buckets in the second
 FAKE_STEPS_IF_SPLIT = 2  # the same for a sharded or split model, whose later steps all equal the second
-
-
-@dataclass(frozen=True)
-class Budget(Component):
-    """The length of the training, and the number of times that the model is observed.
-
-    Args:
-        epochs: global samples processed / size of the training set.
-        observations: snapshots of the model, evenly spaced in samples.
-    """
-
-    epochs: Positive
-    observations: Count
+USUAL_EPOCHS, USUAL_OBSERVATIONS = 10, 40  # the default budget
 
 
 @dataclass(frozen=True)
@@ -101,6 +92,7 @@ class Setup:
     Args:
         choices: group -> option as the user typed it, such as {"algorithm": "hogwild"}.
         invocation: how the run was started.
+        stop_epochs: the epochs at which a run with `budget.until_target` is given up, as a hopeless trial is.
     """
 
     algorithm: Algorithm
@@ -111,6 +103,7 @@ class Setup:
     settings: Settings
     choices: dict[str, str]
     invocation: Invocation = field(default_factory=Invocation.current, compare=False, repr=False)
+    stop_epochs: float = math.inf
 
     @property
     def num_workers(self) -> int:
@@ -136,9 +129,30 @@ class Setup:
         Raises:
             UserError: if the algorithm refuses the problem, the number of workers or the budget.
         """
-        answer = ask(self.algorithm, self.problem, self.num_workers, self.settings.budget.epochs)
+        answer = ask(self.algorithm, self.problem, self.num_workers, epochs := self._epochs(Preflight()))
+        if self._epochs(answer) != epochs:  # a step has fewer batches than workers
+            answer = ask(self.algorithm, self.problem, self.num_workers, self._epochs(answer))
         autocast = self.algorithm.autocast if isinstance(self.algorithm, GradientAlgorithm) else None
         return answer if autocast is None else replace(answer, compute_dtype=autocast)
+
+    @property
+    def epochs(self) -> float:
+        """The epochs after which the run ends at the latest, whatever the unit of its budget."""
+        return self._epochs(self.preflight if self.settings.budget.steps else Preflight())
+
+    @property
+    def step_samples(self) -> int:
+        """The samples of a step: the global batch of a synchronous algorithm, else the batch of one worker."""
+        return self._step_samples(self.preflight)
+
+    def _step_samples(self, preflight: Preflight) -> int:
+        batches = preflight.batch_of(0, self.num_workers)[1] if self.algorithm.synchronous else 1
+        return (self.algorithm.batch_size or self.problem.num_samples) * batches
+
+    def _epochs(self, preflight: Preflight) -> float:
+        budget, problem = self.settings.budget, self.problem
+        tokens = problem.tokens_per_sample if budget.tokens else None
+        return budget.most_epochs(problem.num_samples, self._step_samples(preflight), tokens)
 
     @property
     def machine(self) -> Hardware:
@@ -158,21 +172,41 @@ class Setup:
         optimizer = parts.get("algorithm/optimizer")
         return found | ({"predicted/optimizer": optimizer} if optimizer else {})
 
-    def program(self) -> Program:
-        """Return the program that the hardware executes. This loads the data."""
-        budget = max(1, round(self.settings.budget.epochs * self.problem.num_samples))
+    def program(self, probes: bool = False) -> Program:
+        """Return the program that the hardware executes. This loads the data.
+
+        Args:
+            probes: whether workers take probes, if the run has a target.
+        """
+        limits, target = self.settings.budget, self.settings.target
+        budget = max(1, round(self.epochs * self.problem.num_samples))
         if self.problem.is_fake:
             batches = self.preflight.batch_of(0, self.num_workers)[1]
             steps = FAKE_STEPS_IF_SPLIT if self.algorithm.splits_model and self.algorithm.synchronous else FAKE_STEPS
             budget = min(budget, steps * self.algorithm.batch_size * batches)
-        count = min(self.settings.budget.observations, budget)
-        milestones = sorted({round(budget * (i + 1) / count) for i in range(count)})
+        unit = self.usual_chunk() or self.step_samples
+        milestones = limits.milestones(budget, unit)
         replay = self._replay() if self.settings.replay else ()
         parts = self.algorithm, self.problem, self.data
         program = Program(*parts, self.settings.seed, budget, milestones, replay, self.preflight)
         if self.problem.is_fake:  # real workers would import all algorithms that the advice knows
             return replace(program, savings=partial(savings, self.algorithm, self.problem))
+        if limits.may_end_early:
+            program = replace(program, ending=Ending(limits.seconds or math.inf, limits.until_target, self.stop_epochs))
+        if probes and target.level is not None and target.resolution is not None:
+            chunk = _halved(unit, min(milestones[0], budget // self.num_workers // 8)) if self.usual_chunk() else None
+            program = replace(program, probes=growing(unit, target.resolution, budget), chunk=chunk)
         return program
+
+    def usual_chunk(self) -> int | None:
+        """Return the chunk of a native kernel in a run of the default budget, or None if the run has no such kernel.
+
+        The model is observed only between chunks, so they must not grow with the budget where the target is located.
+        """
+        if self.problem.is_fake or not self.algorithm.releases_gil(self.problem):
+            return None
+        samples = USUAL_EPOCHS * self.problem.num_samples
+        return chunk_size(samples, self.num_workers, round(samples / USUAL_OBSERVATIONS))
 
     def _replay(self) -> list[Interleaving]:
         """Return the timing decisions of the run to replay, by rank.
@@ -185,6 +219,13 @@ class Setup:
         rule = f"must name a run of {self.num_workers} workers and {self.num_servers} servers, as this one has"
         require(len(decided) == self.num_workers + self.num_servers, field, rule, f"{len(decided)} ranks")
         return decided
+
+
+def _halved(chunk: int, most: int) -> int:
+    """Return a chunk, halved until it is at most as large as `most`. Parts then end about where whole chunks do."""
+    while chunk > max(1, most):
+        chunk = -(-chunk // 2)
+    return chunk
 
 
 def run_info(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo:

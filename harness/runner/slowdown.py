@@ -29,9 +29,9 @@ class Cause(NamedTuple):
 
 def explained(setup: Setup, summary: Summary, references: References) -> Summary:
     """Return `speedup/cause` and `speedup/command` for a parallel run that was slower than its baseline."""
-    if setup.num_workers == 1 or not references.baseline or not references.alone:
+    if setup.num_workers == 1 or not references.baseline or not references.alone or not references.alone.rows:
         return {}
-    target = setup.settings.target.loss
+    target = setup.settings.target
     baseline, alone = (retarget(each.summary, each.rows, target) for each in (references.baseline, references.alone))
     if not is_slower(summary, baseline) or not all(each.get("perf/samples_per_s") for each in (summary, alone)):
         return {}

@@ -13,6 +13,7 @@ from harness.kernels.compiling import announced
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary, rates, retarget, summarise
 from harness.records.outcome import Outcome
+from harness.records.target import Target
 from harness.runner.advice import advised
 from harness.runner.attempts import Attempts
 from harness.runner.curves import Curves
@@ -45,18 +46,20 @@ def execute(
         label: the text of the progress bar.
         curves: takes new rows while the run goes on.
     """
-    program, problem = setup.program(), setup.problem
+    program, problem = setup.program(probes=setup.algorithm.compared_with != "nothing"), setup.problem
     curves = curves or Curves()
     saves = setup.settings.checkpoint.is_on and curves.folder is not None
     attempts = Attempts(setup, CheckpointFolder(curves.folder.absolute()) if saves and curves.folder else None)
     rate = "samples/s (host)" if setup.hardware.clock_kind == "virtual" else "samples/s"
-    with announced(progress.say), progress.phase(label, program.budget_samples, rate=rate) as update:
-        live = Live(setup, program.budget_samples, curves, progress, update)
+    total = program.budget_samples if program.ending is None else None
+    with announced(progress.say), progress.phase(label, total, rate=rate) as update:
+        live = Live(setup, program.budget_samples, curves, progress, update, program.probes)
         execution = attempts.execute(program, live, progress.say)
     unevaluated, cut = live.conclude(execution.observations, label)
-    trains, rows = live.trains, live.rows
-    target = setup.settings.target.loss if trains else None
-    summary = summarise(execution, rows, problem.num_samples, setup.num_workers, target)
+    execution.observations = [seen for seen in execution.observations if not seen.is_probe]
+    trains, rows, probes = live.trains, live.rows, live.probes.rows
+    target = setup.settings.target if trains else Target(None)
+    summary = summarise(execution, rows, problem.num_samples, setup.num_workers, target, probes)
     if execution.failure is None:
         summary = _over_all_attempts(summary, attempts, problem.num_samples)
     if unevaluated and not summary.get("target/reached"):
@@ -65,7 +68,7 @@ def execute(
         summary["run/num_servers"] = setup.num_servers
     summary |= setup.preflight.metrics
     is_whole = trains and execution.failure is None
-    if found := warning(setup, summary, rows, program.budget_samples if is_whole else None):
+    if found := warning(setup, summary, rows, (total or 0) if is_whole else None):
         summary["run/warning"] = found
     if problem.is_fake:
         summary |= setup.presumed()
@@ -84,9 +87,8 @@ def execute(
         summary["async/worker_batches"] = batches[: setup.num_workers]
     facts, tags, timeline = execution.facts, execution.tags, execution.timeline
     weights = partial(_save, live) if trains and failure is None and setup.settings.weights.save and live.last else None
-    return Outcome(
-        rows, summary, facts, tags, failure, timeline, interleavings, unevaluated, weights, attempts.was_told_to_stop
-    )
+    rest = unevaluated, weights, attempts.was_told_to_stop
+    return Outcome(rows, summary, facts, tags, failure, timeline, interleavings, *rest, probes=probes)
 
 
 def _over_all_attempts(summary: Summary, attempts: Attempts, num_samples: int) -> Summary:
@@ -116,11 +118,11 @@ def _silence(execution: Execution) -> WorkerFailed | None:
     return WorkerFailed("nothing was observed: `train` must call worker.observe(model, samples) after every update")
 
 
-def _without_loss(setup: Setup, rows: Sequence[Row], target: float | None) -> WorkerFailed | None:
-    if target is None or any("train/loss" in row for row in rows):
+def _without_loss(setup: Setup, rows: Sequence[Row], target: Target) -> WorkerFailed | None:
+    if target.level is None or any(target.metric in row for row in rows):
         return None
-    name = f"problem={setup.choices['problem']}"
-    return WorkerFailed(f"{name} has no train/loss to compare with target.loss={target:g}: return it from `evaluate`")
+    lacks = f"problem={setup.choices['problem']} has no {target.metric}"
+    return WorkerFailed(f"{lacks} to compare with {target.setting}={target.level:g}: return it from `evaluate`")
 
 
 def missing(observations: Sequence[Observation], num_workers: int) -> WorkerFailed | None:

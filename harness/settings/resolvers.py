@@ -19,6 +19,11 @@ def per_worker(total: int, *, _root_: Any) -> int:
     return total // workers
 
 
+def unless_limited(epochs: float, *, _parent_: Any) -> float | None:
+    """Return the default of `budget.epochs`: these epochs, or None if the budget has another limit."""
+    return None if any(_parent_.get(key) for key in ("steps", "tokens", "seconds", "until_target")) else epochs
+
+
 def folder(name: str) -> str:
     """Return the name of a folder, if there is one: an empty one would be the root of the file system.
 
@@ -53,5 +58,5 @@ def calibrated(name: str, default: Any = None) -> Any:
 
 def register() -> None:
     """Make OmegaConf know these names."""
-    for resolver in (per_worker, folder, if_recorded, of_device, calibrated, job_folder):
+    for resolver in (per_worker, unless_limited, folder, if_recorded, of_device, calibrated, job_folder):
         OmegaConf.register_new_resolver(resolver.__name__, resolver, replace=True)

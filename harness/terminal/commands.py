@@ -10,6 +10,7 @@ IS_TWINCLOCK = Path(sys.argv[0]).name == "twinclock"  # read now: running a comm
 _MODULES = {  # the other commands are harness.<word>
     "dashboard": "harness.commands.dashboard",
     "launch": "harness.scripts",
+    "tune": "harness.commands.tune",
     "lecture": "experiments.lectures",
 }
 

@@ -3,6 +3,7 @@
 It has no thread of its own: it draws only when it is updated, so that it takes no time from the workers.
 """
 
+import math
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -47,16 +48,16 @@ class Progress:
 
     @contextmanager
     def phase(
-        self, name: str, total: int, of: str = "samples", rate: str = "samples/s"
+        self, name: str, total: int | None, of: str = "samples", rate: str = "samples/s"
     ) -> Iterator[Callable[[int], None]]:
-        """Show the progress of a block with a known amount of work.
+        """Show the progress of a block.
 
         Rates are per second of the host, even if the run's clock is virtual. They count from the first update with 0,
         so that compiling and the like are left out.
 
         Args:
             name: the name of the phase.
-            total: the amount of work.
+            total: the amount of work, or None if it is not known.
             of: the unit of `total`, in words.
             rate: the unit of the rate, in words; "" to show none.
 
@@ -84,7 +85,7 @@ class Progress:
         apart = self._screen is not None  # other output goes to the log
         how: dict[str, Any] = {"transient": apart, "redirect_stdout": not apart, "redirect_stderr": not apart}
         with RichBar(*columns, console=terminal, auto_refresh=False, **how) as bar:
-            task = bar.add_task(phase.label, total=phase.total, text=phase.text())
+            task = bar.add_task(phase.label, total=phase.total if phase.total < math.inf else None, text=phase.text())
             phase.due_s += REFRESH_S
 
             def draw() -> None:
@@ -106,8 +107,8 @@ class Progress:
 
 
 class _Phase:
-    def __init__(self, label: str, total: int, clock: Callable[[], float], of: str, rate_unit: str) -> None:
-        self.label, self.total = label, total
+    def __init__(self, label: str, total: int | None, clock: Callable[[], float], of: str, rate_unit: str) -> None:
+        self.label, self.total = label, math.inf if total is None else total
         self._of, self._rate_unit = of, rate_unit
         self.done, self.ended = 0, False
         self.loss: float | None = None
@@ -127,13 +128,14 @@ class _Phase:
         self._last = (self.elapsed_s(), done)
         if done == 0 or self._first is None:
             self._first = self._last
-        self.done = min(done, self.total)  # workers may claim slightly more than the budget
+        self.done = int(min(done, self.total))  # workers may claim slightly more than the budget
         if self.elapsed_s() >= self.due_s:
             draw()
 
     def text(self) -> str:
         """Return the progress in words, such as `1,200 of 6,000 samples, 4,000 samples/s, 2 s left`."""
-        done = f"{self.done} %" if self._of == "%" else f"{self.done:,} of {self.total:,} {self._of}"
+        of_total = f" of {self.total:,}" if self.total < math.inf else ""
+        done = f"{self.done} %" if self._of == "%" else f"{self.done:,}{of_total} {self._of}"
         parts, rate = [done], self._rate()
         stalled_s = self.elapsed_s() - self._news_s
         if self.loss is not None:
@@ -147,7 +149,7 @@ class _Phase:
         elif self.done >= self.total or list(self.drawn) == [self.done] * 2:  # nothing new since the line before
             stage = "finishing" if self.done >= self.total else "working"
             parts.append(f"{duration(self.elapsed_s())} so far, {stage}")
-        elif rate > 0:
+        elif rate > 0 and of_total:
             parts.append(f"{duration(max(self.total - self.done, 0) / rate)} left")
         return ", ".join(parts)
 

@@ -7,6 +7,7 @@ from typing import Any
 from rich.console import Console
 from rich.text import Text
 
+from harness.records.target import Target, is_rough
 from harness.terminal.goodput import goodput
 
 KEY = (  # explains the table of primitives; the last line is for virtual time only
@@ -45,6 +46,7 @@ def show(console: Console, title: str, summary: dict[str, Any], files: str, trac
         ("uneven", _uneven(summary)),
         ("search", _search(summary)),
         ("speedup", _speedup(summary)),
+        ("baseline", _baseline(summary)),
         ("alone", _alone(summary)),
         ("slower", summary.get("speedup/cause", "")),
         ("try", summary.get("speedup/command", "")),
@@ -117,10 +119,10 @@ def _target(summary: dict[str, Any]) -> str:
     loss = f"train/loss {summary['train/loss']:.4g} at the end" if "train/loss" in summary else ""
     if "target/value" not in summary:
         return f"none set; {loss}"
-    goal = f"train/loss <= {summary['target/value']:.4g}"
+    goal = Target.of(summary)
     if not summary.get("target/reached"):
         return f"{goal} not reached; {loss}"
-    return f"{goal} reached after {seconds(summary['target/time_s'], summary)}; {loss}"
+    return f"{goal} reached after {'about ' * is_rough(summary)}{seconds(summary['target/time_s'], summary)}; {loss}"
 
 
 def _metrics(summary: dict[str, Any]) -> str:
@@ -275,7 +277,10 @@ def _presumed(found: dict[str, Any]) -> str:
 
 
 def _statistics(summary: dict[str, Any]) -> str:
-    return f"{summary['stat/epochs_to_target']:.3g} epochs to target" if "stat/epochs_to_target" in summary else ""
+    if "stat/epochs_to_target" not in summary:
+        return ""
+    rough = f", known roughly: the evaluations around it are {summary.get('target/uncertainty_frac', 0):.0%} apart"
+    return f"{summary['stat/epochs_to_target']:.3g} epochs to target{rough * is_rough(summary)}"
 
 
 def _conflicts(summary: dict[str, Any]) -> str:
@@ -347,6 +352,13 @@ def _speedup(summary: dict[str, Any]) -> str:
         return f"{best}{throughput}, {against}; {_no_speedup(summary)}"
     efficiency = f"{summary['stat/efficiency_ratio']:.3g}x statistical efficiency"
     return f"{best}{summary['speedup/time_to_target']:.3g}x to target = {throughput} x {efficiency}, {against}"
+
+
+def _baseline(summary: dict[str, Any]) -> str:
+    if summary.get("speedup/baseline_tuned"):
+        return "its learning rate and batch size are tuned"
+    command = summary.get("speedup/tune_command")
+    return f"not tuned, so the speedup may be too large; to tune it and this run: {command}" if command else ""
 
 
 def _no_speedup(summary: dict[str, Any]) -> str:

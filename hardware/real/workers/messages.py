@@ -14,14 +14,14 @@ messages have no answer.
                             <-   None
     Arrived("meet")         ->                                         once per barrier
                             <-   None
-    Observed(...)           ->                                         at milestones
     Measured(...)           ->                                         when the algorithm says so
     Finished(...)           ->
     Arrived("end")          ->
                             <-   None
     Failed(...)             ->                                         instead of all that should have followed
 
-A background activity that fails reports that itself, since the worker may be blocked for a long time: hence `Line`.
+Snapshots take the way of snapshot_log.py. A background activity that fails reports that itself, since the worker may be
+blocked for a long time: hence `Line`.
 """
 
 from collections.abc import Sequence
@@ -134,7 +134,7 @@ class Failed:
     host_s: float
 
 
-Message = Arrived | Observed | Measured | Finished | Failed
+Message = Arrived | Measured | Finished | Failed
 
 
 class Line(Protocol):

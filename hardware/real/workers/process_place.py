@@ -17,6 +17,7 @@ from hardware.real.workers.crew import Crew
 from hardware.real.workers.messages import Arrived, Line, Observed
 from hardware.real.workers.parcel import Parcel
 from hardware.real.workers.rank_place import RankPlace, say_failed
+from hardware.real.workers.snapshot_log import SnapshotLog
 from harness.core.contract.place import Observation
 from harness.core.contract.spool import Packer, TensorFile
 
@@ -37,6 +38,7 @@ class Launch:
         flag: tells the workers to stop for an evaluation.
         saves: whether the run saves checkpoints, also on SIGTERM.
         folder: the folder for snapshots; None for the system's temporary one.
+        snapshots: takes this worker's snapshots.
     """
 
     rank: int
@@ -52,6 +54,7 @@ class Launch:
     flag: PauseFlag
     saves: bool
     folder: Path | None
+    snapshots: SnapshotLog
 
 
 class ProcessPlace(RankPlace):
@@ -81,10 +84,12 @@ class ProcessPlace(RankPlace):
         return common
 
     def report(self, observation: Observation) -> None:
-        """Send a snapshot to the parent, which finds it even if this process is killed next."""
+        """Leave a snapshot for the parent, which finds it even if this process is killed next."""
         with self._packing:
             packed, tensors = self._packer.pack(observation)
-            self.line.say(Observed(packed, [TensorFile.of(each, self._launch.folder) for each in tensors]))
+            self._launch.snapshots.append(
+                Observed(packed, [TensorFile.of(each, self._launch.folder) for each in tensors])
+            )
 
     def prove_placement(self) -> dict[str, dict[str, object]]:
         """Return where the pages of each shared tensor lie."""

@@ -27,9 +27,10 @@ from hardware.real.workers import worker_process
 from hardware.real.workers.conclusion import conclude
 from hardware.real.workers.crew import Crew, as_failure
 from hardware.real.workers.fork_server import explained, start_fork_server
-from hardware.real.workers.messages import Arrived, Failed, Finished, Measured, Observed, disagreement
+from hardware.real.workers.messages import Arrived, Failed, Finished, Measured, disagreement
 from hardware.real.workers.parcel import Parcel
 from hardware.real.workers.process_place import Launch
+from hardware.real.workers.snapshot_log import SnapshotLog
 from harness.core.checkpoints.attempt import Killed
 from harness.core.contract.measures import Measures, so_far
 from harness.core.contract.monitor import Monitor
@@ -77,6 +78,7 @@ class _Parent:
         self._common = {name: Segment() for name in ("rendezvous", "locks", "shared")}
         self._common["counters"] = Segment(8 * len(COUNTERS))
         self._flag, self._unpackers = PauseFlag(), [Unpacker() for _ in crew.cpus]
+        self._snapshots = [SnapshotLog() for _ in crew.cpus]
         self._counters = SharedCounters(self._common["counters"])
         workers = program.workers(crew.num_workers)
         self._pauses = Pauses(self._flag, self._counters, monitor, workers, crew.timeout_s)
@@ -114,6 +116,7 @@ class _Parent:
             while not self._failures and len(self._ended) < self._crew.num_workers:
                 self._serve(min(due_s, pause_s) - time.perf_counter())
                 if time.perf_counter() >= pause_s:
+                    self._take_snapshots()
                     pause_s = self._pauses.look() + time.perf_counter()
                 if time.perf_counter() >= due_s:
                     progress(processed(self._counters))
@@ -132,6 +135,7 @@ class _Parent:
 
     def execution(self) -> Execution:
         """Return the result of the run."""
+        self._take_snapshots()
         observations = sorted(self._observations, key=lambda observation: observation.samples)
         execution = Execution(observations=observations, failure=self._failure())
         if self._failures:
@@ -153,6 +157,7 @@ class _Parent:
             flag=self._flag,
             saves=self._saves,
             folder=self._monitor.folder,
+            snapshots=self._snapshots[rank],
             **self._common,
         )
         process = self._context.Process(target=worker_process.main, args=(launch,), name=f"worker {rank}")
@@ -182,9 +187,6 @@ class _Parent:
         match message:
             case Arrived():
                 self._arrived[rank] = message
-            case Observed():
-                observation = self._unpackers[rank].unpack(message.packed, message.files)
-                self._observations.append(self._monitor.keep(observation))
             case Measured():
                 self._measured[rank] = message.measures
             case Finished():
@@ -194,6 +196,11 @@ class _Parent:
                 del self._open[pipe]
                 return False
         return True
+
+    def _take_snapshots(self) -> None:
+        for log, unpacker in zip(self._snapshots, self._unpackers, strict=True):
+            for message in log.take():
+                self._observations.append(self._monitor.keep(unpacker.unpack(message.packed, message.files)))
 
     def _bury(self, pipe: Connection) -> None:
         """Take the last messages of a process that has ended, then record how it ended."""
@@ -285,19 +292,12 @@ class _Parent:
                 if process.exitcode is not None:  # on a busy machine, a killed process may not have ended yet
                     process.close()
             for pipe in self._pipes:
-                _discard_snapshots(pipe)
                 pipe.close()
-            segments: list[Any] = [self._program, *self._common.values(), self._flag]
+            for file in (file for log in self._snapshots for message in log.take() for file in message.files):
+                os.unlink(file.path)
+            segments: list[Any] = [self._program, *self._common.values(), self._flag, *self._snapshots]
             for segment in segments:
                 segment.close()
-
-
-def _discard_snapshots(pipe: Connection) -> None:
-    """Delete the files of snapshots that an ended worker has sent in vain."""
-    with suppress(EOFError, OSError):
-        while pipe.poll():
-            for file in getattr(pipe.recv(), "files", ()):
-                os.unlink(file.path)
 
 
 def _state(pid: int) -> str:

@@ -72,6 +72,11 @@ class RankPlace(Place):
     def nodes(self) -> tuple[int, ...]:
         return tuple(self.crew.nodes)
 
+    @property
+    @override
+    def probes_from(self) -> float:
+        return self.flag.probes_from
+
     def untimed(self) -> AbstractContextManager[object]:
         """Return a context that is off the run's clock, which may not have started yet."""
         return self.clock.paused() if hasattr(self, "clock") else nullcontext()

@@ -4,7 +4,7 @@ a rank                                  rank 0
 snapshot <n>, snapshot <n> chunk <i> -> writes the chunks to disk and deletes them
                                      <- snapshot <n> taken <i>, so that the store holds few chunks at a time
 raises its own flag                  <- pause <n>
-lowers it                            <- pause <n> over, with its length
+lowers it                            <- pause <n> over, with its length and the next probe
 """
 
 import threading
@@ -118,7 +118,7 @@ class LeadingFlag(PauseFlag):
     @override
     def lower(self, stopped_s: float) -> None:
         super().lower(stopped_s)
-        self._store.put(f"pause {self._number} over", stopped_s)
+        self._store.put(f"pause {self._number} over", (stopped_s, self.probes_from))
         self._number += 1
 
 
@@ -131,7 +131,8 @@ def following_flag(store: WorldStore) -> PauseFlag:
             for key in map("pause {}".format, count()):
                 store.wait(key)
                 flag.raise_()
-                flag.lower(store.get(f"{key} over"))
+                stopped_s, flag.probes_from = store.get(f"{key} over")
+                flag.lower(stopped_s)
 
     threading.Thread(target=follow, name="pauses", daemon=True).start()
     return flag

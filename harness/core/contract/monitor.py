@@ -18,6 +18,11 @@ class Monitor:
     def __init__(self, progress: Callable[[int], None], folder: Path | None = None) -> None:
         self._progress, self.folder = progress, folder
 
+    @property
+    def probes_from(self) -> float:
+        """The fewest samples at which another probe is needed; infinite once the target is met. It never falls."""
+        return 0.0
+
     @staticmethod
     def of(progress: Callable[[int], None]) -> "Monitor":
         """Return the monitor that `Hardware.execute` was given, or one around its plain callback."""

@@ -23,7 +23,12 @@ from harness.state.buffers import Buffers
 # samples handed out; samples processed; updates applied; samples that only advance the progress bar
 COUNTERS: tuple[str, ...] = ("dealt", "samples", "updates", "advanced")
 COUNTERS += ("paused",)  # workers that have stopped for an evaluation
-COUNTERS += ("cuts", "step", "stops")  # how ranks agree on checkpoints, see `harness.core.worker.state`
+COUNTERS += (
+    "cuts",
+    "step",
+    "stops",
+    "ends",
+)  # how ranks agree on checkpoints and the end, see `harness.core.worker.state`
 COUNTERS += ("killed_ns",)  # the host time at which a fault has killed a real worker
 
 
@@ -47,6 +52,8 @@ class Observation:
         milestone: number of the milestone at which it was taken, from 0.
         part: int64 positions of `parameters` in the flat model, of the same shape; None if they are the whole model.
         buffers: the buffers that training has changed, by the seed of their model; an ensemble has a seed for each row.
+        is_probe: whether it was taken only to locate the target; `milestone` is then the number of the probe.
+        in_flight: the samples that other workers are estimated to have processed, and have not counted yet.
     """
 
     time_s: float
@@ -58,6 +65,8 @@ class Observation:
     milestone: int = 0
     part: torch.Tensor | None = None
     buffers: Mapping[int, Buffers] = field(default_factory=dict)
+    is_probe: bool = False
+    in_flight: int = 0
 
 
 class Place(ABC):
@@ -89,6 +98,11 @@ class Place(ABC):
     def nodes(self) -> tuple[int, ...]:
         """The node of every rank."""
         return (0,) * self.num_workers
+
+    @property
+    def probes_from(self) -> float:
+        """`Monitor.probes_from`, as far as this worker knows it. Reading it takes no time."""
+        return 0.0
 
     @abstractmethod
     def add(self, counter: str, amount: int) -> int:

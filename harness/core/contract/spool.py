@@ -22,7 +22,7 @@ from harness.core.contract.place import Observation
 from harness.errors import UserError, unwritable
 
 PREFIX = ".snapshot-"
-INLINE_BYTES = 1 << 16  # a smaller tensor is part of its message, which then fits into a pipe's buffer
+INLINE_BYTES = 1 << 16  # a smaller tensor is part of its message
 MAPPED_BYTES = 1 << 20  # a smaller tensor stays in memory: a process may have only some 65,000 mappings
 
 _mapped: weakref.WeakSet[torch.UntypedStorage] = weakref.WeakSet()
@@ -109,18 +109,25 @@ class Packer:
     def pack(self, observation: Observation) -> tuple[bytes, list[torch.Tensor]]:
         """Return a snapshot without its large tensors, and those tensors separately."""
         repeats, self._part = observation.part is self._part, observation.part
-        stream, large = io.BytesIO(), list[torch.Tensor]()
+        pickler = _Pickler(stream := io.BytesIO())
+        pickler.dump((replace(observation, part=None) if repeats else observation, repeats))
+        return stream.getvalue(), pickler.large
 
-        class _Pickler(pickle.Pickler):
-            def persistent_id(self, value: object) -> int | None:
-                if not (isinstance(value, torch.Tensor) and _is_plain(value, INLINE_BYTES)):
-                    return None
-                large.append(value)
-                return len(large) - 1
 
-        _Pickler(stream).dump((replace(observation, part=None) if repeats else observation, repeats))
-        tensors, large = large, []  # the class is in a reference cycle, which would keep them alive
-        return stream.getvalue(), tensors
+class _Pickler(pickle.Pickler):
+    """Sets large tensors aside, and writes small ones as bytes, which takes a fraction of the time of `torch.save`."""
+
+    def __init__(self, stream: io.BytesIO) -> None:
+        super().__init__(stream)
+        self.large: list[torch.Tensor] = []
+
+    def persistent_id(self, value: object) -> Any:
+        if not (isinstance(value, torch.Tensor) and _is_plain(value, 1)):
+            return None
+        if value.nbytes < INLINE_BYTES:
+            return bytearray(bytes_of(value)), tuple(value.shape), value.dtype
+        self.large.append(value)
+        return len(self.large) - 1
 
 
 class Unpacker:
@@ -133,8 +140,11 @@ class Unpacker:
         """Return a snapshot, given the files of its large tensors."""
 
         class _Unpickler(pickle.Unpickler):
-            def persistent_load(self, number: int) -> torch.Tensor:
-                return files[number].open()
+            def persistent_load(self, found: Any) -> torch.Tensor:
+                if isinstance(found, int):
+                    return files[found].open()
+                content, shape, dtype = found
+                return torch.frombuffer(content, dtype=torch.uint8).view(dtype).view(shape)
 
         observation, repeats = _Unpickler(io.BytesIO(packed)).load()
         self._part = self._part if repeats else observation.part

@@ -158,7 +158,13 @@ class Worker:
         """Take the final model as the snapshot for the remaining evaluation points. The harness calls this."""
         self.state._finish()
         self.sampler._close()
-        self._observer.finish()
+        self._observer.finish_early() if self.state.has_ended else self._observer.finish()
+
+    def _finish_serving(self) -> None:
+        """Take the final snapshot of a run that has ended early, if this server observes. The harness calls this."""
+        self.state._finish()
+        if self.state.has_ended:
+            self._observer.finish_early()
 
     def _last_observed(self) -> Any:
         """Return a copy of the model that this worker observed last, as it is now, or None. The harness calls this."""

@@ -1,5 +1,6 @@
 """Chooses one worker's samples: how many, which ones, and from which copy of the rows."""
 
+import math
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
 
 IsDue = Callable[[float], bool]  # given the epochs before a step: whether a checkpoint is due there
 CHUNK, MAX_CHUNK = 4096, 16384  # samples to claim at once: usual ones, and those of a run that is long enough
+LIKELY = 2**15  # samples to draw at a time in a run that may end early, whose budget says nothing of its length
 
 
 def chunk_size(budget: int, num_workers: int, first_milestone: int) -> int:
@@ -59,6 +61,7 @@ class IndexSampler:
         self._synchronous, self._budget = program.algorithm.synchronous, program.budget_samples
         self._orders: dict[int, Order] = {}
         self._fake, self._num_samples = program.problem.is_fake, program.problem.num_samples
+        self._likely = math.inf if program.ending is None else LIKELY
         self._cut = 0  # where the last interval was cut: in the run's samples, or in an asynchronous worker's own order
         self._claim_left: tuple[int, int, int] | None = None  # the part of a batch that reaches into the next epoch
         self._epoch = 0  # the epoch that `epochs` has reached
@@ -88,6 +91,7 @@ class IndexSampler:
         equal = -(-self._budget // self._num_workers) * share.workers + self._num_workers  # budgets are rounded up
         length = equal if self._synchronous else share.budget + self._num_workers
         usual = length if share.workers > 1 else equal
+        usual = int(min(usual, self._likely))
         if epochs is not None:
             length = usual = epochs * share.rows
 

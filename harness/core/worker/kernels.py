@@ -29,7 +29,8 @@ class Kernels(Stateful):
     def chunk_size(self) -> int:
         """The number of samples to claim at once if each is an update of its own."""
         program = self._program
-        return chunk_size(program.budget_samples, program.workers(self._place.num_workers), program.milestones[0])
+        workers = program.workers(self._place.num_workers)
+        return program.chunk or chunk_size(program.budget_samples, workers, program.milestones[0])
 
     def batches(self, kernel: Kernel, batch_size: int) -> Iterator[tuple[Kernel, torch.Tensor]]:
         """Yield batches as `worker.batches` does, with a kernel over the rows where the data policy has put them.

@@ -43,6 +43,11 @@ class Observer:
         self._sum: torch.Tensor | None = None  # the sum of all parameters at the last check, on the CPU
         self._model: Observed | None = None  # the last one observed
         self._part: torch.Tensor | None = None
+        self._probes, self._probed = program.probes, 0
+        self._reported = -1  # the samples of this worker's last snapshot for a milestone
+        self._num_workers, self._budget = program.workers(place.num_workers), program.budget_samples
+        has_chunks = not self._synchronous and self._num_workers > 1 and program.algorithm.releases_gil(program.problem)
+        self._chunks = program.chunks_in_flight if has_chunks else None
         self._unchecked = 0  # updates of this worker since its last check
 
     def observe(self, model: Observed, samples: int, updates: int, part: torch.Tensor | None) -> None:
@@ -60,6 +65,11 @@ class Observer:
         reached = bisect_right(self._milestones, before + samples)
         if self._fake:
             return
+        if self._chunks is not None:
+            now_s = self._place.clock.now()
+            self._chunks[rank] = now_s, now_s - self._chunks.get(rank, (0.0,))[0], samples
+        if self._probed < len(self._probes) and self._probes[self._probed] <= self._seen[0]:
+            self._probe(before)
         if self._own:
             self._report_own(reached)
         elif bisect_right(self._milestones, before) < reached:
@@ -76,6 +86,16 @@ class Observer:
         elif self._own and self._model is not None:
             self._report_own(len(self._milestones))
 
+    def finish_early(self) -> None:
+        """Report the final model of a run that has ended before its budget. All ranks have counted their last step."""
+        if self._model is None:
+            return
+        self._chunks = None
+        if self._own and not (self._synchronous and self._reported == self._seen[0]):
+            self._report(len(self._milestones), self._place.rank)
+        elif not self._own and self._reported != self._seen[0] == self._place.add("samples", 0):
+            self._report(len(self._milestones))
+
     def last(self) -> torch.Tensor | None:
         """Return a copy of the model observed last, with its present values; None if there is none, or it is fake."""
         if self._model is None or self._fake:
@@ -90,6 +110,7 @@ class Observer:
         """Go on from a checkpoint. Milestones before it count as reported, since other workers will not report them."""
         self._seen = state["seen"]
         self._reached = bisect_right(self._milestones, self._place.add("samples", 0))
+        self._probed = bisect_right(self._probes, self._place.add("samples", 0))
 
     def _counted(self, samples: int, updates: int) -> tuple[int, int]:
         """Return the run's samples and updates before these; a replayed run gets the recorded counts."""
@@ -100,6 +121,26 @@ class Observer:
         for milestone in range(self._reached, reached):
             self._report(milestone, self._place.rank)
         self._reached = max(self._reached, reached)
+
+    def _probe(self, before: int) -> None:
+        """Take a snapshot for the probes that this step has passed, as for milestones, if the runner needs them."""
+        passed = bisect_right(self._probes, self._seen[0])
+        first = self._probed if self._own else max(passed - 1, bisect_right(self._probes, before))
+        self._probed = passed
+        for number in range(first, passed):
+            if self._probes[number] >= self._place.probes_from:
+                self._snapshot(number, self._place.rank if self._own else None, is_probe=True)
+
+    def _in_flight(self, time_s: float) -> int:
+        """Estimate how much of their chunks the other workers have processed, from the speed of each one's last."""
+        if self._chunks is None:
+            return 0
+        own = self._chunks[self._place.rank]
+        chunks = (self._chunks.get(rank, (0.0, *own[1:])) for rank in range(self._num_workers))
+        done = sum(
+            size * min(1.0, max(0.0, time_s - since_s) / took_s) for since_s, took_s, size in chunks if took_s > 0
+        )
+        return max(0, min(round(done), self._budget - self._seen[0]))
 
     def _report_fake(self) -> None:
         """Report time and counts of a fake model, at the end: an earlier wait for the device would delay the host."""
@@ -122,15 +163,21 @@ class Observer:
             self._report(bisect_right(self._milestones, self._seen[0]), self._place.rank if self._own else None)
 
     def _report(self, milestone: int, member: int | None = None) -> None:
+        self._reported = self._seen[0]
+        self._snapshot(milestone, member)
+
+    def _snapshot(self, number: int, member: int | None, is_probe: bool = False) -> None:
         self._place.settle()
         time_s, host_s, (samples, updates) = self._place.clock.now(), time.perf_counter(), self._seen
         with self._place.clock.paused(), torch.no_grad():
             is_copy = isinstance(self._model, nn.Module)
             parameters = _flat(self._model).detach().to("cpu", copy=not is_copy)
             part = None if self._part is None else self._part.cpu()
-            seen = Observation(time_s, host_s, samples, updates, parameters, member, milestone, part, changed_buffers())
-            self._place.report(seen)
-            if not (parameters.sum().isfinite() or parameters.isfinite().all()):  # the sum needs no memory
+            rest = changed_buffers(), is_probe, self._in_flight(time_s)
+            self._place.report(Observation(time_s, host_s, samples, updates, parameters, member, number, part, *rest))
+            if not (
+                is_probe or math.isfinite(parameters.sum()) or parameters.isfinite().all()
+            ):  # a sum needs no memory
                 raise Diverged(f"the model is nan or infinite after {samples} samples: lower algorithm.learning_rate")
 
 

@@ -1,5 +1,6 @@
 """The program that hardware executes. The whole object is sent to every worker."""
 
+import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -45,6 +46,21 @@ def _no_savings(num_workers: int, use: MemoryUse) -> list[Saving]:
 
 
 @dataclass(frozen=True)
+class Ending:
+    """What ends a run before its samples are spent.
+
+    Args:
+        seconds: the time on the run's own clock at which no further step begins.
+        at_target: whether it ends once a probe has met the target.
+        epochs: the epochs at which no further step begins. Unlike a budget, they leave the schedule as it is.
+    """
+
+    seconds: float = math.inf
+    at_target: bool = False
+    epochs: float = math.inf
+
+
+@dataclass(frozen=True)
 class Program:
     """One algorithm on one problem, with a budget.
 
@@ -56,6 +72,10 @@ class Program:
         preflight: the algorithm's answer for this run.
         attempt: the checkpoint that this execution starts from, those that it saves, and the fault that ends it.
         savings: returns settings with which a number of workers need less memory, for a prediction that does not fit.
+        probes: increasing global sample counts at which the model is observed as long as the runner needs it, to locate
+            the target.
+        ending: what may end the run before its samples are spent.
+        chunk: the samples that a worker claims at once for a native kernel; None to choose them by the budget.
     """
 
     algorithm: "Algorithm"
@@ -68,6 +88,9 @@ class Program:
     preflight: Preflight = field(default_factory=Preflight)
     savings: Callable[[int, MemoryUse], list[Saving]] = field(default=_no_savings, compare=False)
     attempt: Attempt = field(default_factory=Attempt)
+    probes: Sequence[int] = ()
+    ending: Ending | None = None
+    chunk: int | None = None
 
     def servers(self) -> int:
         """Return the number of ranks beyond the workers: the algorithm's servers, then the data servers."""
@@ -131,6 +154,14 @@ class Program:
             if self.data.servers():
                 self.problem.layout(torch.zeros(1, dtype=torch.int32))
 
+    @cached_property
+    def chunks_in_flight(self) -> dict[int, tuple[float, float, int]]:
+        """By rank, the time, the duration and the samples of the last call of a native kernel that it has counted.
+
+        Workers that run native kernels are threads of one process, real or simulated, and so share this object.
+        """
+        return {}
+
     def rank_streams(self) -> RankStreams:
         """Return the random streams of ranks that take turns in one process."""
         is_built_in = is_ours(type(self.algorithm).__module__) and not self.problem.runs_user_code
@@ -151,6 +182,6 @@ class Program:
                 worker._finish()
             elif worker.rank < worker.num_workers + self.algorithm.servers():
                 self.algorithm.serve(worker, self.problem)
-                worker.state._finish()
+                worker._finish_serving()
             else:
                 worker._serve_rows(self.problem)

@@ -4,6 +4,8 @@
 
 Workers in lockstep must end an interval before the same step, and may be many steps apart. So the first one to
 reach a step decides for all whether it is taken. Other ranks end theirs as soon as they see that one of them has.
+
+A run that is over before its samples are spent ends in the same way: its last interval is cut short.
 """
 
 import math
@@ -25,11 +27,12 @@ POLL_S = 0.1  # host seconds between two checks whether the run is asked to stop
 
 
 class State:
-    """The state of one rank. In a run without checkpoints it does nothing.
+    """The state of one rank. It does nothing in a run that has no checkpoints and cannot end early.
 
     Attributes:
         is_resumed: whether this rank starts from a checkpoint.
         start_s: the run's time before this rank's clock started, without the start of real processes.
+        has_ended: whether the run's clock or its target has ended it.
     """
 
     def __init__(self, place: Place, program: Program) -> None:
@@ -37,6 +40,8 @@ class State:
         self._folder, self._settings, start = self._attempt.folder, self._attempt.settings, self._attempt.start
         self._num_ranks = place.num_workers - program.data.servers()
         self.is_resumed, self.start_s = start is not None, self._attempt.spent.total_s
+        self._ending, self.has_ended = program.ending, False
+        self._has_intervals = self._folder is not None or self._ending is not None
         self._number = start.number if start else 0
         self._tracked: dict[str, Any] = {}
         self._runtime: dict[str, Any] = {}  # what the harness tracks itself, and restores before the first interval
@@ -75,13 +80,17 @@ class State:
         `worker.batches` does this by itself. An algorithm with servers, or with messages in flight between batches,
         loops over it on all ranks: `worker.batches` then ends with each interval, and so must all communication.
         """
-        if self._folder is None or self._is_in_interval:
+        if not self._has_intervals or self._is_in_interval:
             yield
             return
-        if self._has_begun:
+        if self.has_ended:
+            return
+        if self._has_begun and self._folder is not None:
             rule = "call worker.batches once, or inside one loop over worker.state.intervals()"
             raise UserError(f"a checkpoint cannot record the position of a second loop over the batches: {rule}")
-        self._begin()
+        self._has_begun = True
+        if self._folder is not None:
+            self._begin()
         while True:
             self._is_in_interval, self._has_stepped = True, False
             try:
@@ -91,7 +100,8 @@ class State:
             self._place.settle()
             self._place.barrier(self._num_ranks)
             before, self._cuts = self._cuts, self._place.add("cuts", 0)
-            if self._cuts == before:
+            self.has_ended = self._cuts > before and self._ending is not None and self._place.add("ends", 0) > 0
+            if self._cuts == before or self.has_ended:
                 return
             self._save()
 
@@ -100,7 +110,7 @@ class State:
 
         The first call of an interval returns False. Once it has returned True, it does so on all ranks until the end.
         """
-        if self._folder is None or not self._has_stepped:
+        if not self._has_intervals or not self._has_stepped:
             self._has_stepped = True
             return False
         if self._place.add("cuts", 0) > self._cuts:
@@ -112,8 +122,9 @@ class State:
 
     def _intervals_of_batches(self) -> Iterator[None]:
         """Return `intervals` for `worker.batches`, which cannot end those of servers."""
-        if self._folder and not self._is_in_interval and self._program.algorithm.servers():
-            raise UserError("with servers, `train` and `serve` must loop over worker.state.intervals() for checkpoints")
+        if self._has_intervals and not self._is_in_interval and self._program.algorithm.servers():
+            need = "checkpoints" if self._folder else "budget.seconds and budget.until_target"
+            raise UserError(f"with servers, `train` and `serve` must loop over worker.state.intervals() for {need}")
         return self.intervals()
 
     def _finish(self) -> None:
@@ -123,7 +134,7 @@ class State:
 
     def _is_due_for_all(self, epochs: float) -> bool:
         """Return whether the interval ends before this step, which all workers take after as many epochs."""
-        if self._folder is None:
+        if not self._has_intervals:
             return False
         self._epochs, step = epochs, self._step // 2 + 1
         wish = 2 * step + (self._has_stepped and self._wants(lambda: epochs))
@@ -134,12 +145,23 @@ class State:
         return is_due
 
     def _wants(self, epochs: Callable[[], float]) -> bool:
-        assert self._folder is not None
+        if self._is_over(epochs):
+            self._place.add("ends", 1)
+            return True
+        if self._folder is None:
+            return False
         if time.perf_counter() >= self._poll_host_s:
             self._poll_host_s = time.perf_counter() + POLL_S
             self._is_stopping = self._place.add("stops", self._folder.stop_file.exists()) > 0
         by_epochs = self._settings.every_epochs is not None and epochs() >= self._due_epochs
         return self._is_stopping or by_epochs or self._place.clock.now() >= self._due_s
+
+    def _is_over(self, epochs: Callable[[], float]) -> bool:
+        if self._ending is None:
+            return False
+        is_there = self._ending.at_target and self._place.probes_from == math.inf
+        is_late = self._ending.seconds < math.inf and self.start_s + self._place.clock.now() >= self._ending.seconds
+        return is_there or is_late or (self._ending.epochs < math.inf and epochs() >= self._ending.epochs)
 
     def _counted_epochs(self) -> float:
         return self._place.add("samples", 0) / self._program.problem.num_samples
@@ -147,7 +169,7 @@ class State:
     def _begin(self) -> None:
         """Restore the harness's own state, and wait until all ranks have restored theirs."""
         assert self._folder is not None
-        self._has_begun, start = True, self._attempt.start
+        start = self._attempt.start
         if not self._folder.path.is_dir():
             shared = "checkpoints need a runs_dir on a file system that all hosts share"
             raise UserError(f"rank {self._place.rank} has no folder {self._folder.path}: {shared}")

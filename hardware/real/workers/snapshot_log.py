@@ -1,0 +1,51 @@
+"""Carries the snapshots of a worker process to its parent without waking it.
+
+A parent that woke for every snapshot would take a core from the workers while their clock runs. So the worker appends
+to memory that both have, and the parent reads that now and then, and also after the worker was killed.
+"""
+
+import mmap
+import os
+import pickle
+import struct
+from collections.abc import Iterator
+from contextlib import suppress
+
+from hardware.real.cores.segment import Segment
+from hardware.real.workers.messages import Observed
+
+_LENGTH = struct.Struct("q")
+
+
+class SnapshotLog:
+    """The snapshots of one worker, in their order. One process appends, and another one takes."""
+
+    def __init__(self) -> None:
+        self._segment = Segment()
+        self._offset = 0  # where this process writes or reads next
+
+    def append(self, message: Observed) -> None:
+        """Add a snapshot."""
+        content = pickle.dumps(message)
+        rest = memoryview(_LENGTH.pack(len(content)) + content)
+        while rest:
+            written = os.pwrite(self._segment.fd, rest, self._offset)
+            self._offset, rest = self._offset + written, rest[written:]
+
+    def take(self) -> Iterator[Observed]:
+        """Yield the snapshots that were added whole since the last call, and free their memory."""
+        descriptor, first = self._segment.fd, self._offset // mmap.PAGESIZE * mmap.PAGESIZE
+        end = os.fstat(descriptor).st_size
+        while (begin := self._offset + _LENGTH.size) <= end:
+            (length,) = _LENGTH.unpack(os.pread(descriptor, _LENGTH.size, self._offset))
+            if begin + length > end:
+                break
+            self._offset = begin + length
+            yield pickle.loads(os.pread(descriptor, length, begin))
+        if length_bytes := self._offset // mmap.PAGESIZE * mmap.PAGESIZE - first:
+            with suppress(OSError, AttributeError), self._segment.map(length_bytes, first) as pages:  # only Linux can
+                pages.madvise(mmap.MADV_REMOVE)
+
+    def close(self) -> None:
+        """Free the memory."""
+        self._segment.close()

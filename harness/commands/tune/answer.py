@@ -1,0 +1,162 @@
+"""The answer of a tuning for one problem and clock: times, speedups and ties, from the runs with fresh seeds alone."""
+
+import math
+import shlex
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from harness.commands.tune.executing import as_overrides
+from harness.commands.tune.study import Winner
+from harness.compare.statistics import Interval, geometric_mean, ratio, unpaired_ratio
+from harness.records.metrics import Summary, compare
+from harness.records.record import Record
+from harness.records.target import is_rough
+from harness.runner.remedies import overrides
+from harness.runner.tuned import until_target, why_missed
+from harness.settings.folders import shown
+from harness.terminal.commands import typed
+from harness.terminal.summary import is_disturbed
+from harness.tuning.trials import BATCH, RATE
+
+Entry = dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Measured:
+    """A winner, and what its records say."""
+
+    winner: Winner
+
+    @cached_property
+    def summaries(self) -> dict[int, Summary]:
+        """The summaries of the runs that reached the target, by seed."""
+        return {seed: Record(Path(run.record)).summary() for seed, run in self.winner.runs.items() if run.reached}
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether every seed reached the target."""
+        return 0 < len(self.summaries) == len(self.winner.runs)
+
+    @property
+    def num_workers(self) -> int:
+        """The number of workers."""
+        return 1 if self.winner.row.case.is_sequential else self.winner.row.setup.num_workers
+
+    @property
+    def batch_size(self) -> int:
+        """The samples of a worker in a step."""
+        own = 1 if self.winner.row.case.is_sequential else self.winner.row.setup.algorithm.batch_size
+        return int(dict(self.winner.settings).get(BATCH, own)) or self.winner.row.setup.problem.num_samples
+
+    @property
+    def global_batch(self) -> int:
+        """The samples of a step, over all workers that take it together."""
+        setup = self.winner.row.setup
+        batches = setup.step_samples // (setup.algorithm.batch_size or setup.problem.num_samples)
+        return self.batch_size * (1 if self.winner.row.case.is_sequential else batches)
+
+    def samples(self, key: str) -> list[list[float]]:
+        """Return a value of each run that reached the target, as `harness.compare.statistics` takes them."""
+        return [[summary[key]] for summary in self.summaries.values()]
+
+    def mean(self, key: str = "target/time_s") -> Interval:
+        """Return the geometric mean of a value over the seeds that reached the target."""
+        return geometric_mean(self.samples(key))
+
+    def over(self, other: "Measured", key: str = "target/time_s") -> Interval:
+        """Return the ratio of two means. Runs with the same seeds begin with the same model, so they are paired."""
+        is_paired = self.summaries.keys() == other.summaries.keys()
+        return (ratio if is_paired else unpaired_ratio)(self.samples(key), other.samples(key))
+
+    def order(self) -> tuple[float, float]:
+        """Return a key that sorts the fastest first, and those with missing seeds after all others."""
+        share = len(self.summaries) / max(1, len(self.winner.runs))
+        return -share, self.mean().value if self.summaries else math.inf
+
+
+class Contest:
+    """The winners of one problem and clock.
+
+    Attributes:
+        rows: the fastest first.
+        baseline: the tuned sequential run, or None if none reached the target.
+    """
+
+    def __init__(self, winners: Sequence[Winner]) -> None:
+        measured = [Measured(each) for each in winners]
+        self.rows = sorted((each for each in measured if not each.winner.row.case.is_sequential), key=Measured.order)
+        (self.sequential,) = (each for each in measured if each.winner.row.case.is_sequential)
+        self.baseline = self.sequential if self.sequential.summaries else None
+        self.setup = self.rows[0].winner.row.setup
+
+    def is_tie(self, one: Measured, other: Measured) -> bool:
+        """Return whether the 95% interval of the ratio of two times contains 1."""
+        return one.is_whole and other.is_whole and (found := one.over(other)).low <= 1 <= found.high
+
+    def entry(self, row: Measured) -> Entry:
+        """Return a row as --json writes it. A value that does not exist is None."""
+        winner, setup, baseline = row.winner, row.winner.row.setup, self.baseline
+        found: Entry = {"algorithm": setup.choices["algorithm"], "num_workers": row.num_workers}
+        found |= {"hardware": setup.choices["hardware"], "problem": setup.choices["problem"]}
+        found |= {
+            "varied": [*winner.row.varied],
+            "target": str(setup.settings.target),
+            "clock": setup.hardware.clock_kind,
+        }
+        found |= {"learning_rate": dict(winner.settings)[RATE], "tuned": dict(winner.settings)}
+        found |= {"global_batch": row.global_batch, **_times(row)}
+        speedup = baseline.over(row) if baseline and row.summaries else None
+        efficiency = baseline.over(row, "stat/epochs_to_target").value if baseline and speedup else None
+        found |= _with_interval("speedup", speedup) | {"statistical_efficiency": efficiency}
+        found["throughput_speedup"] = speedup.value / efficiency if speedup and efficiency else None
+        found["ties_with_best"] = bool(row.summaries) and (row is self.rows[0] or self.is_tie(row, self.rows[0]))
+        found["baseline"] = baseline and {"tuned": dict(baseline.winner.settings), **_times(baseline)}
+        found["command"] = command(winner) if winner.runs else None
+        return found | {"error": "" if row.summaries else why_not(row)}
+
+    def amend_records(self) -> None:
+        """Give the runs their speedups over the baseline's run with the same seed."""
+        for row in self.rows if self.baseline else ():
+            for seed, summary in row.summaries.items():
+                if self.baseline and (baseline := self.baseline.summaries.get(seed)):
+                    found = summary | compare(summary, baseline) | {"speedup/baseline_tuned": True}
+                    Record(Path(row.winner.runs[seed].record)).finish(found, summary["run/status"])
+
+
+def command(winner: Winner) -> str:
+    """Return the command that repeats the first of a winner's runs."""
+    case, (seed, *_) = winner.row.case, winner.runs
+    own = winner.row.setup.settings
+    run = until_target(winner.row.setup, seed, max(each.spent_epochs for each in winner.runs.values()))
+    more = as_overrides(winner.settings) + [f"seed={seed}"] * (seed != own.seed)
+    more += [f"budget.epochs={run.epochs:g}", *["budget.until_target=true"] * run.settings.budget.until_target]
+    folders = [f"--config-dir={shown(Path(case.config_dir))}"] if case.config_dir else []
+    return f"{typed('run')} {shlex.join([*folders, *overrides(case.overrides, [*more, 'baseline=tuned'])])}"
+
+
+def why_not(row: Measured) -> str:
+    """Return why a row has no time."""
+    if not row.winner.runs:
+        return why_missed(row.winner.tuned, row.winner.row.setup)
+    errors = [each.error for each in row.winner.runs.values() if each.error]
+    return errors[0] if errors else "no run with a fresh seed reached the target: choose an easier target"
+
+
+def _times(row: Measured) -> Entry:
+    found = _with_interval("time_to_target", row.mean() if row.summaries else None, "_s")
+    for name in ("epochs", "steps"):
+        found[f"{name}_to_target"] = row.mean(f"stat/{name}_to_target").value if row.summaries else None
+    found |= {"seeds": [*row.winner.runs], "seeds_reached": len(row.summaries)}
+    found |= {
+        "rough": any(map(is_rough, row.summaries.values())),
+        "disturbed": any(map(is_disturbed, row.summaries.values())),
+    }
+    return found | {"runs": [each.record for each in row.winner.runs.values() if each.record]}
+
+
+def _with_interval(name: str, found: Interval | None, unit: str = "") -> Entry:
+    low, high = (found.low, found.high) if found and found.is_known else (None, None)
+    return {f"{name}{unit}": found and found.value, f"{name}_low{unit}": low, f"{name}_high{unit}": high}

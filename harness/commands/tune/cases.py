@@ -1,0 +1,218 @@
+"""The rows of a tuning, one for each combination of the values on the command line, and their baselines."""
+
+import shlex
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import reduce
+from pathlib import Path
+
+from omegaconf import DictConfig
+
+from harness.commands.sweeps.plan import combinations
+from harness.errors import UserError, require
+from harness.records.canonical import digest
+from harness.runner.baseline import sequential
+from harness.runner.check import check
+from harness.runner.setup import Setup, compose, run_info
+from harness.runner.tuned import sequential_question, step_epochs, why_not_tunable
+from harness.settings.composing import composed, quoted
+from harness.settings.mistakes import MISTAKES, sentence
+from harness.tuning.settings import Question
+from harness.tuning.trials import RATE, Settings
+
+WORKERS = "hardware.num_workers"
+CHEAPEST = ("hardware=sim_ethernet", "hardware/compute=fixed")  # the simulation that takes this machine the least time
+MOST_ROWS = 1000
+_NOT_FOR_TUNING = ("baseline", "replay", "checkpoint.", "faults.", "sweep")
+
+
+@dataclass(frozen=True)
+class Case:
+    """A run, as any process can compose it.
+
+    Args:
+        hidden: further overrides, which the printed commands leave out.
+        is_sequential: whether its sequential baseline is meant.
+        is_real: whether it needs this machine for itself.
+        folder: where it is recorded; "" for a trial.
+        steps: if it only times this many steps, without a target.
+    """
+
+    overrides: tuple[str, ...]
+    config_dir: str | None
+    hidden: tuple[str, ...] = ()
+    is_sequential: bool = False
+    is_real: bool = False
+    folder: str = ""
+    steps: int = 0
+
+    def config(self, *more: str) -> DictConfig:
+        """Compose the run with further overrides, and make it the current one.
+
+        Raises:
+            UserError: if Hydra refuses them.
+        """
+        overrides = [*self.overrides, *self.hidden, *more]
+        try:
+            return composed(overrides, Path(self.config_dir) if self.config_dir else None, as_hydra=True)
+        except MISTAKES as error:
+            raise UserError(sentence(error, overrides)) from error
+
+    def with_workers(self, num_workers: int) -> "Case":
+        """Return the same case with another number of workers."""
+        return replace(self, overrides=(*_without(self.overrides, WORKERS), f"{WORKERS}={num_workers}"))
+
+
+@dataclass(frozen=True)
+class Row:
+    """One algorithm on one machine and number of workers, or a sequential baseline.
+
+    Args:
+        setup: its run, with the settings that the user has given; for a baseline, that of a row which it belongs to.
+        varied: those of its overrides that other rows do not have, except algorithm, hardware and workers.
+        cheap: the same run on the hardware of trials that only count epochs.
+    """
+
+    case: Case
+    cheap: Case
+    setup: Setup
+    varied: tuple[str, ...]
+    question: Question
+
+    @property
+    def contest(self) -> tuple[str, str, str]:
+        """What rows share that are ranked together and have one baseline: problem, target and clock."""
+        return run_info(self.setup, {}, None).problem_id, str(self.setup.settings.target), self.setup.hardware.kind
+
+    @property
+    def series(self) -> tuple[str, ...]:
+        """What rows share that differ only in their number of workers."""
+        return self.setup.choices["algorithm"], self.setup.choices["hardware"], *self.varied
+
+    def __str__(self) -> str:
+        name, hardware, *varied = self.series
+        if self.case.is_sequential:
+            return f"the sequential baseline on {hardware}"
+        workers = f"{self.setup.num_workers} worker{'s' * (self.setup.num_workers > 1)}"
+        return f"{' '.join([name, *varied])} on {workers} of {hardware}"
+
+
+def rows_of(
+    settings: Sequence[str], keys: Sequence[str], config_dir: Path | None, hidden: Sequence[str] = ()
+) -> tuple[list[Row], list[str]]:
+    """Return the rows of a command line, and a sentence for each combination that cannot run.
+
+    Args:
+        keys: the settings to tune beside the learning rate.
+        hidden: see `Case`.
+
+    Raises:
+        UserError: if none can, or if no row has one of the keys.
+    """
+    everything = _combinations(settings)
+    common = set.intersection(*map(set, everything))
+    rows: dict[str, Row] = {}
+    refused: dict[str, str] = {}
+    for overrides in everything:
+        own = [each for each in overrides if each not in common]
+        try:
+            row = _row(
+                Case(tuple(overrides), str(config_dir.absolute()) if config_dir else None, tuple(hidden)), own, keys
+            )
+        except UserError as error:
+            refused[shlex.join(own)] = str(error)
+        else:
+            rows.setdefault(digest([row.series, row.setup.num_workers]), row)
+    if not rows:
+        own, reason = next(
+            ((own, each) for own, each in refused.items() if "did you mean" in each), next(iter(refused.items()))
+        )
+        raise UserError(reason if len({*refused.values()}) == 1 else f"nothing can be tuned: with {own}, {reason}")
+    for key in {*keys} - {key for row in rows.values() for key, _ in row.question.others}:
+        raise UserError(f"--tune {key} is no setting of these algorithms: name a number, such as algorithm.batch_size")
+    return [*rows.values()], [f"{own} is left out: {reason}" for own, reason in refused.items()]
+
+
+def baselines_of(rows: Sequence[Row]) -> list[Row]:
+    """Return the sequential runs to tune: one for each problem, machine and optimizer of the rows."""
+    found: dict[object, Row] = {}
+    for row in sorted(rows, key=lambda row: row.setup.num_workers):
+        own = sequential(row.setup)
+        kind = replace(own.algorithm, learning_rate=1.0, batch_size=1), own.algorithm.releases_gil(own.problem)
+        if (key := (row.contest, repr(kind), repr(own.hardware))) not in found:
+            case = replace(row.case, is_sequential=True)
+            cheap = _cheapest(case, row.setup) if own.problem.kernel is None else case
+            found[key] = Row(case, cheap, row.setup, row.varied, sequential_question(row.setup, case, cheap))
+    return [*found.values()]
+
+
+def _combinations(settings: Sequence[str]) -> list[list[str]]:
+    for each in settings:
+        rule = "must be left out, since a tuning has its own baseline and runs without faults or checkpoints"
+        require(not each.lstrip("+").startswith(_NOT_FOR_TUNING), each.partition("=")[0], rule, each.partition("=")[2])
+    try:
+        found = combinations([quoted(each) for each in settings])
+    except MISTAKES as error:
+        raise UserError(sentence(error, settings)) from error
+    require(len(found) <= MOST_ROWS, "the settings", f"must have at most {MOST_ROWS} combinations", len(found))
+    for key, fix in (("seed", "use --seeds N"), (RATE, "it is only where the search starts")):
+        if len(values := {each for overrides in found for each in overrides if each.startswith(f"{key}=")}) > 1:
+            raise UserError(f"{key} must have one value, got {len(values)}: {fix}")
+    return found
+
+
+def _row(case: Case, own: Sequence[str], keys: Sequence[str]) -> Row:
+    setup, _ = check(compose(case.config()))
+    if reason := why_not_tunable(setup):
+        raise UserError(f"nothing can be tuned, since {reason}")
+    case = replace(case, is_real=setup.hardware.kind == "real")
+    algorithm = setup.algorithm
+    has_own_values = not algorithm.synchronous or algorithm.needs_shared_memory or algorithm.releases_gil(setup.problem)
+    cheap = case if has_own_values else _cheapest(case, setup)
+    question = Question(case, cheap, algorithm.learning_rate, _starts(setup, keys), step_epochs(setup))
+    return Row(case, cheap, setup, _without(own, "algorithm", "hardware", WORKERS), question)
+
+
+def _cheapest(case: Case, setup: Setup) -> Case:
+    """Return a case with the same values whose trials take the least time, which is its own if a GPU computes them."""
+    hardware = setup.hardware
+    on_own_gpus = case.is_real and hardware.has_gpus
+    has_own_host = any(each.startswith("hardware.values_on=") for each in case.overrides)
+    if on_own_gpus or has_own_host or hardware.known_settings.deaths or setup.data.moves_rows:
+        return case
+    rest = [each for each in case.overrides if not each.lstrip("+~").startswith("hardware")]
+    for machine in (CHEAPEST, CHEAPEST[:1]):  # workers that share the work on a sample need a model of operators
+        cheap = replace(case, overrides=(*rest, *machine), is_real=False).with_workers(setup.num_workers)
+        try:
+            other, _ = check(compose(cheap.config()))
+        except UserError:
+            continue
+        if run_info(other, {}, None).pair_id == run_info(setup, {}, None).pair_id:
+            return cheap
+    return case
+
+
+def _starts(setup: Setup, keys: Sequence[str]) -> Settings:
+    """Return the values of those keys that the run's algorithm has."""
+    found = []
+    for key in keys:
+        rule = "must name a setting of the algorithm: sweep others with commas"
+        require(key.startswith("algorithm."), "--tune", rule, key)
+        value = reduce(_setting, key.split(".")[1:], setup.algorithm)
+        if value is not _MISSING:
+            is_number = isinstance(value, int | float) and not isinstance(value, bool) and value > 0
+            require(is_number, key, "must be a number above 0, from which --tune starts", value)
+            found.append((key, value))
+    return tuple(found)  # type: ignore[arg-type]
+
+
+_MISSING = object()
+
+
+def _setting(owner: object, name: str) -> object:
+    settings = owner if isinstance(owner, dict) else getattr(owner, "__dict__", {})
+    return settings.get(name, settings.get("arguments", {}).get(name, _MISSING))
+
+
+def _without(overrides: Sequence[str], *keys: str) -> tuple[str, ...]:
+    return tuple(each for each in overrides if each.partition("=")[0] not in keys)

@@ -1,0 +1,165 @@
+"""Carries out a tuning: runs its trials, prints its answer, and writes its files."""
+
+import re
+import shlex
+from argparse import Namespace
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import asdict
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from harness.commands.tune import lines, pool
+from harness.commands.tune.answer import Contest, Entry
+from harness.commands.tune.cases import Case, Row, rows_of
+from harness.commands.tune.journal import Journal, begin
+from harness.commands.tune.scaling import Scaling, scalings
+from harness.commands.tune.study import grouped, study
+from harness.environment.system import allowed_cpus
+from harness.errors import UserError, unwritable
+from harness.records.canonical import to_json
+from harness.records.record import Record
+from harness.records.tracking import WandB
+from harness.runner.resuming import alone_in
+from harness.runner.tuned import remember
+from harness.settings.arguments import of_hydra
+from harness.settings.folders import shown
+from harness.terminal.commands import typed
+from harness.terminal.console import Terminal
+from harness.terminal.progress import Progress
+from harness.terminal.summary import show_lines
+from harness.tuning.trials import RATE, Result, Search, Trial, driven, together
+
+RESULTS, REPORT = "results.json", "report.html"
+
+Answered = tuple[Contest, list[Scaling]]
+
+
+def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tuple[list[Entry], bool]:
+    """Do a tuning, or continue the one in a folder.
+
+    Returns:
+        the entries of --json, and whether every combination has a result.
+    """
+    console, settings = Terminal(), [each for each in given.settings if not of_hydra(each)]
+    keys = [key if "." in key else f"algorithm.{key}" for each in given.tune for key in each.split(",")]
+    with ExitStack() as stack:
+        keeps = "tracking=none" not in settings
+        hidden = [] if keeps else [f"runs_dir={stack.enter_context(TemporaryDirectory(prefix='twinclock-'))}"]
+        rows, refused = rows_of(settings, [key for key in dict.fromkeys(keys) if key != RATE], given.config_dir, hidden)
+        for each in refused:
+            console.say(f"note: {each}")
+        folder = folder or begin(Path(rows[0].setup.settings.runs_dir), arguments)
+        stack.enter_context(alone_in(folder))
+        try:
+            answers = _answers(rows, given, folder, Progress(console))
+        except KeyboardInterrupt:
+            if keeps:
+                console.say(f"to continue: {typed('tune')} {shlex.quote(f'resume={shown(folder)}')}")
+            raise
+        entries = [contest.entry(row) for contest, _ in answers for row in contest.rows]
+        for contest, found in answers:
+            _show(console, contest, found)
+        _write(answers, entries, folder if keeps else None, given, console)
+    return entries, not refused and all(each["time_to_target_s"] is not None for each in entries)
+
+
+def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Progress) -> list[Answered]:
+    def search() -> Search[list[Answered]]:
+        winners = yield from study(rows, given.seeds, folder / "runs", progress.say)
+        contests = [Contest(each) for each in grouped(winners, lambda winner: winner.row.contest)]
+        return [*zip(contests, (yield from together([scalings(each) for each in contests])), strict=True)]
+
+    cores, of_launcher = sorted(allowed_cpus()), [each for each in given.settings if of_hydra(each)]
+    with pool.processes(given.jobs or len(cores), cores) as own, progress.phase("tuning", None, "trials", "") as update:
+        parallel = pool.launcher(of_launcher, folder / "jobs") if of_launcher else own
+        journal = Journal(folder)
+        answers = driven(search(), lambda trials: _results(trials, journal, parallel, update))
+    for contest, _ in answers:
+        contest.amend_records()
+        if contest.baseline is not None:
+            first = next(run for run in contest.baseline.winner.runs.values() if run.reached)
+            remember(contest.baseline.winner.row.setup, Record(Path(first.record)))
+    return answers
+
+
+def _results(trials: list[Trial], journal: Journal, parallel: pool.Pool, update: Callable[[int], None]) -> list[Result]:
+    """Run the trials that the journal lacks. Real ones have the machine to themselves, and take turns by seed."""
+    missing = [trial for trial in dict.fromkeys(trials) if journal.get(trial) is None]
+    real = [trial for trial in missing if isinstance(trial.case, Case) and trial.case.is_real]
+    simulated = sorted((each for each in missing if each not in real), key=lambda trial: -trial.stop_epochs)
+    for run, own in ((parallel, simulated), (pool.here, sorted(real, key=lambda trial: trial.seed))):
+        for trial, result in run(own) if own else ():
+            journal.add(trial, result)
+            update(len(journal))
+    return [result for trial in trials if (result := journal.get(trial)) is not None]
+
+
+def _show(console: Terminal, contest: Contest, found: Sequence[Scaling]) -> None:
+    show_lines(console, lines.title(contest), lines.sentences(contest, found))
+    parts = [[*lines.aligned(lines.table(contest))]]
+    if predicted := lines.predictions(contest, found):
+        parts.append(["predictions, which were neither tuned nor run:", *lines.aligned(predicted)])
+    commands = [contest.entry(row)["command"] for row in contest.rows if row.winner.runs]
+    parts.append([f"{rank:>2}  {each}" for rank, each in enumerate(commands, 1)])
+    for part in filter(None, parts):
+        console.say("\n".join(["", *part]))
+
+
+def _write(
+    answers: Sequence[Answered], entries: list[Entry], folder: Path | None, given: Namespace, console: Terminal
+) -> None:
+    from harness.commands.tune.page import page  # noqa: PLC0415 - plotly takes a second
+
+    _save(given.json, to_json(entries, indent=1) + "\n")
+    html = page(answers) if folder or given.html else ""
+    _save(given.html, html)
+    if folder is not None:
+        fits = [_described(each) for _, found in answers for each in found if each.fit]
+        _save(folder / RESULTS, to_json({"entries": entries, "scaling": fits}, indent=1) + "\n")
+        _save(folder / REPORT, html)
+        console.say(f"\nreport: {shown(folder / REPORT)}")
+    tracking = answers[0][0].setup.tracking
+    if isinstance(tracking, WandB) and tracking.mode != "disabled":
+        try:
+            console.say(f"W&B: {_upload(tracking, answers, given.settings)}")
+        except (UserError, ImportError) as error:
+            console.say(f"note: {error}")
+
+
+def _described(scaling: Scaling) -> dict[str, Any]:
+    assert scaling.fit is not None
+    algorithm, hardware, *varied = scaling.series
+    named = {"algorithm": algorithm, "hardware": hardware, "varied": varied}
+    return named | {"critical_batch": asdict(scaling.fit), "predictions": scaling.predictions}
+
+
+def _upload(tracking: WandB, answers: Sequence[Answered], settings: Sequence[str]) -> str:
+    """Make one run on W&B with the figures as panels, and the numbers of each row as columns."""
+    from harness.commands.tune.page import figures  # noqa: PLC0415
+    from harness.records.wandb_runs import upload_comparison  # noqa: PLC0415 - wandb takes 0.5 s to import
+
+    drawn, summary = {}, dict[str, Any]()
+    for contest, found in answers:
+        problem = _key(lines.title(contest))
+        drawn |= {f"{problem}/{name}": figure for name, figure in figures(contest, found).items()}
+        for row in contest.rows:
+            numbers = {key: value for key, value in contest.entry(row).items() if isinstance(value, int | float)}
+            summary |= {f"{problem}/{_key(str(row.winner.row))}/{key}": value for key, value in numbers.items()}
+        for each in found:
+            for key, value in asdict(each.fit).items() if each.fit and each.fit.holds else ():
+                summary[f"{problem}/{_key(lines.name_of(each, found))}/critical_batch/{key}"] = value
+    return upload_comparison(tracking, "tuning", {"settings": [*settings]}, summary, drawn)
+
+
+def _key(text: str) -> str:
+    return re.sub(r"\W+", "_", text).strip("_")
+
+
+def _save(path: Path | None, text: str) -> None:
+    if path is not None:
+        try:
+            path.write_text(text, encoding="utf-8")
+        except OSError as error:
+            raise UserError(unwritable(path, error)) from error

@@ -1,0 +1,93 @@
+"""Runs one trial, or one of the runs that are reported, in whichever process is given it."""
+
+import math
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, cast
+
+from omegaconf import OmegaConf
+from rich.console import Console
+
+from harness.commands.tune.cases import Case
+from harness.errors import UserError
+from harness.records.index import RunIndex
+from harness.records.tracking import Files
+from harness.runner.baseline import measured
+from harness.runner.check import check
+from harness.runner.run import recorded
+from harness.runner.setup import Setup, compose, run_info
+from harness.runner.trial import execute
+from harness.runner.tuned import final_baseline, result_of, sequential_with, tried, until_target
+from harness.terminal.progress import Progress
+from harness.tuning.trials import Result, Settings, Trial
+
+
+def as_overrides(settings: Settings) -> list[str]:
+    """Return tuned settings as a user types them.
+
+    >>> as_overrides((("algorithm.period", 8), ("algorithm.learning_rate", 6.1e-05)))
+    ['algorithm.period=8', 'algorithm.learning_rate=6.1e-05']
+    """
+    return [f"{key}={value}" for key, value in settings]
+
+
+def run_trial(trial: Trial) -> Result:
+    """Return the result of a trial. Its case says whether it is recorded.
+
+    Raises:
+        UserError: if no trial of its case can have a result, or its record cannot be written.
+    """
+    case = trial.case
+    assert isinstance(case, Case)
+    own = [] if case.is_sequential else as_overrides(trial.settings)
+    own += [f"seed={trial.seed}", "baseline=none", *(["tracking=files"] if case.folder else [])]
+    own += [f"budget.steps={case.steps}", "budget.epochs=null", "target.resolution=null"] if case.steps else []
+    try:
+        config = case.config(*own)
+        setup, notices = check(compose(config))
+        baseline = sequential_with(setup, trial.settings) if case.is_sequential else None
+    except UserError as error:
+        return Result(error=str(error), is_refused=True)
+    if case.steps:
+        return _timed(setup)
+    if not case.folder:
+        return tried(baseline or setup, trial.seed, trial.stop_epochs)
+    if baseline is not None:
+        return _baseline(
+            final_baseline(replace(setup, tracking=Files()), trial.settings, trial.seed, trial.stop_epochs)
+        )
+    plain = {key: value for key, value in config.items_ex(resolve=False) if key != "hydra"}
+    settings = cast(dict[str, Any], OmegaConf.to_container(OmegaConf.masked_copy(config, [*plain]), resolve=True))
+    return _recorded(until_target(setup, trial.seed, trial.stop_epochs), settings, notices, Path(case.folder))
+
+
+def _recorded(setup: Setup, config: dict[str, Any], notices: list[str], folder: Path) -> Result:
+    budget = setup.settings.budget
+    config["budget"] |= {"epochs": budget.epochs, "until_target": budget.until_target}
+    info = run_info(setup, config, None)
+    directory = (
+        folder / f"{setup.choices['algorithm']}-{setup.choices['hardware']}-w{info.num_workers}-s{info.seed}-{info.id}"
+    )
+    return replace(result_of(setup, recorded(setup, info, notices, directory, _silent())), record=str(directory))
+
+
+def _baseline(setup: Setup) -> Result:
+    outcome, record = measured(setup, RunIndex(Path(setup.settings.runs_dir)), _silent())
+    assert record is not None
+    return replace(result_of(setup, outcome), record=str(record.directory.absolute()))
+
+
+def _timed(setup: Setup) -> Result:
+    """Return the epochs and the time of a whole run."""
+    budget = replace(setup.settings.budget, observations=1, seconds=None, until_target=False)
+    setup = replace(setup, settings=replace(setup.settings, budget=budget))
+    outcome = execute(setup, run_info(setup, {}, None), "", _silent())
+    if isinstance(outcome.failure, KeyboardInterrupt):
+        raise outcome.failure
+    if outcome.failure is not None:
+        return Result(error=str(outcome.failure))
+    return Result(outcome.summary["progress/epoch"], outcome.summary["time/run_s"], 0.0, math.inf)
+
+
+def _silent() -> Progress:
+    return Progress(Console(quiet=True))

@@ -1,0 +1,93 @@
+"""The folder of a tuning: its arguments, and the results of its trials so far.
+
+A search depends only on the results that it is sent. So a resumed one begins anew, and finds its trials here.
+"""
+
+import json
+import os
+from collections.abc import Sequence
+from dataclasses import asdict
+from datetime import datetime
+from pathlib import Path
+
+from harness.errors import UserError, require, unwritable
+from harness.records.canonical import digest, to_json
+from harness.tuning.trials import Result, Trial
+
+ARGUMENTS, TRIALS = "arguments.json", "trials.jsonl"
+_MAY_CHANGE = ("runs_dir=", "hydra/", "hydra.")
+
+
+class Journal:
+    """The results of all trials of a tuning, in a file."""
+
+    def __init__(self, folder: Path) -> None:
+        self._path, self._results = folder / TRIALS, dict[str, Result]()
+        for line in self._path.read_text(encoding="utf-8").splitlines() if self._path.exists() else ():
+            try:
+                entry = json.loads(line)
+                values = {key: float(value) if value == "inf" else value for key, value in entry["result"].items()}
+                self._results[entry["key"]] = Result(**values)
+            except (ValueError, KeyError, TypeError):  # cut short by a kill: that trial runs again
+                continue
+
+    def __len__(self) -> int:
+        return len(self._results)
+
+    def get(self, trial: Trial) -> Result | None:
+        """Return the result of a trial, or None if it has not run."""
+        return self._results.get(digest(asdict(trial)))
+
+    def add(self, trial: Trial, result: Result) -> None:
+        """Keep a result.
+
+        Raises:
+            UserError: if the file cannot be written.
+        """
+        key = digest(asdict(trial))
+        self._results[key] = result
+        try:
+            with self._path.open("a+b") as file:
+                is_whole = not file.tell() or os.pread(file.fileno(), 1, file.tell() - 1) == b"\n"
+                line = to_json({"key": key, **asdict(trial), "result": asdict(result)})
+                file.write(("\n" * (not is_whole) + line + "\n").encode())
+        except OSError as error:
+            raise UserError(unwritable(self._path, error)) from error
+
+
+def begin(runs_dir: Path, arguments: Sequence[str]) -> Path:
+    """Make the folder of a new tuning, and save its arguments.
+
+    Raises:
+        UserError: if it cannot be written.
+    """
+    folder = runs_dir / "tunings" / datetime.now().strftime("%Y-%m-%d_%H-%M-%S-%f")
+    try:
+        folder.mkdir(parents=True)
+        (folder / ARGUMENTS).write_text(to_json({"arguments": list(arguments)}, indent=2) + "\n", encoding="utf-8")
+    except OSError as error:
+        raise UserError(unwritable(folder, error)) from error
+    return folder
+
+
+def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
+    """Return the arguments of a tuning, and its folder if `resume=` names one. Flags and launchers may be added.
+
+    Raises:
+        UserError: if there is no such tuning, or settings were given that it did not have.
+    """
+    named = [each for each in arguments if each.startswith("resume=")]
+    if not named:
+        return [*arguments], None
+    rest, name = [each for each in arguments if each not in named], named[-1].removeprefix("resume=")
+    runs_dir = ["runs", *(each.removeprefix("runs_dir=") for each in rest if each.startswith("runs_dir="))][-1]
+    newest = max((Path(runs_dir).expanduser() / "tunings").glob("*"), default=Path(runs_dir))
+    folder = newest if name == "last" else Path(name).expanduser()
+    try:
+        saved = list(json.loads((folder / ARGUMENTS).read_text(encoding="utf-8"))["arguments"])
+    except (OSError, ValueError, KeyError):
+        raise UserError(f"resume={name} must name a tuning, such as runs/tunings/<time>: {folder} is none") from None
+    for each in rest:
+        is_kept = "=" not in each or each.startswith(("-", *_MAY_CHANGE)) or each in saved
+        require(is_kept, f"resume={name}", "continues with its own settings: leave out others, or resume=", each)
+    return [*saved, *rest], folder

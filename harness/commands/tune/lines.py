@@ -1,0 +1,152 @@
+"""The answer of a tuning in words and tables, for the terminal and the report."""
+
+import math
+from collections.abc import Iterator, Sequence
+
+from harness.commands.tune.answer import Contest, Entry, Measured, why_not
+from harness.commands.tune.scaling import Scaling
+from harness.terminal.summary import seconds, written
+from harness.tuning.trials import RATE
+
+Cells = dict[str, str]
+LEFT = ("algorithm", "hardware", "tuned")
+
+
+def title(contest: Contest) -> str:
+    """Return the problem, its target and its clock."""
+    setup = contest.setup
+    own = [each for each in contest.rows[0].winner.row.varied if each.startswith(("problem.", "weights."))]
+    clock = "virtual time" if setup.hardware.clock_kind == "virtual" else "wall time"
+    return f"{' '.join([setup.choices['problem'], *own])}, {clock} until {setup.settings.target}"
+
+
+def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[str, str]]:
+    """Yield the answer, as pairs of a label and a sentence."""
+    best, baseline = contest.rows[0], contest.baseline
+    if best.summaries:
+        lead = f": {baseline.over(best).value:.3g}x the tuned baseline" if baseline else ""
+        yield "fastest", f"{best.winner.row}, {_time(contest, best.mean().value)}{lead}"
+    if len(best.winner.runs) == 1:
+        yield "ties", "unknown: one seed does not show how much runs vary; use --seeds 5"
+    elif ties := [str(row.winner.row) for row in contest.rows[1:] if contest.is_tie(row, best)]:
+        yield "ties", f"{'; '.join(ties)}: these seeds do not tell them from the fastest"
+    if baseline is None:
+        yield "baseline", f"none, so there is no speedup: {why_not(contest.sequential)}"
+    else:
+        yield (
+            "baseline",
+            f"sequential, {_tuned(baseline, True)}, {_time(contest, baseline.mean().value)}{_verdict(contest)}",
+        )
+    for row in contest.rows:
+        if not row.summaries:
+            yield "no result", f"{row.winner.row}: {why_not(row)}"
+    entries = [contest.entry(row) for row in contest.rows]
+    entries += [entries[0]["baseline"]] if baseline else []
+    if any(each["disturbed"] for each in entries):
+        yield "disturbed", "other programs took the cores of some runs, whose times are too long: tune on idle cores"
+    if any(each["rough"] for each in entries):
+        yield "rough", "times with ~ lie between evaluations that are more than 5% apart"
+    for each in scalings:
+        if each.fit is not None:
+            yield "scaling", f"{name_of(each, scalings)}: {critical_batch(each)}"
+
+
+def critical_batch(scaling: Scaling) -> str:
+    """Return the critical batch size of an algorithm, or why it has none."""
+    fit = scaling.fit
+    assert fit is not None
+    if not fit.holds:
+        return f"no critical batch size, since the steps are up to {fit.error:.0%} off the fit; nothing is predicted"
+    if fit.low == 0 or fit.high == math.inf:
+        bound = f"below {written(fit.high, 2)}" if fit.low == 0 else f"above {written(fit.low, 2)}"
+        return f"critical batch size {'unknown' if (fit.low, fit.high) == (0, math.inf) else bound}"
+    interval = f"{written(fit.low, 2)} to {written(fit.high, 2)}"
+    return f"critical batch size {written(fit.batch, 2)} ({interval}), at least {written(fit.least_steps, 2)} steps"
+
+
+def name_of(scaling: Scaling, among: Sequence[Scaling]) -> str:
+    """Return an algorithm's name, with its hardware if there are several."""
+    name, hardware, *varied = scaling.series
+    return " ".join([name, *varied, *[f"on {hardware}"] * (len({each.series[1] for each in among}) > 1)])
+
+
+def table(contest: Contest) -> list[Cells]:
+    """Return a row of cells for each winner. `=` marks those that tie with the fastest."""
+    rows = []
+    for rank, row in enumerate(contest.rows, 1):
+        entry = contest.entry(row)
+        cells = {"#": "=" if rank > 1 and entry["ties_with_best"] and len(entry["seeds"]) > 1 else str(rank)}
+        cells |= {"algorithm": " ".join([entry["algorithm"], *entry["varied"]]), "hardware": entry["hardware"]}
+        cells |= {"workers": str(row.num_workers), "global batch": f"{row.global_batch:,}"}
+        cells["learning rate"] = f"{entry['learning_rate']:g}" if row.winner.runs else ""
+        cells["tuned"] = _tuned(row, False) if row.winner.runs else ""
+        cells["time to target"] = "~" * entry["rough"] + _time(contest, entry["time_to_target_s"])
+        cells["95% interval"] = _interval(row)
+        cells["speedup = throughput x stat."] = _speedup(entry)
+        cells["seeds"] = "" if row.is_whole else f"{len(row.summaries)} of {len(row.winner.runs)}"
+        rows.append(cells)
+    is_alike = len({each["hardware"] for each in rows}) == 1
+    kept = [key for key in rows[0] if any(each[key] for each in rows) and not (key == "hardware" and is_alike)]
+    return [{key: each[key] for key in kept} for each in rows]
+
+
+def predictions(contest: Contest, scalings: Sequence[Scaling]) -> list[Cells]:
+    """Return a row of cells for each number of workers that is predicted."""
+    return [
+        {"algorithm": name_of(scaling, scalings), "workers": str(each["num_workers"])}
+        | {
+            "predicted steps": written(each["steps_to_target"]),
+            "time to target": _time(contest, each["time_to_target_s"]),
+        }
+        | {"speedup": _factor(each["speedup"]), "stat. efficiency": _factor(each["statistical_efficiency"])}
+        for scaling in scalings
+        for each in scaling.predictions
+    ]
+
+
+def aligned(rows: Sequence[Cells]) -> Iterator[str]:
+    """Yield the lines of a table.
+
+    >>> print(*aligned([{"algorithm": "ddp", "workers": "2"}]), sep="|")
+    algorithm  workers|ddp              2
+    """
+    widths = {key: max(len(key), *(len(row[key]) for row in rows)) for key in rows[0]}
+    for row in ({key: key for key in widths}, *rows):
+        yield "  ".join((str.ljust if key in LEFT else str.rjust)(row[key], widths[key]) for key in widths).rstrip()
+
+
+def _verdict(contest: Contest) -> str:
+    best, baseline = contest.rows[0], contest.baseline
+    assert baseline is not None
+    if not baseline.is_whole:
+        return f"; only {len(baseline.summaries)} of {len(baseline.winner.runs)} seeds reached the target"
+    if not best.summaries or len(best.winner.runs) == 1:
+        return ""
+    if contest.is_tie(best, baseline):
+        return "; it ties with the fastest"
+    return "; it is faster than every parallel run" if baseline.order() < best.order() else ""
+
+
+def _tuned(row: Measured, with_rate: bool) -> str:
+    settings = [(key, value) for key, value in row.winner.settings if with_rate or key != RATE]
+    return " ".join(f"{key.removeprefix('algorithm.')}={value:g}" for key, value in settings)
+
+
+def _time(contest: Contest, time_s: float | None) -> str:
+    return "" if time_s is None else seconds(time_s, {"time/clock": contest.setup.hardware.clock_kind})
+
+
+def _interval(row: Measured) -> str:
+    found = row.mean() if row.summaries else None
+    if found is None or not found.is_informative:
+        return ""
+    return f"{found.low / found.value - 1:+.0%} to {found.high / found.value - 1:+.0%}"
+
+
+def _speedup(entry: Entry) -> str:
+    factors = entry["speedup"], entry["throughput_speedup"], entry["statistical_efficiency"]
+    return "" if entry["speedup"] is None else "{} = {} x {}".format(*map(_factor, factors))
+
+
+def _factor(value: float | None) -> str:
+    return "" if value is None else f"{value:.2f}" if 0.1 <= value < 10 else written(value, 2)

@@ -1,0 +1,99 @@
+"""How each synchronous algorithm scales: its critical batch size, and predictions for other numbers of workers.
+
+A prediction has the same problem, target, machine and batch of a worker. Its steps come from the fit, and their time
+from a simulation of that many steps. Real machines get no predicted time.
+"""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+
+from harness.commands.tune.answer import Contest, Entry, Measured
+from harness.commands.tune.study import grouped
+from harness.compare.statistics import CONFIDENCE, student
+from harness.runner.baseline import sequential
+from harness.tuning.critical_batch import CriticalBatch, fitted
+from harness.tuning.learning_rate import SEEDS
+from harness.tuning.trials import RATE, Search, Trial, together
+
+BEYOND = 2  # predictions reach this factor beyond the most workers that were tuned
+
+
+@dataclass(frozen=True)
+class Scaling:
+    """The rows of one algorithm on one machine.
+
+    Args:
+        rows: those whose seeds all reached the target, by workers.
+        steps: the steps of each run, by global batch.
+        fit: None without three global batches, or for an asynchronous algorithm.
+        predictions: entries with the keys of measured ones, by workers.
+    """
+
+    rows: Sequence[Measured]
+    steps: dict[int, list[float]]
+    fit: CriticalBatch | None
+    predictions: Sequence[Entry] = ()
+
+    @property
+    def series(self) -> tuple[str, ...]:
+        """The algorithm, the hardware, and further settings that vary."""
+        return self.rows[0].winner.row.series
+
+
+def scalings(contest: Contest) -> Search[list[Scaling]]:
+    """Fit each algorithm's steps, and simulate the time of those that are predicted."""
+    series = grouped([row for row in contest.rows if row.is_whole], lambda row: row.winner.row.series)
+    return (yield from together([_scaling(sorted(rows, key=lambda row: row.num_workers), contest) for rows in series]))
+
+
+def _scaling(rows: Sequence[Measured], contest: Contest) -> Search[Scaling]:
+    setup, steps = rows[0].winner.row.setup, dict[int, list[float]]()
+    if not setup.algorithm.synchronous or setup.algorithm.takes == "own":
+        return Scaling(rows, {}, None)
+    for row in [*rows, *_on_the_same_curve(rows[0], contest.baseline)]:
+        epochs = [each for (each,) in row.samples("stat/epochs_to_target")]
+        steps.setdefault(row.global_batch, [each * setup.problem.num_samples / row.global_batch for each in epochs])
+    found = Scaling(rows, steps, fitted(steps, partial(student, CONFIDENCE)))
+    is_alike = len({(row.winner.settings[:-1], row.global_batch / row.num_workers) for row in rows}) == 1
+    if (
+        found.fit is None
+        or not found.fit.holds
+        or not is_alike
+        or rows[0].global_batch != rows[0].batch_size * rows[0].num_workers
+    ):
+        return found
+    most = math.floor(math.log2(BEYOND * rows[-1].num_workers))
+    counts = sorted({2**power for power in range(1, most + 1)} - {row.num_workers for row in rows})
+    counts = [count for count in counts if count * rows[0].batch_size >= min(steps) / BEYOND]
+    predictions = yield from together([_predicted(count, rows, found.fit, contest.baseline) for count in counts])
+    return replace(found, predictions=predictions)
+
+
+def _on_the_same_curve(row: Measured, baseline: Measured | None) -> list[Measured]:
+    """Return the baseline if the row's algorithm computes just what it does with a larger batch."""
+    if baseline is None or not baseline.is_whole:
+        return []
+    setup = row.winner.row.setup
+    own, other = (
+        replace(sequential(each).algorithm, learning_rate=1.0, batch_size=1)
+        for each in (setup, baseline.winner.row.setup)
+    )
+    return [baseline] if setup.algorithm.is_sgd and not setup.algorithm.decentralised and own == other else []
+
+
+def _predicted(count: int, rows: Sequence[Measured], fit: CriticalBatch, baseline: Measured | None) -> Search[Entry]:
+    row, batch = rows[0].winner.row, count * rows[0].batch_size
+    steps, time_s = fit.steps(batch), None
+    epochs = steps * batch / row.setup.problem.num_samples
+    if not row.case.is_real:
+        settings = (*rows[0].winner.settings[:-1], (RATE, min(dict(each.winner.settings)[RATE] for each in rows) / 2))
+        (timed,) = yield [
+            Trial(replace(row.case.with_workers(count), steps=math.ceil(steps)), settings, SEEDS[0], math.inf)
+        ]
+        time_s = timed.time_s * epochs / timed.epochs if timed.reached else None
+    found: Entry = {"algorithm": row.series[0], "hardware": row.series[1], "num_workers": count, "predicted": True}
+    found |= {"global_batch": batch, "steps_to_target": steps, "epochs_to_target": epochs, "time_to_target_s": time_s}
+    found["speedup"] = baseline.mean().value / time_s if baseline and time_s else None
+    return found | {"statistical_efficiency": baseline and baseline.mean("stat/epochs_to_target").value / epochs}

@@ -1,0 +1,81 @@
+"""The whole tuning as one search: tune all rows and their baselines, then run the winners with fresh seeds."""
+
+import math
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from itertools import groupby
+from pathlib import Path
+from typing import TypeVar
+
+from harness.commands.tune.cases import Row, baselines_of
+from harness.commands.tune.executing import as_overrides
+from harness.runner.tuned import RESERVE
+from harness.tuning.learning_rate import point_of, rate_at
+from harness.tuning.settings import Tuned, tuned
+from harness.tuning.trials import RATE, Result, Search, Settings, Trial, together
+
+RETREATS = 2  # times that a winner's learning rate is lowered because a fresh seed has missed the target
+OTHER_SEEDS = 100  # added to the seeds at each retreat, since the earlier ones have then chosen the learning rate
+
+_Item = TypeVar("_Item")
+
+
+@dataclass(frozen=True)
+class Winner:
+    """A row with its best settings.
+
+    Args:
+        settings: those of its runs, whose learning rate is below that of `tuned` after a retreat.
+        runs: the results with fresh seeds, by seed; none if no trial reached the target.
+    """
+
+    row: Row
+    tuned: Tuned
+    settings: Settings
+    runs: dict[int, Result]
+
+
+def study(rows: Sequence[Row], seeds: int, folder: Path, say: Callable[[str], None]) -> Search[list[Winner]]:
+    """Search for the winner of each row, and for the best baseline of each problem and clock.
+
+    Args:
+        seeds: how many fresh seeds each gets.
+        folder: for their records.
+    """
+    chains = [sorted(each, key=lambda row: row.setup.num_workers) for each in grouped(rows, lambda row: row.series)]
+    chains += [[row] for row in baselines_of(rows)]
+    found = [pair for chain in (yield from together([_chain(each, say) for each in chains])) for pair in chain]
+    sequential = grouped([pair for pair in found if pair[0].case.is_sequential], lambda pair: pair[0].contest)
+    chosen = [min(each, key=lambda pair: pair[1].time_s) for each in sequential]
+    chosen += [pair for pair in found if not pair[0].case.is_sequential]
+    say(f"running each winner with {seeds} fresh seed{'s' * (seeds > 1)}")
+    return (yield from together([_fresh(row, best, seeds, folder, say) for row, best in chosen]))
+
+
+def grouped(items: Iterable[_Item], key: Callable[[_Item], tuple]) -> list[list[_Item]]:
+    """Return the items that share a key, in the order of the keys."""
+    return [[*group] for _, group in groupby(sorted(items, key=key), key)]
+
+
+def _chain(rows: Sequence[Row], say: Callable[[str], None]) -> Search[list[tuple[Row, Tuned]]]:
+    """Tune rows one after the other, each from the learning rate of the one with fewer workers."""
+    found: list[tuple[Row, Tuned]] = []
+    for row in rows:
+        found.append((row, best := (yield from tuned(row.question, found[-1][1] if found else None))))
+        say(f"{row}: {' '.join(as_overrides(best.settings)) if best.time_s < math.inf else 'no trial has won'}")
+    return found
+
+
+def _fresh(row: Row, best: Tuned, count: int, folder: Path, say: Callable[[str], None]) -> Search[Winner]:
+    if best.time_s == math.inf:
+        return Winner(row, best, best.settings, {})
+    case, stop_epochs = replace(row.case, folder=str(folder.absolute())), float(f"{RESERVE * best.best.epochs:.3g}")
+    for retreat in range(RETREATS + 1):
+        settings = (*best.others, (RATE, rate_at(point_of(best.best.rate) - retreat)))
+        seeds = [row.setup.settings.seed + OTHER_SEEDS * retreat + number for number in range(count)]
+        results = yield [Trial(case, settings, seed, stop_epochs) for seed in seeds]
+        if all(each.reached for each in results) or any(each.is_refused for each in results):
+            break
+        if retreat < RETREATS:
+            say(f"{row}: a fresh seed has missed the target, so a smaller learning rate runs with other seeds")
+    return Winner(row, best, settings, dict(zip(seeds, results, strict=True)))

@@ -1,0 +1,96 @@
+"""How long a run trains, and at which sample counts its model is observed."""
+
+import math
+from dataclasses import dataclass
+
+from harness.errors import require
+from harness.rules import Component, Count, Positive
+
+LONGEST_EPOCHS = 1000  # the limit of a run that has none but its target
+MOST_SAMPLES = 2**30 - 2**20  # the limit of a run that has none but its seconds: the counters of a world hold no more
+PER_DOUBLING = 4  # a run that may end early has budget.observations rows while its samples double this many times
+
+
+@dataclass(frozen=True)
+class Budget(Component):
+    """The length of the training, and how often the model is observed. The run ends at the first of its limits.
+
+    Args:
+        epochs: global samples processed / size of the training set.
+        observations: snapshots of the model, evenly spaced in samples.
+        steps: batches of each worker if the algorithm is synchronous, else of all workers together.
+        tokens: tokens of all workers together.
+        seconds: time on the run's own clock.
+        until_target: whether the run ends once it has reached its target.
+    """
+
+    epochs: Positive | None
+    observations: Count
+    steps: Count | None = None
+    tokens: Positive | None = None
+    seconds: Positive | None = None
+    until_target: bool = False
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        rule = "must be a number, unless budget.steps, budget.tokens, budget.seconds or budget.until_target is set"
+        require(self.limits_samples or self.may_end_early, "budget.epochs", rule, self.epochs)
+
+    @property
+    def limits_samples(self) -> bool:
+        """Whether the largest number of samples is known before the run."""
+        return (self.epochs, self.steps, self.tokens) != (None, None, None)
+
+    @property
+    def may_end_early(self) -> bool:
+        """Whether the run's clock or its target may end it."""
+        return self.seconds is not None or self.until_target
+
+    def most_epochs(self, num_samples: int, step_samples: int, tokens_per_sample: int | None) -> float:
+        """Return the epochs after which the run ends at the latest.
+
+        Args:
+            num_samples: the size of the training set.
+            step_samples: the samples of one of `steps`.
+
+        Raises:
+            UserError: for a budget of tokens, if samples have none.
+
+        >>> Budget(None, 40, steps=50).most_epochs(1000, 64, None), Budget(2.0, 40, tokens=8e3).most_epochs(1000, 64, 8)
+        (3.2, 1.0)
+        """
+        rule = "must be null for a problem whose samples have no tokens: use budget.steps or budget.epochs"
+        require(self.tokens is None or bool(tokens_per_sample), "budget.tokens", rule, self.tokens)
+        limits = [] if self.epochs is None else [self.epochs]
+        limits += [self.steps * step_samples / num_samples] if self.steps else []
+        limits += (
+            [math.ceil(self.tokens / tokens_per_sample) / num_samples] if self.tokens and tokens_per_sample else []
+        )
+        most = MOST_SAMPLES / num_samples
+        return min(limits, default=most if self.seconds is not None else min(most, LONGEST_EPOCHS))
+
+    def milestones(self, samples: int, step_samples: int) -> list[int]:
+        """Return the sample counts of the rows of a run with this many samples at most.
+
+        The end of a run that may end early is not known, so its rows are evenly spaced in the logarithm of the samples.
+
+        >>> Budget(1.0, 4).milestones(1000, 10), Budget(1.0, 4, until_target=True).milestones(100, 10)
+        ([250, 500, 750, 1000], [10, 20, 40, 80, 100])
+        """
+        if self.may_end_early:
+            return [*growing(step_samples, 2 ** min(PER_DOUBLING / self.observations, 4) - 1, samples - 1), samples]
+        count = min(self.observations, samples)
+        return sorted({round(samples * (i + 1) / count) for i in range(count)})
+
+
+def growing(unit: int, fraction: float, most: int) -> list[int]:
+    """Return multiples of a unit up to `most`, each larger than the one before by one unit or by up to this fraction.
+
+    >>> growing(10, 0.5, 150)
+    [10, 20, 30, 40, 60, 90, 130]
+    """
+    found, count = [], 1
+    while count * unit <= most:
+        found.append(count * unit)
+        count += max(1, int(count * fraction))
+    return found

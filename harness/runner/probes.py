@@ -1,0 +1,98 @@
+"""Finds the step at which a run reaches its target, by evaluations that are no rows of its history.
+
+Workers take a snapshot whenever their samples have grown by `target.resolution`. These probes depend on neither the
+budget nor `budget.observations`, so the crossing does not either. While the metric is far from the target most of them
+are skipped, and all of them once it is met.
+"""
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+
+from harness.core.contract.place import Observation
+from harness.records.metrics import Row
+from harness.records.target import Target
+from harness.runner.evaluation import Point, joined, stamp_of
+
+# After n samples, a convex curve with the fraction f of its way left needs at least f * n more. A quarter of that is
+# skipped, which leaves room for noise and for curves that begin flat.
+SKIPPED = 0.25
+
+Metrics = Mapping[str, float]
+
+
+class Probes:
+    """The probes of one run, from their arrival to their rows.
+
+    Args:
+        grid: the sample counts at which workers take them.
+        evaluate: returns the metrics of a model.
+        initial: returns the metrics of the initial model.
+        row_of: returns the row of a snapshot and its metrics.
+
+    Attributes:
+        rows: the probes that were evaluated, with the keys of a history.
+        wanted_from: the fewest samples at which another probe is needed; infinite once the target is met.
+    """
+
+    def __init__(
+        self,
+        target: Target,
+        grid: Sequence[int],
+        num_workers: int,
+        evaluate: Callable[[Observation], Metrics],
+        initial: Callable[[], Metrics],
+        row_of: Callable[[Observation, Metrics], Row],
+    ) -> None:
+        self._target, self._grid, self._num_workers = target, grid, num_workers
+        self._evaluate, self._initial, self._row_of = evaluate, initial, row_of
+        self.restart([])
+
+    def restart(self, rows: Sequence[Row]) -> None:
+        """Go on after these probes of earlier executions."""
+        self.rows, self._earlier = [*rows], len(rows)
+        self.wanted_from = math.inf if any(self._target.gap(row) <= 0 for row in rows) else 0.0
+        self._open: dict[int, Point] = {}  # by number, the probes that some worker has not reached
+        self._waiting: dict[int, Point] = {}
+        self._evaluated: dict[int, Metrics] = {}
+
+    @property
+    def are_waiting(self) -> bool:
+        """Whether some probe is complete and not evaluated."""
+        return bool(self._waiting)
+
+    def keep(self, snapshot: Observation) -> None:
+        """Take a snapshot, unless its probe is no longer needed."""
+        number = snapshot.milestone
+        if self._grid[number] < self.wanted_from:
+            return
+        point = self._open[number] = [*self._open.get(number, ()), snapshot]
+        if snapshot.member is None or len(point) == self._num_workers:
+            self._waiting[number] = self._open.pop(number)
+
+    def evaluate(self) -> None:
+        """Evaluate the complete probes that are needed, and free all of them."""
+        for number in sorted(self._waiting):
+            point = self._waiting.pop(number)
+            if self._grid[number] >= self.wanted_from:
+                values = self._evaluated[number] = self._evaluate(joined(point)[0])
+                self.rows.append(self._row_of(stamp_of(point), values))
+                self.wanted_from = self._next_after(self._grid[number], self.rows[-1])
+        for number in [each for each in [*self._open] if self._grid[each] < self.wanted_from]:
+            self._open.pop(number, None)
+
+    def conclude(self, snapshots: Sequence[Observation]) -> None:
+        """Give the rows of this execution the final times of its snapshots, and leave out those that are not there."""
+        points: dict[int, Point] = {}
+        for each in snapshots:
+            points.setdefault(each.milestone, []).append(replace(each, part=None))
+        own = [
+            self._row_of(stamp_of(points[each]), values) for each, values in self._evaluated.items() if each in points
+        ]
+        self.restart([*self.rows[: self._earlier], *own])
+
+    def _next_after(self, samples: int, row: Row) -> float:
+        gap, whole = self._target.gap(row), self._target.gap(self._initial())
+        if gap <= 0 or whole <= 0:
+            return math.inf
+        return samples + max(1.0, samples * SKIPPED * (gap / whole if gap < whole else 1.0))

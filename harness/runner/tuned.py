@@ -1,0 +1,215 @@
+"""Runs the trials of a tuning, and tunes the sequential baseline for `baseline=tuned`.
+
+A tuned baseline is a run in the index under a second key, which leaves out its learning rate, batch size and seed.
+"""
+
+import math
+import shlex
+from dataclasses import replace
+from pathlib import Path
+
+from rich.console import Console
+
+from harness.errors import Diverged, TwinclockError, UserError, require
+from harness.records.index import RunIndex, key
+from harness.records.metrics import Summary
+from harness.records.outcome import Outcome
+from harness.records.record import Record
+from harness.runner.baseline import FOUND, Origin, alone, measured, sequential
+from harness.runner.budget import Budget
+from harness.runner.budget_check import why_length_matters, why_no_early_end
+from harness.runner.remedies import overrides
+from harness.runner.setup import USUAL_EPOCHS, Setup, run_info
+from harness.runner.trial import execute
+from harness.settings.folders import shown
+from harness.terminal.commands import typed
+from harness.terminal.progress import Progress
+from harness.tuning.settings import Question, Tuned, tuned
+from harness.tuning.trials import BATCH, RATE, Result, Settings, Trial, driven
+
+MOST_EPOCHS = 200.0  # the length of the longest trial, unless the user has set a budget
+RESERVE = 5.0  # times the epochs of its trials, which a tuned run gets with a fresh seed
+TRIAL_OBSERVATIONS = 2
+
+
+def why_not_tunable(setup: Setup) -> str:
+    """Return why a run has no time to a target that a learning rate could shorten; "" if it has."""
+    name, target = f"algorithm={setup.choices['algorithm']}", setup.settings.target
+    reasons = {
+        f"problem={setup.choices['problem']} has fake tensors: use `{typed('plan')}`": setup.problem.is_fake,
+        f"{name} trains no model, or several: choose another algorithm": setup.algorithm.compared_with != "sgd",
+        "there is no target: set target.loss, or target.metric and target.value": target.level is None,
+        "target.resolution is null: leave it out": target.resolution is None,
+        "hardware=torchrun has ranks for one run only: use hardware=cpu or gpus": setup.hardware.joins_world,
+    }
+    return next((reason for reason, holds in reasons.items() if holds), "")
+
+
+def until_target(setup: Setup, seed: int, stop_epochs: float, observations: int | None = None) -> Setup:
+    """Return a run that ends at its target, or after some epochs; one that cannot end early runs its whole budget.
+
+    The default budget does not limit it, unless the schedule of its learning rate needs a length.
+    """
+    budget, can_end = setup.settings.budget, not why_no_early_end(setup)
+    is_typed = any(each.lstrip("+").startswith("budget.epochs=") for each in setup.invocation.overrides)
+    is_default = (budget.epochs, budget.steps, budget.tokens) == (USUAL_EPOCHS, None, None) and not is_typed
+    keeps = budget.limits_samples and (not is_default or bool(why_length_matters(setup)))
+    epochs = setup.epochs if keeps else MOST_EPOCHS
+    if not can_end and not why_length_matters(setup):
+        epochs = min(epochs, stop_epochs)
+    budget = Budget(epochs, observations or budget.observations, seconds=budget.seconds, until_target=can_end)
+    return replace(setup, settings=replace(setup.settings, budget=budget, seed=seed), stop_epochs=stop_epochs)
+
+
+def sequential_with(setup: Setup, settings: Settings) -> Setup:
+    """Return the sequential baseline of a run, with another learning rate and batch size.
+
+    Raises:
+        UserError: if the batch is larger than the training set.
+    """
+    found, values = sequential(setup), dict(settings)
+    size = int(values.get(BATCH, found.algorithm.batch_size))
+    require(size <= setup.problem.num_samples, BATCH, "must be at most the size of the training set", size)
+    smallest = (
+        1 if _runs_kernel(found) else max(setup.problem.traits.min_batch_size, 1 + (setup.problem.kernel is not None))
+    )
+    require(size >= min(smallest, found.algorithm.batch_size), BATCH, f"must be at least {smallest}", size)
+    return replace(found, algorithm=replace(found.algorithm, learning_rate=values[RATE], batch_size=size))
+
+
+def sequential_question(setup: Setup, case: object, cheap_case: object) -> Question:
+    """Return what is to be tuned of a run's baseline. A native kernel has no other batch size than 1."""
+    found = sequential(setup)
+    size = min(found.step_samples, setup.problem.num_samples)
+    others = () if _runs_kernel(found) else ((BATCH, size),)
+    return Question(case, cheap_case, found.algorithm.learning_rate, others, step_epochs(found))
+
+
+def step_epochs(setup: Setup) -> float:
+    """Return the epochs between two moments at which the model can be observed."""
+    return (setup.usual_chunk() or setup.step_samples) / setup.problem.num_samples
+
+
+def tried(setup: Setup, seed: int, stop_epochs: float) -> Result:
+    """Run one trial, without a record."""
+    setup = until_target(setup, seed, stop_epochs, TRIAL_OBSERVATIONS)
+    return result_of(setup, execute(setup, run_info(setup, {}, None), "", Progress(Console(quiet=True))))
+
+
+def result_of(setup: Setup, outcome: Outcome) -> Result:
+    """Return how far a run of `until_target` came.
+
+    Raises:
+        KeyboardInterrupt: if that has ended it.
+        UserError: if the initial model meets the target.
+    """
+    summary, failure, target = outcome.summary, outcome.failure, setup.settings.target
+    if failure is not None and not isinstance(failure, TwinclockError):
+        raise failure
+    if summary.get("target/reached") and (failure is None or isinstance(failure, Diverged)):
+        rule = f"must be beyond the initial model's {target.metric}, {outcome.rows[0][target.metric]:.4g}"
+        require(summary["stat/epochs_to_target"] > 0, target.setting, rule, target.level)
+        return Result(summary["stat/epochs_to_target"], summary["target/time_s"], 0.0, summary["progress/epoch"])
+    if failure is not None:
+        return Result(error=str(failure), is_refused=isinstance(failure, UserError))
+    budget = setup.settings.budget
+    is_cut = (
+        not budget.until_target and setup.epochs == setup.stop_epochs
+    )  # it cannot end early, and got a small budget
+    is_spent = (setup.stop_epochs >= setup.epochs and not is_cut) or summary["time/run_s"] >= (
+        budget.seconds or math.inf
+    )
+    left = target.gap(outcome.rows[-1]) / target.gap(outcome.rows[0])
+    return Result(left=left, spent_epochs=math.inf if is_spent else setup.stop_epochs)
+
+
+def why_missed(found: Tuned, setup: Setup) -> str:
+    """Return why a search has found nothing, and what may help."""
+    first, rates = found.best.first, found.best.tried
+    if first.error:
+        return first.error if first.is_refused else f"every trial failed: {first.error}"
+    tried_rates = (
+        f"no learning rate from {min(rates):g} to {max(rates):g} reached {setup.settings.target} with every seed"
+    )
+    closest = f"{found.best.rate:g} came closest" + f", {1 - first.left:.0%} of the way" * (not first.reached)
+    return f"{tried_rates}; {closest}: choose an easier target, or a larger budget.epochs"
+
+
+def tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Setup:
+    """Return the tuned baseline of a run, with the run's seed. It is tuned first if the index does not have it.
+
+    Raises:
+        UserError: if the run has no target, or no sequential run reaches it.
+    """
+    if reason := why_not_tunable(setup):
+        raise UserError(f"baseline=tuned cannot be set, since {reason}")
+    origin = _origin(setup)
+    record = index.find(origin.key)
+    if record is not None and not origin.dependencies.changed(record):
+        config = record.manifest()["config"]
+        settings = ((BATCH, config["algorithm"]["batch_size"]), (RATE, config["algorithm"]["learning_rate"]))
+        return final_baseline(setup, settings, setup.settings.seed, config["stop_epochs"])
+    found = _tuned_here(setup, progress)
+    if found.time_s == math.inf:
+        raise UserError(f"baseline=tuned has no result: {why_missed(found, setup)}")
+    baseline = final_baseline(setup, found.settings, setup.settings.seed, RESERVE * found.best.epochs)
+    if (record := measured(baseline, index, progress)[1]) is not None:
+        remember(setup, record)
+    return baseline
+
+
+def final_baseline(setup: Setup, settings: Settings, seed: int, stop_epochs: float) -> Setup:
+    """Return the sequential run with tuned settings that other runs are compared with."""
+    return until_target(sequential_with(setup, settings), seed, stop_epochs)
+
+
+def remember(setup: Setup, record: Record) -> None:
+    """Enter a run of `final_baseline` into the index as the tuned baseline of all runs like `setup`."""
+    RunIndex(Path(setup.settings.runs_dir)).add(_origin(setup).key, record)
+
+
+def tuning_entries(setup: Setup) -> Summary:
+    """Return whether a run's baseline is tuned, and else the command that tunes it, by keys of docs/metrics.md."""
+    if setup.settings.baseline == "tuned":
+        return {"speedup/baseline_tuned": True}
+    if setup.settings.baseline not in FOUND or why_not_tunable(setup):
+        return {}
+    folders = [f"--config-dir={shown(Path(each))}" for each in setup.invocation.config_dirs]
+    left_out = ("budget.", "baseline=", "resume=", "checkpoint.", "faults.")
+    settings = [each for each in overrides(setup.invocation.overrides, []) if not each.lstrip("+").startswith(left_out)]
+    return {
+        "speedup/baseline_tuned": False,
+        "speedup/tune_command": f"{typed('tune')} {shlex.join([*folders, *settings])}".strip(),
+    }
+
+
+def _tuned_here(setup: Setup, progress: Progress) -> Tuned:
+    with progress.phase("tuning the baseline first", None, of="trials", rate="") as update:
+        done = 0
+
+        def run(trial: Trial) -> Result:
+            nonlocal done
+            update(done := done + 1)
+            try:
+                own = sequential_with(setup, trial.settings)
+            except UserError as error:
+                return Result(error=str(error), is_refused=True)
+            return tried(own, trial.seed, trial.stop_epochs)
+
+        return driven(tuned(sequential_question(setup, "", "")), lambda trials: [*map(run, trials)])
+
+
+def _origin(setup: Setup) -> Origin:
+    """Return what decides the tuned baseline of a run. Its budget does only if the schedule depends on it."""
+    found = sequential(setup)
+    found = replace(
+        found, algorithm=replace(found.algorithm, learning_rate=1.0, batch_size=1 if _runs_kernel(found) else 2)
+    )
+    budget = Budget(alone(setup).epochs if why_length_matters(found) else 1.0, 1)
+    origin = Origin(replace(found, settings=replace(found.settings, seed=0, budget=budget)))
+    origin.key = key({"tuned": origin.key})
+    return origin
+
+
+def _runs_kernel(setup: Setup) -> bool:
+    return setup.algorithm.releases_gil(setup.problem)

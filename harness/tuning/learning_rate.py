@@ -1,0 +1,175 @@
+"""Finds the learning rate that reaches the target in the fewest epochs.
+
+Rates lie on a grid with steps of sqrt(2), which is widened until the best one is inside (Charles et al., "Scaling Laws
+for DiLoCo", arXiv:2503.09799). Unlike there, few points of the grid are run, and most of them briefly:
+
+    approach   three rates, a factor of 4 apart, move towards the lowest loss; their length grows until one arrives
+    refine     the two neighbours on each side of the best are run, and given up at 1.5 times its epochs
+    confirm    the best ones get more seeds, since a rate near the limit of stability may win by luck
+"""
+
+import math
+from collections.abc import Hashable, Iterable
+from dataclasses import dataclass
+from statistics import geometric_mean
+
+from harness.tuning.trials import RATE, Result, Search, Settings, Trial
+
+SEEDS = (10_001, 10_002, 10_003)  # of trials; the runs that are reported have others
+COARSE = 4  # points of the grid between two rates of the approach
+FURTHEST = 48  # points of the grid between the first rate and any other: a factor of 16 million
+GROWTH = 3.0  # of the length of trials, while none reaches the target
+HOPELESS = 1.5  # times the epochs of the best, after which another rate is given up
+CLOSE = 1.3  # times the epochs of the best, up to which another rate gets more seeds
+UNLUCKY = 3.0  # times the epochs of the best, after which a further seed is given up
+STAGNANT = 0.9  # longer trials that leave more than this fraction of the way have made no progress
+PATIENT_EPOCHS = 10.0  # shorter trials grow even without progress, since a loss may begin flat
+
+
+def rate_at(point: int) -> float:
+    """Return a learning rate of the grid.
+
+    >>> rate_at(0), rate_at(1), rate_at(-20), point_of(0.15)
+    (1.0, 1.41, 0.000977, -5)
+    """
+    return float(f"{2 ** (point / 2):.3g}")
+
+
+def point_of(rate: float) -> int:
+    """Return the point of the grid that is nearest to a learning rate."""
+    return round(2 * math.log2(rate))
+
+
+@dataclass(frozen=True)
+class BestRate:
+    """What a search has found.
+
+    Args:
+        rate: the best learning rate; if none reached the target, the one that came closest.
+        epochs: its epochs to the target, as the geometric mean over the seeds of trials; infinite if it missed.
+        first: its trial with the first seed.
+        tried: the same mean for each rate that was tried.
+    """
+
+    rate: float
+    epochs: float
+    first: Result
+    tried: dict[float, float]
+
+
+class RateSearch:
+    """The search for one case.
+
+    Args:
+        others: the settings of its trials beside the learning rate.
+        most_epochs: the length of the longest trial.
+    """
+
+    def __init__(self, case: Hashable, others: Settings, most_epochs: float = math.inf) -> None:
+        self._case, self._others, self._most_epochs = case, others, most_epochs
+        self._results: dict[tuple[int, int], Result] = {}  # by point and seed
+        self._start = 0
+
+    def run(self, rate: float, epochs: float, is_near: bool) -> Search[BestRate]:
+        """Search from a rate on, with first trials of some epochs.
+
+        Args:
+            is_near: whether rate and epochs come from a similar case, so that the approach may be skipped.
+        """
+        self._start, epochs = point_of(rate), min(epochs, self._most_epochs)
+        if is_near:
+            yield from self._try(self._around(self._start, 1, 1), SEEDS[:1], epochs)
+        if not self._first(self._best()).reached:
+            yield from self._approach(epochs)
+        best = self._best()
+        if self._first(best).reached:
+            best = yield from self._confirm((yield from self._refine()))
+        tried = {rate_at(point): self._mean(point) for point in self._points()}
+        return BestRate(rate_at(best), self._mean(best), self._first(best), tried)
+
+    def _approach(self, epochs: float) -> Search[None]:
+        centre, left_before, reach = self._best(), 1.0, 1
+        while True:
+            points = self._around(centre, COARSE, reach)
+            yield from self._try(points, SEEDS[:1], epochs)
+            results = [self._first(point) for point in points]
+            if any(each.reached for each in results) or all(each.is_refused for each in results):
+                return
+            best = min(points, key=lambda point: (self._first(point).left, abs(point - centre)))
+            left = self._first(best).left
+            if all(each.left > 1 for each in results):  # every rate has done harm
+                best = points[0]
+            if best != centre and best in (points[0], points[-1]):
+                centre = best
+                continue
+            is_stagnant = left > STAGNANT * left_before
+            is_spent = epochs >= self._most_epochs or self._first(best).spent_epochs == math.inf
+            if is_spent or (is_stagnant and reach > 1 and epochs >= PATIENT_EPOCHS):
+                return
+            # Rates that are far too large end on a plateau, such as the loss of a constant, whose best point is noise.
+            centre, left_before, reach = best, left, 3 if is_stagnant else 1
+            epochs = min(GROWTH * epochs, self._most_epochs)
+
+    def _refine(self) -> Search[int]:
+        best = None
+        while best != (best := self._best()):
+            yield from self._try(self._around(best, 1, 2), SEEDS[:1], HOPELESS * self._first(best).epochs)
+        return best
+
+    def _confirm(self, best: int) -> Search[int]:
+        epochs = self._first(best).epochs
+        close = [point for point in self._points() if self._first(point).epochs <= CLOSE * epochs]
+        points = sorted(close, key=lambda point: self._first(point).epochs)[:3]
+        while True:
+            yield from self._try(points, SEEDS, UNLUCKY * epochs)
+            best = min(points, key=lambda point: (self._score(point, UNLUCKY * epochs), point))
+            yield from self._try(self._around(best, 1, 1), SEEDS[:1], HOPELESS * epochs)
+            limit = CLOSE * self._score(best, UNLUCKY * epochs)
+            more = [each for each in self._around(best, 1, 1) if self._first(each).epochs <= limit]
+            is_unsafe = self._mean(best) == math.inf and best - 1 >= min(close) - 2  # some seed has missed
+            if not (more := sorted({*more, *[best - 1] * is_unsafe} - {*points})):
+                return best
+            points += more
+
+    def _try(self, points: Iterable[int], seeds: Iterable[int], epochs: float) -> Search[None]:
+        """Run those trials whose result after these epochs is not known yet."""
+        epochs = float(
+            f"{min(epochs, self._most_epochs):.3g}"
+        )  # or rounding would make a resumed search ask for others
+        keys = [(point, seed) for point in points for seed in seeds]
+        keys = [key for key in keys if not _is_known(self._results.get(key), epochs)]
+        if keys:
+            trials = [Trial(self._case, (*self._others, (RATE, rate_at(point))), seed, epochs) for point, seed in keys]
+            self._results |= zip(keys, (yield trials), strict=True)
+
+    def _around(self, centre: int, stride: int, reach: int) -> list[int]:
+        points = range(centre - reach * stride, centre + reach * stride + 1, stride)
+        return [point for point in points if abs(point - self._start) <= FURTHEST]
+
+    def _points(self) -> list[int]:
+        return sorted({point for point, _ in self._results})
+
+    def _first(self, point: int) -> Result:
+        return self._results.get((point, SEEDS[0]), Result())
+
+    def _best(self) -> int:
+        """Return the point with the fewest epochs in its first trial, or else the least of the way left."""
+        order = {point: (self._first(point).epochs, self._first(point).left) for point in self._points()}
+        return min(order, key=lambda point: (*order[point], abs(point - self._start)), default=self._start)
+
+    def _mean(self, point: int) -> float:
+        return self._score(point, math.inf)
+
+    def _score(self, point: int, missed_epochs: float) -> float:
+        """Return the geometric mean of a point's epochs, in which a miss counts as twice the epochs that it got."""
+        results = [self._results[key] for seed in SEEDS if (key := (point, seed)) in self._results]
+        epochs = [each.epochs if each.reached else 2 * missed_epochs for each in results]
+        return (
+            geometric_mean(epochs)
+            if epochs and 0 < min(epochs) <= max(epochs) < math.inf
+            else max(epochs, default=math.inf)
+        )
+
+
+def _is_known(result: Result | None, epochs: float) -> bool:
+    return result is not None and (result.reached or result.spent_epochs >= epochs)

@@ -1,0 +1,84 @@
+"""Trials, their results, and searches, which are generators that yield trials and are sent their results."""
+
+import math
+from collections.abc import Callable, Generator, Hashable, Sequence
+from dataclasses import dataclass
+from typing import TypeVar
+
+Settings = tuple[tuple[str, float], ...]  # values by key, such as (("algorithm.learning_rate", 0.5),)
+RATE, BATCH = "algorithm.learning_rate", "algorithm.batch_size"
+
+_Found = TypeVar("_Found")
+
+
+@dataclass(frozen=True)
+class Trial:
+    """One run until the target.
+
+    Args:
+        case: identifies the run but for the other fields.
+        stop_epochs: the epochs at which it is given up.
+    """
+
+    case: Hashable
+    settings: Settings
+    seed: int
+    stop_epochs: float
+
+
+@dataclass(frozen=True)
+class Result:
+    """How far a trial came.
+
+    Args:
+        epochs, time_s: until the target; infinite if it was missed.
+        left: the distance to the target at the end, as a fraction of that at the start; infinite after an error.
+        spent_epochs: the epochs that it ran; infinite if a longer trial would get no further.
+        error: why it diverged, failed or was refused, in one sentence.
+        is_refused: whether its settings cannot run at all.
+        record: the folder of its record, if it has one.
+    """
+
+    epochs: float = math.inf
+    time_s: float = math.inf
+    left: float = math.inf
+    spent_epochs: float = math.inf
+    error: str = ""
+    is_refused: bool = False
+    record: str = ""
+
+    @property
+    def reached(self) -> bool:
+        """Whether it reached the target."""
+        return self.epochs < math.inf
+
+
+Search = Generator[list[Trial], list[Result], _Found]
+
+
+def together(searches: Sequence[Search[_Found]]) -> Search[list[_Found]]:
+    """Advance searches side by side, so that their trials can run in parallel, and return what each has found."""
+    found: dict[int, _Found] = {}
+    answers: dict[int, list[Result] | None] = dict.fromkeys(range(len(searches)))
+    while True:
+        asked: dict[int, list[Trial]] = {}
+        for number, answer in answers.items():
+            try:
+                asked[number] = next(searches[number]) if answer is None else searches[number].send(answer)
+            except StopIteration as end:
+                found[number] = end.value
+        if not asked:
+            return [found[number] for number in range(len(searches))]
+        results = iter((yield [trial for trials in asked.values() for trial in trials]))
+        answers = {number: [next(results) for _ in trials] for number, trials in asked.items()}
+
+
+def driven(search: Search[_Found], run: Callable[[list[Trial]], list[Result]]) -> _Found:
+    """Run the trials of a search, and return what it has found."""
+    try:
+        trials = next(search)
+        while True:
+            trials = search.send(run(trials))
+    except StopIteration as end:
+        found: _Found = end.value
+        return found
