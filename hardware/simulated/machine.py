@@ -15,6 +15,7 @@ from hardware.base import Execution, Hardware, crowd
 from hardware.simulated import timeline
 from hardware.simulated.communication.fabric import Fabric
 from hardware.simulated.costs.compute import Compute, Roofline
+from hardware.simulated.costs.repeats.mode import Repeats
 from hardware.simulated.devices.mixed import check_kinds, device_of, keeps_kinds
 from hardware.simulated.devices.pace import Pace
 from hardware.simulated.devices.streams import StreamDevice
@@ -176,6 +177,7 @@ class Simulated(Hardware):
         return execution
 
     def _execute(self, program: Program, progress: Callable[[int], None], replay: Replay) -> Execution:
+        repeats = Repeats(() if program.problem.is_fake else self.devices)
         execution, begin_s = Execution(), time.perf_counter()
         workers: list[Worker] = []
         fake = FakeTensors() if program.problem.is_fake else None
@@ -196,7 +198,7 @@ class Simulated(Hardware):
         simulation = hardware.simulation(program.seed, named, symmetry, num_servers, replay.applies)
         machine = simulation.machine
         machine.fake, machine.monitor = fake is not None, Monitor.of(progress)
-        machine.values = RealValues(1 if machine.fake else self.values_on)
+        machine.values, machine.repeats = RealValues(1 if machine.fake else self.values_on), repeats
         if machine.values.num_threads > 1:
             machine.engine.use_all_cores()
             machine.engine.after_turn = release_threads

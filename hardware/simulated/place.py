@@ -361,9 +361,6 @@ class SimulatedPlace(Place):
         activity.measure = compute.meter()
         landing = nullcontext() if models is None else Landing(self._machine.engine, models, self.rank, spend)
         device, made = self.timelines, self.timelines.memory.seen if self._machine.fake else None
-        with (
-            self._machine.values.used(),
-            compute.watch(device.charge, device.read, lambda: activity.uncharged > 0, made),
-            landing,
-        ):
+        meter = compute.watch(device.charge, device.read, lambda: activity.uncharged > 0, made)
+        with self._machine.values.used(), self._machine.repeats.of(compute, meter), landing:
             yield

@@ -2,11 +2,14 @@
 
 from collections import Counter
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
 import torch
 
+from hardware.simulated.costs.counts.flops import allows_tf32, counted
 from hardware.simulated.costs.phases import BEGIN_PHASE
 from hardware.simulated.costs.priced import has_price
 from hardware.simulated.costs.synchronization import waits
@@ -19,9 +22,25 @@ if TYPE_CHECKING:
 
 _aten = torch.ops.aten
 _DEVICE = torch.ops.prim.device.default
-_DETACH = _aten.detach.default  # autograd calls it for saved tensors only while operators are watched
+DETACH = _aten.detach.default  # autograd calls it for saved tensors only while operators are watched
 _UNLAUNCHED = {"prim", "profiler"}  # namespaces of operators that only ask for the device, or label a trace
 _COPYING = ("all_reduce", "all_reduce_coalesced", "broadcast")  # functional collectives that copy their input first
+
+
+@dataclass(slots=True)
+class Price:
+    """The cost of a call, as far as it follows from the operator, its arguments and its result.
+
+    Args:
+        run_s: the seconds that it runs; None for a view.
+        unpriced: the name of the operator if it has no price of its own.
+        holds: returns whether torch's switches are still those under which it was priced; None if none matter.
+    """
+
+    operator: Any
+    run_s: float | None
+    unpriced: str = ""
+    holds: Callable[[], bool] | None = None
 
 
 class Meter(Operators):
@@ -29,6 +48,7 @@ class Meter(Operators):
 
     Attributes:
         unpriced: the calls of operators without a price of their own, by torch's name.
+        steps: recognises the step counters of optimizers.
     """
 
     def __init__(
@@ -42,7 +62,7 @@ class Meter(Operators):
         super().__init__()
         self._roofline, self._charge, self._read, self._free, self._made = roofline, charge, read, free, made
         self.unpriced = Counter[str]()
-        self._steps = StepCounters()
+        self.steps = StepCounters()
         self._last_pass = -1  # torch's number of the last backward pass that was charged: numbers increase
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
@@ -55,23 +75,57 @@ class Meter(Operators):
         output = func(*args, **(kwargs or {}))
         if self._made is not None and not func.is_view:
             self._made(output)
-        on_host = self._roofline.streams and self._steps.concern(func, args, output)
+        on_host = self._roofline.streams and self.steps.concern(func, args, output)
         if func.is_view or func in ALIAS:
-            if self._roofline.view_s and func is not _DETACH and not self._free():
+            if self._roofline.view_s and func is not DETACH and not self._free():
                 self._charge(self._roofline.view_s, 0.0)
         elif not (func.namespace in _UNLAUNCHED or self._free()):
-            self._charge(self._launch_s(func), 0.0 if on_host else self._run_s(func, args, kwargs or {}, output))
+            self.charge(Price(func, 0.0) if on_host else self._priced(func, args, kwargs or {}, output))
         if self._roofline.streams and not on_host and waits(func, args, kwargs):
             self._read()
         return output
 
-    def _run_s(self, operator: Any, inputs: tuple, options: dict, output: Any) -> float:
+    @property
+    def sees_views(self) -> bool:
+        """Whether a view can lead to a charge."""
+        return self._roofline.streams or self._roofline.view_s > 0
+
+    def prepared(self) -> AbstractContextManager[None]:
+        """Return a context in which another mode may pass calls to this meter, which is not entered itself."""
+        return nullcontext()
+
+    def skips(self) -> bool:
+        """Return whether an operator that is called now has no charge of its own."""
+        return self._free()
+
+    def price(self, operator: Any, inputs: tuple, options: dict, output: Any) -> Price:
+        """Return the price of a call of one of ATen's operators, without charging it."""
+        if operator.is_view or operator in ALIAS:
+            return Price(operator, None)
+        if self._roofline.streams and self.steps.concern(operator, inputs, output):
+            return Price(operator, 0.0)
+        price = self._priced(operator, inputs, options, output)
+        if "tf32" in self._roofline.flops_per_s and (product := counted(operator)) is not None:
+            allowed = allows_tf32(product)
+            price.holds = lambda: allows_tf32(product) == allowed
+        return price
+
+    def charge(self, price: Price) -> None:
+        """Charge a call that is made now."""
+        if price.run_s is not None:
+            if price.unpriced:
+                self.unpriced[price.unpriced] += 1
+            self._charge(self._launch_s(price.operator), price.run_s)
+        elif self._roofline.view_s and price.operator is not DETACH:
+            self._charge(self._roofline.view_s, 0.0)
+
+    def _priced(self, operator: Any, inputs: tuple, options: dict, output: Any) -> Price:
         is_free, unpriced = _kind(operator)
         if is_free or is_on_meta(inputs, output):
-            return 0.0  # the process group charges it, or nothing is written
-        if unpriced and operator.overloadpacket.__name__ not in self._roofline.operator_efficiency:
-            self.unpriced[unpriced] += 1
-        return self._roofline.operator_s(operator, inputs, options, output)
+            return Price(operator, 0.0)  # the process group charges it, or nothing is written
+        if unpriced and operator.overloadpacket.__name__ in self._roofline.operator_efficiency:
+            unpriced = ""
+        return Price(operator, self._roofline.operator_s(operator, inputs, options, output), unpriced)
 
     def _launch_s(self, operator: Any) -> float:
         roofline, backward_pass = self._roofline, torch._C._current_graph_task_id()

@@ -21,6 +21,11 @@ def waits(operator: Any, inputs: tuple, options: Mapping[str, Any] | None) -> bo
     return rule is not None and rule(inputs, options or {})
 
 
+def may_wait(operator: Any) -> bool:
+    """Return whether the host waits in any calls of an operator."""
+    return _rule(operator) is not None
+
+
 @cache
 def _rule(operator: Any) -> Rule | None:
     name = operator.overloadpacket.__name__

@@ -7,6 +7,7 @@ import torch
 
 from hardware.simulated.communication.fabric import Fabric
 from hardware.simulated.costs.compute import Compute
+from hardware.simulated.costs.repeats.mode import Repeats
 from hardware.simulated.devices.mixed import device_of
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.engine.engine import Engine
@@ -59,6 +60,7 @@ class Machine:
     values: RealValues = field(default_factory=RealValues)
     monitor: Monitor = field(default_factory=lambda: Monitor(lambda samples: None))
     pause: Pause = field(default_factory=Pause)
+    repeats: Repeats = field(default_factory=Repeats)
 
     compute_from_rank: Mapping[int, Compute] = field(default_factory=dict)
 

@@ -27,16 +27,20 @@ def for_each(applies: Callable[[], bool]) -> AbstractContextManager[None]:
 
 
 class StepCounters:
-    """Recognises operators on optimizers' step counters, which lie on the host even if the parameters do not."""
+    """Recognises operators on optimizers' step counters, which lie on the host even if the parameters do not.
+
+    Attributes:
+        is_stepping: whether an optimizer that counts its steps is taking one.
+    """
 
     def __init__(self) -> None:
-        self._stepping = False
+        self.is_stepping = False
 
     def concern(self, operator: Any, inputs: tuple, output: Any) -> bool:
         """Return whether an operator that was just called changes or reads a step counter."""
         if operator.namespace == "profiler":
-            self._stepping = operator is BEGIN_PHASE and inputs[0] in _LABELS
+            self.is_stepping = operator is BEGIN_PHASE and inputs[0] in _LABELS
             return False
-        if not self._stepping:
+        if not self.is_stepping:
             return False
         return all(leaf.dim() == 0 for leaf in tree_leaves((inputs, output)) if isinstance(leaf, torch.Tensor))

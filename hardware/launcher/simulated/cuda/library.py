@@ -4,11 +4,7 @@ It is compiled when it is first needed, in about a quarter of a minute, and kept
 """
 
 import ctypes
-import fcntl
-import hashlib
 import os
-import shutil
-import subprocess
 from contextlib import suppress
 from ctypes import c_char_p, c_int, c_int64, c_void_p
 from functools import cache
@@ -18,9 +14,9 @@ from unittest.mock import patch
 import torch
 
 from hardware.launcher.simulated.cuda import kernels
+from hardware.simulated.torch_backend.compiling import CompilerFailed, NoCompiler, compiled
 from harness.environment.torch_versions import REMEDY, is_tried
 from harness.errors import UserError
-from harness.kernels.cache import cache_folder
 
 _SOURCES = sorted(Path(__file__).with_name("native").iterdir())
 _SIGNATURES: dict[str, tuple] = {  # the result and the arguments of the functions that do not only take and return int
@@ -73,42 +69,14 @@ def _hide_real_gpus() -> None:
 
 
 def _compiled() -> Path:
-    """Return the compiled file; if several processes need it at the same time, one of them compiles it."""
-    version = torch.__version__
-    digest = hashlib.sha256(b"".join(path.read_bytes() for path in _SOURCES)).hexdigest()[:16]
-    folder = cache_folder()
-    file = folder / f"cuda-{version}-{digest}.so"
-    if not file.exists():
-        folder.mkdir(parents=True, exist_ok=True)
-        with open(folder / "cuda.lock", "w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            if not file.exists():
-                _compile(file)
-    return file
-
-
-def _compile(file: Path) -> None:
-    compiler = shutil.which(os.environ.get("CXX", "g++"))
-    if compiler is None:
+    try:
+        return compiled("cuda", _SOURCES)
+    except NoCompiler:
         raise NoGpus(
             "scripts for GPUs need a C++ compiler, once, and there is no g++: install it, name another in CXX, or set "
             "hardware.compute.gpu=null for a script that computes on cpu"
-        )
-    torch_folder = Path(torch.__file__).parent
-    include, libraries = torch_folder / "include", torch_folder / "lib"
-    unfinished = file.with_suffix(f".{os.getpid()}")
-    command = [
-        *(compiler, "-std=c++20", "-O1", "-fPIC", "-shared", "-w"),
-        *(f"-I{include}", f"-I{include / 'torch/csrc/api/include'}"),
-        f"-D_GLIBCXX_USE_CXX11_ABI={int(torch.compiled_with_cxx11_abi())}",
-        *(str(path) for path in _SOURCES if path.suffix == ".cpp"),
-        *("-o", str(unfinished)),
-        *(f"-L{libraries}", "-ltorch_cpu", "-lc10", f"-Wl,-rpath,{libraries}"),
-    ]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode:
-        unfinished.unlink(missing_ok=True)
-        reason = next((line for line in done.stderr.splitlines() if "error" in line), f"status {done.returncode}")
+        ) from None
+    except CompilerFailed as error:
         fix = "name another compiler in CXX" if is_tried() else REMEDY
-        raise NoGpus(f"{compiler} cannot compile the simulated GPU for torch {torch.__version__} ({reason}): {fix}")
-    unfinished.rename(file)
+        what = f"the simulated GPU for torch {torch.__version__}"
+        raise NoGpus(f"{error.compiler} cannot compile {what} ({error.reason}): {fix}") from None

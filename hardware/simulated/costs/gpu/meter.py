@@ -2,11 +2,12 @@
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Self
 
 import torch
 from torch import Tensor
+from typing_extensions import override
 
 from hardware.simulated.costs.counts.matmuls import first_matrix
 from hardware.simulated.costs.counts.operands import tensors
@@ -47,7 +48,7 @@ class GpuMeter(Meter):
         self._matmuls = deque[tuple[int, float]](maxlen=2)  # the storage of each of the last results, and its seconds
 
     def __enter__(self) -> Self:
-        self._exits.enter_context(REPLACEMENTS.charged_to(self))
+        self._exits.enter_context(self.prepared())
         return super().__enter__()
 
     def __exit__(self, kind: Any, error: Any, traceback: Any) -> None:
@@ -57,10 +58,7 @@ class GpuMeter(Meter):
         super().__exit__(kind, error, traceback)
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
-        if self._has_prices and not self._is_hidden and (node := _priced_node()) is not None:
-            if seconds := node.metadata[_PRICE]:
-                self._charge_kernel(seconds)
-                node.metadata[_PRICE] = 0.0
+        if self._has_prices and self._charges_node():
             with self.hidden():
                 return super().__torch_dispatch__(func, types, args, kwargs)
         if not self.is_fusing or func.namespace == "prim" or func.is_view or func in ALIAS or self._free():
@@ -68,6 +66,14 @@ class GpuMeter(Meter):
         if types and any(map(wraps_others, types)):
             return NotImplemented
         return self._fuse(func, types, args, kwargs or {})
+
+    @override
+    def prepared(self) -> AbstractContextManager[None]:
+        return REPLACEMENTS.charged_to(self)
+
+    @override
+    def skips(self) -> bool:
+        return (self._has_prices and self._charges_node()) or self._free()
 
     def end_kernel(self, *needed: Tensor) -> None:
         """Charge the fused operators so far, and let them write these tensors to memory."""
@@ -110,6 +116,15 @@ class GpuMeter(Meter):
             nodes += earlier - before - set(nodes)
         nodes[0].metadata[_PRICE] = self._roofline.operator_s(backward[0], backward[1], {}, backward[2])
         return output
+
+    def _charges_node(self) -> bool:
+        """Return whether the autograd node that runs has a price in place of its operators, and charge that once."""
+        if self._is_hidden or (node := _priced_node()) is None:
+            return False
+        if seconds := node.metadata[_PRICE]:
+            self._charge_kernel(seconds)
+            node.metadata[_PRICE] = 0.0
+        return True
 
     def _fuse(self, func: Any, types: Any, args: tuple, kwargs: dict) -> Any:
         given, name = tensors((*args, *kwargs.values())).values(), func.overloadpacket.__name__

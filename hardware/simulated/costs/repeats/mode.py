@@ -1,0 +1,104 @@
+"""A dispatch mode that charges what its meter would, and prices each signature of an operator only once.
+
+Every call is still seen and charged, in its order. Nothing is assumed about the next step, so models whose operators or
+shapes change get the same times as from the meter alone. Calls that the library does not take go to the meter: those
+under another dispatch mode, on sparse tensors or subclasses, and of operators that are not ATen's.
+"""
+
+from collections.abc import Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from functools import cache
+from typing import Any
+
+from hardware.simulated.costs.compute import Compute, Roofline
+from hardware.simulated.costs.metering import DETACH, Meter, Price
+from hardware.simulated.costs.repeats.native import UNNUMBERED, Native, native
+from hardware.simulated.costs.synchronization import may_wait
+from hardware.simulated.torch_backend.operators import ALIAS, Operators
+
+KEPT_PRICES = 100_000  # for each kind of device; when there are more, all are forgotten
+
+Prices = dict[int, Price]  # by the number of a signature
+
+
+class Repeats:
+    """The prices that the ranks of one run have found so far.
+
+    Args:
+        devices: the kinds of devices whose tensors have values. The library is compiled now if one of them needs it.
+    """
+
+    def __init__(self, devices: Iterable[Compute] = ()) -> None:
+        self._native = native() if any(map(_prices_by_signature, devices)) else None
+        self._prices: dict[tuple[int, bool], Prices] = {}
+
+    def of(self, compute: Compute, meter: AbstractContextManager[object]) -> AbstractContextManager[object]:
+        """Return a context that charges the same as `meter`, which is the result of `compute.watch`."""
+        if self._native is None or not _prices_by_signature(compute):
+            return meter
+        assert isinstance(meter, Meter)
+        prices = [self._prices.setdefault((id(compute), is_stepping), {}) for is_stepping in (False, True)]
+        return _Repeating(self._native, meter, prices).entered()
+
+
+def _prices_by_signature(compute: Compute) -> bool:
+    """Return whether equal calls cost the same. Fusion depends on the calls before, and a subclass may read values."""
+    return type(compute) is Roofline and not compute.fused
+
+
+class _Repeating(Operators):
+    """Charges the calls that the library reports by their numbers, and passes all others to the meter.
+
+    Args:
+        prices: the known prices outside of an optimizer's step, and inside.
+    """
+
+    def __init__(self, library: Native, meter: Meter, prices: list[Prices]) -> None:
+        super().__init__()
+        self._native, self._meter, self._prices = library, meter, prices
+        self._sees_views = meter.sees_views
+        self._left: int | BaseException | None = None  # the number of a call that has run, or why charging it failed
+
+    @contextmanager
+    def entered(self) -> Iterator[None]:
+        """Charge the operators of the calling thread in a block."""
+        with self._meter.prepared(), self, self._native.watching(self, self._charge, self._fail, self._sees_views):
+            yield
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        left, self._left = self._left, None
+        if left is None:
+            if func is DETACH and not (types or self._sees_views):  # autograd calls the mode itself for saved tensors
+                return args[0].detach()
+            _intercept(self._native, func)
+            return self._meter.__torch_dispatch__(func, types, args, kwargs)
+        output = self._native.computed()
+        if isinstance(left, BaseException):
+            raise left
+        price, prices = self._meter.price(func, args, kwargs or {}, output), self._prices[self._meter.steps.is_stepping]
+        if len(prices) == KEPT_PRICES:
+            prices.clear()
+        if left != UNNUMBERED:
+            prices[left] = price
+        self._meter.charge(price)
+        return output
+
+    def _charge(self, number: int) -> bool:
+        meter = self._meter
+        if meter.skips():
+            return True
+        price = self._prices[meter.steps.is_stepping].get(number)
+        if price is None or (price.holds is not None and not price.holds()):
+            self._left = number
+            return False
+        meter.charge(price)
+        return True
+
+    def _fail(self, error: BaseException) -> None:
+        self._left = error
+
+
+@cache
+def _intercept(library: Native, operator: Any) -> None:
+    if operator.namespace == "aten" and not may_wait(operator):
+        library.intercept(operator, operator.is_view or operator in ALIAS)

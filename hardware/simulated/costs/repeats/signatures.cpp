@@ -1,0 +1,221 @@
+// Runs the operators of a metered thread without converting their arguments for Python, and numbers their signatures.
+//
+// The signature of a call is all that its price can depend on: the operator, the dtypes, shapes and strides of its
+// arguments and results, which of them are the same tensor, and all other values but floating-point numbers. It is
+// taken after every call, so a result whose shape depends on values has a signature for each shape.
+//
+// The kernel takes the place of torch's fallback for the dispatch key `Python`, and the meter stays on the stack of
+// dispatch modes. Torch therefore chooses the same operators as for any mode, and the kernel sees just what a mode sees.
+#include <ATen/core/dispatch/Dispatcher.h>
+#include <c10/core/impl/TorchDispatchModeTLS.h>
+
+#include <mutex>
+#include <string>
+#include <unordered_map>
+
+extern "C" {  // of Python's stable ABI, whose headers are often not installed
+int PyGILState_Ensure();
+void PyGILState_Release(int);
+PyObject* PyObject_CallFunction(PyObject*, const char*, ...);
+int PyObject_IsTrue(PyObject*);
+void PyErr_Fetch(PyObject**, PyObject**, PyObject**);
+void PyErr_NormalizeException(PyObject**, PyObject**, PyObject**);
+int PyException_SetTraceback(PyObject*, PyObject*);
+void Py_DecRef(PyObject*);
+}
+
+namespace {
+
+using c10::DispatchKey;
+using c10::DispatchKeySet;
+using c10::IValue;
+using Modes = c10::impl::TorchDispatchModeTLS;
+using Stack = std::vector<IValue>;
+
+constexpr int64_t UNNUMBERED = -1;
+constexpr size_t KEPT_BYTES = 32 << 20;  // the memory for signatures; when it is full, all are forgotten
+constexpr DispatchKeySet BELOW_PYTHON(DispatchKeySet::FULL_AFTER, DispatchKey::Python);
+constexpr DispatchKeySet FROM_PYTHON_UP = DispatchKeySet(DispatchKeySet::FULL) ^ BELOW_PYTHON;
+constexpr DispatchKeySet PLAIN(
+    {DispatchKey::CPU, DispatchKey::AutogradCPU, DispatchKey::ADInplaceOrView, DispatchKey::AutocastCPU});
+
+struct Watcher {
+  PyObject* mode = nullptr;
+  PyObject* charge = nullptr;  // takes the number of a signature, and returns whether that was enough to charge the call
+  PyObject* fail = nullptr;    // takes an exception of `charge`, which the mode raises
+  bool sees_views = false;
+};
+
+thread_local Watcher watcher;
+thread_local const IValue* computed = nullptr;  // the result of the call that the mode is looking at
+
+// Whether a value has only dense tensors of the CPU without a subclass, and values that a signature can hold.
+bool is_plain(const IValue& value) {
+  if (value.isTensor()) {
+    const auto& tensor = value.toTensor();
+    return !tensor.defined() || !(tensor.key_set().raw_repr() & ~PLAIN.raw_repr());
+  }
+  if (value.isList()) return std::ranges::all_of(value.toListRef(), is_plain);
+  return value.isNone() || value.isInt() || value.isBool() || value.isDouble() || value.isComplexDouble() ||
+      value.isString() || value.isDevice() || value.isGenerator();
+}
+
+class Signature {
+ public:
+  void begin(const void* kernel) {
+    bytes_.clear();
+    tensors_.clear();
+    put(reinterpret_cast<int64_t>(kernel));
+  }
+
+  void add(const IValue& value) {
+    if (value.isTensor()) return add_tensor(value.toTensor());
+    if (value.isInt()) return put('i', value.toInt());
+    if (value.isBool()) return put('b', value.toBool());
+    if (value.isDevice()) return put('d', static_cast<int64_t>(value.toDevice().type()));
+    if (value.isString()) {
+      put('s', value.toStringRef().size());
+      bytes_ += value.toStringRef();
+    } else if (value.isList()) {
+      put('l', value.toListRef().size());
+      for (const auto& each : value.toListRef()) add(each);
+    } else {
+      bytes_ += value.isNone() ? 'n' : 'x';
+    }
+  }
+
+  // Equal signatures get the same number. No number is ever given to two different ones.
+  int64_t number() const {
+    static std::mutex mutex;
+    static auto& known = *new std::unordered_map<std::string, int64_t>;  // threads may outlive static destructors
+    static int64_t count = 0;
+    static size_t kept_bytes = 0;
+    const std::lock_guard lock(mutex);
+    if (const auto found = known.find(bytes_); found != known.end()) return found->second;
+    if ((kept_bytes += bytes_.size()) > KEPT_BYTES) {
+      known.clear();
+      kept_bytes = bytes_.size();
+    }
+    return known[bytes_] = count++;
+  }
+
+ private:
+  void add_tensor(const at::Tensor& tensor) {
+    const auto* impl = tensor.unsafeGetTensorImpl();
+    if (!tensor.defined()) return put('u', 0);
+    if (impl->is_wrapped_number()) return put('w', 0);  // Python sees a number
+    const auto [first, is_new] = tensors_.emplace(impl, tensors_.size());
+    if (!is_new) return put('=', first->second);
+    put('t', static_cast<int64_t>(tensor.scalar_type()));
+    put(tensor.dim());
+    for (const auto size : tensor.sizes()) put(size);
+    for (const auto stride : tensor.strides()) put(stride);
+  }
+
+  void put(char kind, int64_t number) {
+    bytes_ += kind;
+    put(number);
+  }
+
+  void put(int64_t number) { bytes_.append(reinterpret_cast<const char*>(&number), sizeof number); }
+
+  std::string bytes_;
+  ska::flat_hash_map<const void*, int64_t> tensors_;
+};
+
+bool is_watched() {
+  if (watcher.mode == nullptr || Modes::stack_len() != 1) return false;
+  const auto& mode = Modes::get_stack_at(0);
+  return mode->ptr(&mode->pyinterpreter()) == watcher.mode;
+}
+
+bool charge(int64_t number) {
+  const int gil = PyGILState_Ensure();
+  PyObject* answer = PyObject_CallFunction(watcher.charge, "L", static_cast<long long>(number));
+  const bool is_charged = answer != nullptr && PyObject_IsTrue(answer);
+  while (answer == nullptr) {  // `fail` itself fails only if the thread is interrupted just then
+    PyObject *kind, *error, *traceback;
+    PyErr_Fetch(&kind, &error, &traceback);
+    PyErr_NormalizeException(&kind, &error, &traceback);
+    if (traceback != nullptr) PyException_SetTraceback(error, traceback);
+    answer = PyObject_CallFunction(watcher.fail, "(O)", error);
+    for (auto* each : {kind, error, traceback}) Py_DecRef(each);
+  }
+  Py_DecRef(answer);
+  PyGILState_Release(gil);
+  return is_charged;
+}
+
+struct Kernel final : c10::OperatorKernel {
+  Kernel(c10::SafeKernelFunction to_mode, bool is_view) : to_mode(std::move(to_mode)), is_view(is_view) {}
+
+  void operator()(const c10::OperatorHandle& op, DispatchKeySet keys, Stack* stack) {
+    const auto num_arguments = op.schema().arguments().size(), first = stack->size() - num_arguments;
+    if (!is_watched() || !std::all_of(stack->begin() + first, stack->end(), is_plain))
+      return to_mode.callBoxed(op, keys, stack);
+    if (is_view && !watcher.sees_views) return run(op, keys, stack);
+    Stack arguments(stack->begin() + first, stack->end());
+    run(op, keys, stack);
+    const c10::ArrayRef<IValue> results(stack->data() + first, stack->size() - first);
+    {
+      const c10::impl::ExcludeDispatchKeyGuard unwatched(FROM_PYTHON_UP);
+      if (charge(number(arguments, results))) return;
+    }
+    IValue result;
+    if (!results.empty()) result = results.size() == 1 ? results[0] : c10::ivalue::Tuple::create(results.vec());
+    computed = &result;
+    to_mode.callBoxed(op, keys, &arguments);
+  }
+
+  static void run(const c10::OperatorHandle& op, DispatchKeySet keys, Stack* stack) {
+    const c10::impl::ExcludeDispatchKeyGuard unwatched(FROM_PYTHON_UP);  // as inside of `__torch_dispatch__`
+    op.redispatchBoxed(keys & BELOW_PYTHON, stack);
+  }
+
+  int64_t number(c10::ArrayRef<IValue> arguments, c10::ArrayRef<IValue> results) const {
+    thread_local Signature signature;
+    signature.begin(this);
+    if (is_view) return signature.number();  // all views cost the same
+    for (const auto& values : {arguments, results}) {
+      if (!std::ranges::all_of(values, is_plain)) return UNNUMBERED;
+      for (const auto& each : values) signature.add(each);
+    }
+    return signature.number();
+  }
+
+  const c10::SafeKernelFunction to_mode;
+  const bool is_view;
+};
+
+void return_computed(const c10::OperatorHandle&, Stack* stack) {
+  TORCH_CHECK(computed != nullptr, "no operator has been computed");
+  stack->push_back(*std::exchange(computed, nullptr));
+}
+
+void keep_registered(c10::OperatorName name, DispatchKey key, c10::KernelFunction kernel) {
+  new auto(c10::Dispatcher::singleton().registerImpl(name, key, kernel, std::nullopt, nullptr, __FILE__));
+}
+
+}  // namespace
+
+// What native.py calls.
+extern "C" {
+
+void twinclock_load() {
+  const auto kernel = c10::KernelFunction::makeFromBoxedFunction<&return_computed>();
+  keep_registered({"twinclock_meter::computed", ""}, DispatchKey::CompositeImplicitAutograd, kernel);
+}
+
+void twinclock_intercept(const char* name, const char* overload, bool is_view) {
+  const auto op = c10::Dispatcher::singleton().findSchema({name, overload});
+  if (!op || op->hasKernelForDispatchKey(DispatchKey::Python)) return;
+  auto kernel = std::make_unique<Kernel>(op->getComputedKernelForDispatchKey(DispatchKey::Python), is_view);
+  keep_registered(op->operator_name(), DispatchKey::Python, c10::KernelFunction::makeFromBoxedFunctor(std::move(kernel)));
+}
+
+void twinclock_watch(PyObject* mode, PyObject* charge, PyObject* fail, bool sees_views) {
+  watcher = {mode, charge, fail, sees_views};
+}
+
+void twinclock_unwatch() { watcher = {}; }
+}
