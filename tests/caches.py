@@ -8,15 +8,13 @@ import pickle
 from pathlib import Path
 
 from omegaconf import OmegaConf
-from omegaconf.base import Metadata
 
 _load = OmegaConf.load
 
 
 def cache_yaml():
-    """Make Hydra compose in half the time. Files are known by their text, so tests may change them."""
+    """Parse each YAML file once, also outside Hydra. Files are known by their text, so tests may change them."""
     OmegaConf.load = staticmethod(_load_cached)
-    Metadata.__deepcopy__ = _copy_metadata
 
 
 def _load_cached(file):
@@ -29,27 +27,6 @@ def _load_cached(file):
 @functools.cache
 def _parsed(content):
     return pickle.dumps(_load(io.StringIO(content.decode())))
-
-
-def _copy_metadata(metadata, memo):
-    """Copy the two fields that can change; the others are types and keys."""
-    copied, resolved = object.__new__(type(metadata)), metadata.resolver_cache
-    resolved = copy.deepcopy(resolved, memo) if resolved else resolved.copy()
-    vars(copied).update(vars(metadata), flags=copy.copy(metadata.flags), resolver_cache=resolved)
-    return copied
-
-
-def cache_compositions():
-    """Compose once for equal overrides in `composing.composed`, unless they name a folder of the test's own."""
-    from harness.settings import composing
-
-    def compose(name, overrides, **options):
-        if any("searchpath" in each for each in overrides):
-            return uncached(name, overrides, **options)
-        return copy.deepcopy(cached(name, tuple(overrides), **options))
-
-    uncached, composing.compose = composing.compose, compose
-    cached = functools.cache(lambda name, overrides, **options: uncached(name, list(overrides), **options))
 
 
 def compose_once():

@@ -29,7 +29,6 @@ os.environ["TWINCLOCK_CALIBRATION"] = str(Path(__file__).with_name("calibration.
 os.environ["OMP_WAIT_POLICY"] = "passive"  # idle threads of torch would spin on cores that other tests need
 os.environ["OPENBLAS_NUM_THREADS"] = "1"  # and so would numpy's
 caches.cache_yaml()
-caches.cache_compositions()
 caches.compile_once()
 # One fork server starts the real workers of all tests, and it would import only what the first of them needs.
 _preload = forkserver.set_forkserver_preload

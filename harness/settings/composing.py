@@ -1,6 +1,6 @@
 """Composes a configuration from overrides as users type them. It imports nothing heavy.
 
-Importing this module prepares Hydra for conf/, with our resolvers and the precedence of users' options.
+Importing this module prepares Hydra for conf/, with our resolvers, the precedence of users' options, and caches.
 """
 
 import os
@@ -13,7 +13,7 @@ from hydra import compose, initialize_config_dir
 from omegaconf import DictConfig
 
 from harness.errors import require
-from harness.settings import hydra_parser, precedence, resolvers
+from harness.settings import hydra_cache, hydra_parser, omegaconf_speed, precedence, resolvers
 from harness.settings.folders import CONF
 from harness.settings.invocation import make_current
 
@@ -33,7 +33,8 @@ def composed(overrides: Sequence[str], config_dir: Path | None = None, as_hydra:
     chosen = [quoted(override) for override in overrides]
     if config_dir is not None:
         require(config_dir.is_dir(), "--config-dir", "must be a folder", str(config_dir))
-        sys.path.append(str(config_dir.resolve()))
+        if str(config_dir.resolve()) not in sys.path:
+            sys.path.append(str(config_dir.resolve()))
         chosen.append(f"hydra.searchpath=['file://{config_dir.resolve()}']")
     with initialize_config_dir(str(CONF), version_base="1.3"):
         config = compose("config", chosen, return_hydra_config=as_hydra)
@@ -79,3 +80,5 @@ HYDRA_FUNCTIONS = "choice|range|interval|glob|shuffle|sort|tag|int|float|str|boo
 hydra_parser.allow_lazy_help()
 resolvers.register()
 precedence.prefer_users_options()
+hydra_cache.cache_compositions()
+omegaconf_speed.speed_up()

@@ -2,6 +2,7 @@
 
 import copy
 import functools
+import glob
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, cast
@@ -25,11 +26,12 @@ def option_files(sources: Any, group: str) -> Iterator[Path]:
 
     A user's file hides ours of the same name.
     """
-    files: dict[Path, Path] = {}
-    for source in sorted(sources, key=is_ours):
-        for path in Path(source.path).glob(f"{group}/*.yaml") if source.schema == "file" else ():
-            files.setdefault(path.relative_to(source.path), path)
-    yield from files.values()
+    folders: dict[str, str] = {}
+    for source in sorted((each for each in sources if each.schema == "file"), key=is_ours):
+        folder = source.path
+        for name in glob.glob(f"{group}/*.yaml", root_dir=folder, include_hidden=True):
+            folders.setdefault(name, folder)
+    yield from (Path(folder, name) for name, folder in folders.items())
 
 
 def with_parts(path: Path, group: str) -> DictConfig:

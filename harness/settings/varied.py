@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
 from typing import Any
 
 from hydra.core.override_parser.overrides_parser import OverridesParser
@@ -17,8 +18,13 @@ BY_OPTION = ("problem", "data")  # groups whose options are clear without the gr
 
 
 def parsed(overrides: Sequence[str]) -> list[Override]:
-    """Return overrides as Hydra reads them."""
-    return OverridesParser.create().parse_overrides(list(overrides))
+    """Return overrides as Hydra reads them. They are cached: do not change them."""
+    return [_parsed(each) for each in overrides]
+
+
+@lru_cache(1024)
+def _parsed(override: str) -> Override:
+    return OverridesParser.create().parse_overrides([override])[0]
 
 
 def settings_of(overrides: Iterable[Override]) -> dict[str, Any]:

@@ -72,7 +72,7 @@ def plan(sweep: DictConfig, loader: ConfigLoader, overrides: Sequence[str]) -> l
 
 @contextmanager
 def _shown(total: int) -> Iterator[Callable[[int], None]]:
-    """Show on a terminal how many jobs have been checked: a hundred take Hydra many seconds."""
+    """Show on a terminal how many jobs have been checked: a hundred take several seconds."""
     silent = Console(quiet=True)
     with (
         terminal() as screen,

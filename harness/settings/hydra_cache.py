@@ -1,0 +1,136 @@
+"""Makes Hydra parse each file, and merge each choice of options, once in a process.
+
+Hydra composes in three steps: it follows the defaults lists, merges their files, and applies the other overrides. The
+first two take nearly all the time, and are the same for jobs that differ only in values. Their result is used again
+while every file that Hydra has looked for has the same bytes, or is still missing, in every folder of the search path.
+"""
+
+import copy
+import re
+from dataclasses import dataclass, replace
+from importlib import resources
+from pathlib import Path
+from typing import Any
+
+from hydra._internal import config_loader_impl
+from hydra._internal.config_loader_impl import ConfigLoaderImpl
+from hydra._internal.config_repository import CachingConfigRepository, IConfigRepository
+from hydra._internal.defaults_list import DefaultsList, Overrides, create_defaults_list
+from hydra.core.config_store import ConfigStore
+from hydra.core.override_parser.types import Override
+from hydra.plugins.config_source import ConfigResult, ConfigSource
+from omegaconf import DictConfig, OmegaConf
+from typing_extensions import override
+
+MOST_KEPT = 256  # entries of each cache; a merged configuration takes about 0.3 MB
+_RESOLVER = re.compile(r"\$\{[^}]*:")  # such as ${oc.env:NAME}, whose value no file shows
+
+SearchPath = tuple[tuple[str, str, str], ...]  # the scheme, path and provider of each source
+Lookup = tuple[SearchPath, str]  # where Hydra looks for a file, and its name
+
+_merge = ConfigLoaderImpl._compose_config_from_defaults_list
+
+
+@dataclass
+class _Composition:
+    """The defaults list of some options, the contents that it comes from, and the merged files once they are known."""
+
+    defaults: DefaultsList
+    contents: dict[Lookup, list[object]]
+    merged: DictConfig | None = None
+
+
+_files: dict[Lookup, tuple[list[object], ConfigResult | None]] = {}
+_compositions: dict[tuple, _Composition] = {}
+
+
+def cache_compositions() -> None:
+    """Make Hydra use the caches of this module."""
+    config_loader_impl.CachingConfigRepository = _Repository  # type: ignore[misc]
+    config_loader_impl.create_defaults_list = _defaults_list  # type: ignore[assignment]
+    ConfigLoaderImpl._compose_config_from_defaults_list = _merged  # type: ignore[method-assign, assignment]
+
+
+class _Repository(CachingConfigRepository):
+    """The files of one composition. It notes the contents of each file that Hydra asks for, before Hydra reads it."""
+
+    def __init__(self, delegate: IConfigRepository) -> None:
+        self.delegate = copy.copy(delegate)  # Hydra replaces its list of sources, and changes none of them
+        self.loaded: dict[str, ConfigResult | None] = {}
+        self.contents: dict[Lookup, list[object]] = {}
+        self.composition: _Composition | None = None
+
+    @property
+    def search_path(self) -> SearchPath:
+        return tuple((each.scheme(), each.path, each.provider) for each in self.get_sources())
+
+    @override
+    def config_exists(self, config_path: str) -> bool:
+        self._note(config_path)
+        return super().config_exists(config_path)
+
+    @override
+    def load_config(self, config_path: str) -> ConfigResult | None:
+        if config_path not in self.loaded:
+            lookup = self._note(config_path)
+            contents, result = _files.get(lookup, (None, None))
+            if contents != self.contents[lookup]:
+                result = self.delegate.load_config(config_path)
+                _keep(_files, lookup, (self.contents[lookup], result))
+            self.loaded[config_path] = result and replace(result, config=copy.deepcopy(result.config))
+        return self.loaded[config_path]
+
+    def _note(self, config_path: str) -> Lookup:
+        lookup = self.search_path, config_path
+        if lookup not in self.contents:
+            self.contents[lookup] = _contents(*lookup)
+        return lookup
+
+
+def _defaults_list(repo: _Repository, overrides_list: list[Override], **options: Any) -> DefaultsList:
+    """Return the defaults list of the options that overrides choose, with the remaining overrides."""
+    values = Overrides(repo, overrides_list).config_overrides
+    choices = tuple(each.input_line for each in overrides_list if not any(each is value for value in values))
+    key = repo.search_path, choices, *options.items()
+    found = _compositions.get(key)
+    if found is None or any(_contents(*lookup) != then for lookup, then in found.contents.items()):
+        found = _Composition(create_defaults_list(repo, overrides_list=overrides_list, **options), repo.contents)
+        lists = [each.defaults_list or () for each in repo.loaded.values() if each]
+        if not any(_RESOLVER.search(str(entry)) for entries in (choices, *lists) for entry in entries):
+            _keep(_compositions, key, found)
+    repo.composition = found
+    return replace(found.defaults, config_overrides=values)
+
+
+def _merged(loader: ConfigLoaderImpl, defaults: list[Any], repo: _Repository) -> DictConfig:
+    """Return a new copy of the merged files of the repository's defaults list."""
+    found = repo.composition
+    assert found is not None and found.defaults.defaults is defaults
+    if found.merged is None:
+        found.merged = _merge(loader, defaults, repo)
+        OmegaConf.clear_cache(found.merged)  # merging has resolved ${now:...}
+    return copy.deepcopy(found.merged)
+
+
+def _contents(search_path: SearchPath, config_path: str) -> list[object]:
+    name = ConfigSource._normalize_file_name(config_path)
+    return [_content(scheme, path, name) for scheme, path, _ in search_path]
+
+
+def _content(scheme: str, path: str, name: str) -> object:
+    """Return a value that is equal for as long as a source has the same file of this name, or none."""
+    try:
+        if scheme in ("file", "pkg"):
+            return (Path(path) if scheme == "file" else resources.files(path)).joinpath(name).read_bytes()
+    except (ImportError, OSError, TypeError, ValueError) as error:
+        return type(error)
+    if scheme == "structured":
+        node = ConfigStore.instance()._open(name)  # storing under the same name makes a new node
+        return id(node), node
+    return object()  # a plugin's source is read every time
+
+
+def _keep(cache: dict, key: Any, value: Any) -> None:
+    cache[key] = value
+    if len(cache) > MOST_KEPT:
+        del cache[next(iter(cache))]
