@@ -9,8 +9,9 @@ CIFAR-10 (Krizhevsky, 2009), the binary version: data_batch_1.bin to data_batch_
 
 from dataclasses import dataclass
 from functools import cache
+from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, cast
+from typing import cast
 
 import numpy as np
 import torch
@@ -18,6 +19,7 @@ import torch
 from harness.data_files.unpacking import DAMAGE, SUFFIXES, unpacked
 from harness.errors import UserError
 
+_DIGITS = "datasets/data/digits.csv.gz"  # in the package sklearn
 _IDX = ("train-images-idx3-ubyte", "train-labels-idx1-ubyte", "t10k-images-idx3-ubyte", "t10k-labels-idx1-ubyte")
 _CIFAR = (*(f"data_batch_{part}.bin" for part in range(1, 6)), "test_batch.bin")
 _CIFAR_IMAGE = (3, 32, 32)  # channels, rows, columns
@@ -47,20 +49,24 @@ def digits(test_fraction: float, seed: int) -> tuple[Images, Images]:
         test_fraction: the fraction of images held out, in (0, 1).
         seed: decides which images are held out.
     """
-    loaded = _load_digits()
-    order = torch.randperm(len(loaded.target), generator=torch.Generator().manual_seed(seed))
-    images = torch.from_numpy(loaded.images).to(torch.uint8)[order, None]
-    classes = torch.from_numpy(loaded.target)[order]
+    pixels, labels = _load_digits()
+    order = torch.randperm(len(labels), generator=torch.Generator().manual_seed(seed))
+    images = torch.from_numpy(pixels).to(torch.uint8).reshape(-1, 8, 8)[order, None]
+    classes = torch.from_numpy(labels)[order]
     held_out = min(max(round(test_fraction * len(order)), 1), len(order) - 1)
     return Images(images[held_out:], classes[held_out:]), Images(images[:held_out], classes[:held_out])
 
 
 @cache
-def _load_digits() -> Any:
-    # Workers get tensors through shared memory and never need scikit-learn.
-    from sklearn.datasets import load_digits  # noqa: PLC0415
+def _load_digits() -> tuple[np.ndarray, np.ndarray]:
+    """Return pixels, shape (samples, 64), and classes from scikit-learn's file, since its import takes seconds."""
+    package = find_spec("sklearn")
+    if package and package.origin and (file := Path(package.origin).parent / _DIGITS).is_file():
+        table = np.loadtxt(file, delimiter=",", dtype=np.int64)
+        return table[:, :-1], table[:, -1]
+    from sklearn.datasets import load_digits  # noqa: PLC0415 - for a version that keeps the file elsewhere
 
-    return load_digits()
+    return load_digits(return_X_y=True)
 
 
 def files_in(folder: Path) -> list[Path]:

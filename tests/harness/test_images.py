@@ -7,6 +7,7 @@ import pytest
 import torch
 
 from harness.errors import UserError
+from harness.problems import image_files
 from tests.harness.test_problems import CPU, problem, small
 
 RANDOM = np.random.default_rng(0)
@@ -168,3 +169,10 @@ def test_shortcuts_have_no_weights_and_pad_with_zeros():
     out = grows(x)
     assert out.shape == (3, 4, 4, 4)
     assert torch.equal(out[:, 1:3], x[:, :, ::2, ::2]) and not out[:, [0, 3]].any()
+
+
+def test_the_digits_are_those_that_scikit_learn_loads(monkeypatch):
+    from_file = image_files._load_digits.__wrapped__()
+    monkeypatch.setattr(image_files, "_DIGITS", "elsewhere")
+    for ours, theirs in zip(from_file, image_files._load_digits.__wrapped__(), strict=True):
+        np.testing.assert_array_equal(ours, theirs)
