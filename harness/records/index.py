@@ -11,6 +11,7 @@ import os
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict, dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -87,12 +88,9 @@ class RunIndex:
 
     def entries(self) -> list[Entry]:
         """Return all runs, oldest first, without damaged lines, of which a warning is logged once."""
-        entries, damaged = [], 0
-        for line in self._lines():
-            try:
-                entries.append(Entry(**json.loads(line)))
-            except (ValueError, TypeError):
-                damaged += 1
+        lines = self._lines()
+        entries = [entry for entry in map(_parsed, lines) if entry]
+        damaged = len(lines) - len(entries)
         if damaged and not self._said_damaged:
             self._said_damaged = True
             logger.warning("%s: %d damaged line(s) left out", self.path, damaged)
@@ -141,6 +139,14 @@ def code_digest(paths: Iterable[Path]) -> str:
             content = file.read_bytes()
             found.update(f"{file.relative_to(path.parent).as_posix()} {len(content)}\n".encode() + content)
     return found.hexdigest()[:16]
+
+
+@lru_cache(2**16)  # each job of a sweep reads the whole index several times
+def _parsed(line: bytes) -> Entry | None:
+    try:
+        return Entry(**json.loads(line))
+    except (ValueError, TypeError):
+        return None
 
 
 def _lock(descriptor: int, operation: int) -> None:

@@ -4,13 +4,16 @@ import os
 import platform
 import secrets
 import subprocess
+import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import lru_cache
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from typing import Any
 
+from harness.data_files.stamps import joined, status_stamp
 from harness.environment.limits import cpu_quota, memory_limit
 from harness.environment.system import allowed_cpus, processor
 from harness.records.canonical import digest
@@ -138,6 +141,12 @@ def manifest(info: RunInfo, notices: Sequence[str]) -> dict[str, Any]:
 
 def versions() -> dict[str, str]:
     """Return the versions of Python and of the installed packages that decide a result."""
+    return dict(_versions(folder_stamps(sys.path)))
+
+
+@lru_cache(1)
+def _versions(stamps: str) -> dict[str, str]:
+    """Read the versions, once for each state of the folders: installing a package changes its folder's time stamps."""
     found = {"python": platform.python_version()}
     for package in PACKAGES:
         try:
@@ -145,6 +154,12 @@ def versions() -> dict[str, str]:
         except PackageNotFoundError:
             continue
     return found
+
+
+def folder_stamps(folders: Sequence[str]) -> str:
+    """Return a stamp that changes when an entry is added to one of these folders, or removed from it."""
+    existing = [each for each in map(os.path.abspath, folders) if os.path.exists(each)]
+    return joined(f"{each} {status_stamp(os.stat(each))}" for each in existing)
 
 
 def host() -> dict[str, Any]:

@@ -1,3 +1,4 @@
+import os
 import subprocess
 from dataclasses import asdict, replace
 
@@ -118,3 +119,12 @@ def test_git_state_is_that_of_the_repository_that_tracks_the_file(tmp_path):
 def test_without_git_there_is_no_git_state(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     assert "git" not in manifest(INFO, [])
+
+
+def test_versions_notice_a_package_that_is_installed_later(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    os.utime(tmp_path, (0, 0))  # the next change may come within one tick of the file system's clock
+    before = versions()
+    (tmp_path / "peft-99.dist-info").mkdir()
+    (tmp_path / "peft-99.dist-info" / "METADATA").write_text("Name: peft\nVersion: 99\n")
+    assert versions() == before | {"peft": "99"}
