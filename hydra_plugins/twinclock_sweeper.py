@@ -35,6 +35,9 @@ class TwinclockSweeper(Sweeper):
     def sweep(self, arguments: list[str]) -> Any:
         """Run all jobs of the sweep."""
         from harness.commands.run.callbacks import Report  # noqa: PLC0415 - other Hydra applications import this file
+        from harness.environment.importing import import_without_collecting  # noqa: PLC0415
+
+        import_without_collecting("harness.commands.sweeps.sweep")
         from harness.commands.sweeps.sweep import sweep  # noqa: PLC0415
 
         assert self.launcher is not None and self.config is not None and self.hydra_context is not None

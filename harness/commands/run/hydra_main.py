@@ -17,6 +17,7 @@ from harness.commands.run.agent import from_agent
 from harness.commands.run.callbacks import Report
 from harness.commands.run.help_page import asks_for_help, help_page
 from harness.commands.run.resume import continued
+from harness.environment.importing import import_without_collecting
 from harness.errors import REMEDIES, UserError, unwritable
 from harness.runner.run_folder import leave_nothing
 from harness.settings.arguments import is_override, is_sweep, without_settings_of_swept
@@ -131,8 +132,9 @@ def _unread(pipe: int) -> bool:
 
 @contextmanager
 def beginning() -> Iterator[None]:
-    """Delete the run's folder if the block is interrupted before the run has begun."""
+    """Import the runner, and delete the run's folder if that or the block is interrupted before the run has begun."""
     try:
+        import_without_collecting("harness.commands.run.start")
         yield
     except KeyboardInterrupt as interrupt:
         if not str(interrupt):

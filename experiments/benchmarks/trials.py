@@ -1,0 +1,77 @@
+"""Measures the processor seconds that each further trial of a sweep takes before its first step, and in all (medians).
+
+    python -m experiments.benchmarks.trials [settings]
+
+The sweep runs in this process. A trial's start lasts from the end of the trial before until a simulated worker first
+computes a loss, plus its share of the check of all jobs with which a sweep begins. With baselines, that worker is the
+first baseline's. Processes that have ended, such as git, count too; W&B's service does not.
+"""
+
+import json
+import os
+import runpy
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import redirect_stdout, suppress
+from functools import wraps
+from itertools import pairwise
+from pathlib import Path
+from resource import RUSAGE_CHILDREN, getrusage
+from typing import Any
+
+from hardware.simulated.machine import Simulated
+from harness.commands.run.callbacks import Report
+from harness.commands.sweeps import plan
+from harness.problems.mlp import DigitsMLP
+
+ROOT = Path(__file__).parents[2]
+TRIALS = 12
+SWEEP = ["algorithm=all_reduce", "problem=digits_mlp", "hardware=sim_ethernet", "budget.epochs=0.2"]
+
+
+def processor_s() -> float:
+    """Return the processor seconds of this process and of its children that have ended."""
+    return time.process_time() + sum(getrusage(RUSAGE_CHILDREN)[:2])
+
+
+def calls_of(owner: Any, name: str) -> list[float]:
+    """Return a list that receives the processor time at which each call of a function begins."""
+    function: Callable = getattr(owner, name)
+    times_s: list[float] = []
+
+    @wraps(function)
+    def noted(*arguments: Any, **options: Any) -> Any:
+        times_s.append(processor_s())
+        return function(*arguments, **options)
+
+    setattr(owner, name, noted)
+    return times_s
+
+
+def main(settings: list[str]) -> None:
+    """Print one JSON line."""
+    checks_s, ends_s = calls_of(plan, "_checked"), calls_of(Report, "on_job_end")
+    executions_s, losses_s = calls_of(Simulated, "execute"), calls_of(DigitsMLP, "loss")
+    rates = ",".join(f"{0.05 * (trial + 1):.2f}" for trial in range(TRIALS))
+    with tempfile.TemporaryDirectory() as runs, open(os.devnull, "w") as nowhere:
+        sys.argv[1:] = ["-m", *SWEEP, f"algorithm.learning_rate={rates}", f"runs_dir={runs}", *settings]
+        with redirect_stdout(nowhere), suppress(SystemExit):
+            runpy.run_path(str(ROOT / "run.py"), run_name="__main__")
+    if Report.failed or len(ends_s) < TRIALS:
+        sys.exit("the sweep has failed: run it with these settings to see why")
+
+    def first(times_s: list[float], after_s: float) -> float:
+        return next(each for each in times_s if each > after_s)
+
+    check_s = statistics.median(later - earlier for earlier, later in pairwise(checks_s))
+    start_s = statistics.median(first(losses_s, first(executions_s, end_s)) - end_s for end_s in ends_s[:-1])
+    whole_s = statistics.median(later - earlier for earlier, later in pairwise(ends_s))
+    found = {"start_s": round(check_s + start_s, 3), "whole_s": round(check_s + whole_s, 3)}
+    print(json.dumps({"benchmark": "trials", "settings": settings, **found}))
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])
