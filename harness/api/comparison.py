@@ -11,10 +11,13 @@ from typing import TYPE_CHECKING
 
 from rich.console import Console
 
+from harness.compare.answer import KINDS, answer
 from harness.compare.ranking import tables
 from harness.compare.records import records, require_known
 from harness.compare.runs import Run, Skipped, read_runs, with_readable_rows
-from harness.compare.table import show
+from harness.compare.table import show, title
+from harness.compare.targets import Wanted, with_target
+from harness.compare.undecided import undecided
 from harness.errors import UserError, require
 
 if TYPE_CHECKING:
@@ -24,15 +27,16 @@ if TYPE_CHECKING:
 Folder = str | os.PathLike
 
 
-def compare(*runs: Folder | Iterable[Folder], metrics: Sequence[str] = ()) -> Comparison:
+def compare(*runs: Folder | Iterable[Folder], metrics: Sequence[str] = (), target: Wanted | None = None) -> Comparison:
     """Compare runs.
 
     Args:
         runs: results, folders of runs or sweeps, patterns, or lists of these; by default the folder "runs".
         metrics: further keys of the summary to show, such as "eval/accuracy".
+        target: another target to rank by, such as "eval/accuracy>=0.9", or a value of the runs' own metric.
 
     Raises:
-        UserError: if there is no run to compare, or no run has a metric.
+        UserError: if there is no run to compare, no run has a metric, or the target cannot be read.
     """
     given = [
         each for run in runs for each in (run if isinstance(run, Iterable) and not isinstance(run, str) else [run])
@@ -44,6 +48,9 @@ def compare(*runs: Folder | Iterable[Folder], metrics: Sequence[str] = ()) -> Co
     if not found:
         reasons = "; ".join(f"{each.directory}: {each.reason}" for each in (*skipped, *broken)[:3])
         raise UserError(f"there is no run to compare ({reasons or 'the list is empty'})")
+    if target is not None:
+        found, lacking = with_target(found, target, "target=")
+        broken += lacking
     metrics = [metrics] if isinstance(metrics, str) else metrics
     require_known(metrics, found, "metrics=")
     return Comparison(found, [*skipped, *broken], metrics, given)
@@ -64,6 +71,17 @@ class Comparison:
 
         found = enumerate(tables(self._runs, self._metrics), start=1)
         return {plot.name + f"_{i}" * (i > 1): figure for i, table in found for plot, figure in drawn(table)}
+
+    @cached_property
+    def answers(self) -> dict[str, list[tuple[str, str]]]:
+        """The first lines of the comparison by the title of each table, as pairs of a label and a sentence."""
+        return {title(table): list(answer(table)) for table in tables(self._runs)}
+
+    @cached_property
+    def undecided(self) -> list[str]:
+        """For each row that stopped before its leader's time, the command that decides; else only its new settings."""
+        races = (race for table in tables(self._runs) for kind in KINDS for race in undecided(table.on(kind)))
+        return [race.command or " ".join(race.settings) for race in races]
 
     def to_dataframe(self) -> pd.DataFrame:
         """Return a row for each algorithm and number of workers, with the columns of `twinclock compare --csv`."""

@@ -11,7 +11,8 @@ from harness.compare.assertions import departures, unequal
 from harness.compare.records import read_records, records, require_known, write_csv, write_json
 from harness.compare.runs import Run, Skipped, read_runs, with_readable_rows
 from harness.compare.table import show
-from harness.errors import UserError
+from harness.compare.targets import with_target
+from harness.errors import UserError, require
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal, status_of
 
@@ -19,6 +20,7 @@ DESCRIPTION = "Lay runs side by side: which is faster, and why, and was the simu
 EXAMPLES = """examples:
   {command} runs/sweeps/2026-01-31_12-00-00-000000
   {command} runs/2026-01-31/*hogwild* runs/2026-01-31/*sgd* --html report.html
+  {command} runs --target 'eval/accuracy>=0.9'
   {command} --assert-equal runs/before runs/after
 """
 
@@ -69,6 +71,11 @@ def parser() -> ArgumentParser:
         metavar="KEY",
         help="also show this key of summary.json, such as eval/accuracy; may be repeated",
     )
+    found.add_argument(
+        "--target",
+        metavar="TARGET",
+        help="rank by the time to another target: 'eval/accuracy>=0.9', or a value of the runs' own metric",
+    )
     found.add_argument("--csv", type=Path, metavar="FILE", help="write the table, a line for each row")
     found.add_argument("--json", type=Path, metavar="FILE", help="write the table, an object for each row")
     found.add_argument(
@@ -99,8 +106,13 @@ def compare(arguments: Namespace) -> int:
         UserError: if there is nothing to compare, or a file cannot be read or written.
     """
     if arguments.assert_equal:
+        rule = "must be left out with --assert-equal, which compares runs as they were recorded"
+        require(arguments.target is None, "--target", rule, arguments.target)
         return _assert_equal(*arguments.assert_equal)
     runs, skipped = read_runs(arguments.runs or ["runs"])
+    if arguments.target is not None:
+        runs, lacking = with_target(runs, arguments.target, "--target ")
+        skipped += lacking
     if arguments.assert_within:
         return _assert_within(runs, *arguments.assert_within)
     require_known(arguments.metric, runs, "--metric ")

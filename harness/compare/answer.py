@@ -1,41 +1,52 @@
 """The first lines of a comparison: who won, by how much, and whether the simulator was right."""
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from statistics import median
 
+from harness.compare.baselines import Baseline
 from harness.compare.decisions import choices, winner
 from harness.compare.errors import TOLERANCE
 from harness.compare.partners import described
-from harness.compare.ranking import RANKED_BY, SCRIPT_STEP, Line, Table
-from harness.compare.sentences import counted, factor, lead_phrase
+from harness.compare.quantities import quantity, tokens_per_s
+from harness.compare.ranking import RANKED_BY, SCRIPT_STEP, TARGET, Line, Table
+from harness.compare.references import ID
+from harness.compare.sentences import counted, deciding_sentence, factor, lead_phrase, rough_sentence
+from harness.compare.undecided import Undecided, undecided
 from harness.records.accuracy import signed
-from harness.terminal.summary import seconds
+from harness.records.target import LOSS
+from harness.terminal.summary import seconds, written
+
+KINDS = ("real", "simulated")
+COMMANDS = 3  # deciding commands of a clock in the answer; the notes below the table have the others
 
 
 def answer(table: Table) -> Iterator[tuple[str, str]]:
     """Yield what a reader asks first, as pairs of a label and a sentence."""
-    step = " step" * (table.key == SCRIPT_STEP)  # more workers may do more in a step
+    step = " step" * (table.key == SCRIPT_STEP and not table.unit)  # more workers may do more in a step
+    for kind in KINDS:
+        if table.key and (lines := table.on(kind)):
+            races = undecided(lines)
+            yield f"fastest {kind}{step}", _open_race(races) if races else _fastest(table, kind)
+            yield from (("to decide", deciding_sentence(race)) for race in races[:COMMANDS])
+    yield from ((f"{each.cell.kind} baseline", _baseline(table, each)) for each in table.baselines)
     found = {
-        f"fastest real{step}": _fastest(table, "real"),
-        f"fastest simulated{step}": _fastest(table, "simulated"),
+        "rough": rough_sentence(table),
         "simulator": "; ".join(filter(None, (_accuracy(table), _choice(table)))),
         "disturbed": _disturbed(table),
-        "too few runs": _undecided(table),
+        "too few runs": _too_few_runs(table),
     }
-    return ((label, sentence) for label, sentence in found.items() if sentence)
+    yield from ((label, sentence) for label, sentence in found.items() if sentence)
 
 
 def _fastest(table: Table, kind: str) -> str:
-    lines = [line for line in table.lines if line.cell.kind == kind]
-    if not table.key or not lines:
-        return ""
-    first = min(lines, key=lambda line: line.rank)
+    lines = table.on(kind)
+    first = lines[0]
     if first.time is None:
-        loss = first.missed_loss
-        closest = "" if loss is None else f"; {described(first.cell)} came closest, with a loss of {loss:.3g}"
+        last, name = first.missed_loss, "a loss of" if table.target.metric == LOSS else table.target.metric
+        closest = "" if last is None else f"; {described(first.cell)} came closest, with {name} {last:.3g}"
         return f"no run reached the target{closest}"
-    sentence = f"{described(first.cell)}, in {seconds(first.time.value, dict(first.cell.runs[0].summary))}"
+    sentence = f"{described(first.cell)}, {_rate(first, table.unit) if table.unit else f'in {_time(first)}'}"
     sentence += " (disturbed)" * first.cell.is_disturbed
     if first.reached:
         return f"{sentence}, but only {first.reached} reached the target"
@@ -45,9 +56,46 @@ def _fastest(table: Table, kind: str) -> str:
     return f"{sentence}: {margins}" if margins else sentence
 
 
+def _open_race(races: Sequence[Undecided]) -> str:
+    leader, first = races[0].leader, races[0]
+    stopped = seconds(first.stopped_s, dict(first.line.cell.runs[0].summary))
+    others = f"; {counted(len(races) - 1, 'more row')} stopped earlier too" * (len(races) > 1)
+    reached = f"{described(leader.cell)} reached the target in {_time(leader)}"
+    reached += f" ({leader.reached})" if leader.reached else ""
+    return f"undecided: {reached}, but {described(first.line.cell)} stopped earlier, after {stopped}{others}"
+
+
+def _time(line: Line) -> str:
+    assert line.time is not None
+    return "about " * line.is_rough + seconds(line.time.value, dict(line.cell.runs[0].summary))
+
+
+def _rate(line: Line, unit: str) -> str:
+    tokens = quantity(line.cell, tokens_per_s)
+    rate = f"{written(tokens.value)} tokens" if tokens else f"{written(line.rate or 0.0)} {unit}"
+    second = "virtual second" if line.cell.runs[0].clock == "virtual" else "second"
+    return f"at {rate} a {second}" + " if each rank adds a batch to a step (--scaling weak)" * (unit == "batches")
+
+
 def _speedup(line: Line) -> str:
     speedup = line.speedups.get("time_to_target")
-    return f"{factor(speedup.value)} as fast as its sequential baseline" if speedup else ""
+    about = "about " * line.has_rough_speedup
+    return f"{about}{factor(speedup.value)} as fast as its sequential baseline" if speedup else ""
+
+
+def _baseline(table: Table, baseline: Baseline) -> str:
+    """Return which sequential setting the rows of a clock are compared with, and how it was chosen."""
+    line, cell = Line(baseline.cell, table.key), baseline.cell
+    sentence = f"{cell.algorithm} on {cell.hardware}"
+    if table.key == TARGET:
+        sentence += f", in {_time(line)}" if line.time else ", which missed the target"
+        sentence += f" ({line.reached})" if line.reached else ""
+    best = f"only the best of the {baseline.tried} sequential settings tried"
+    untuned = f"{best if baseline.tried > 1 else 'the only sequential setting tried'}; baseline=tuned tunes it"
+    sentence += f": {'tuned, and the best of the sequential settings tried' if baseline.is_tuned else untuned}"
+    compared = [[run for run in each.cell.runs if ID in run.summary] for each in table.on(cell.kind)]
+    others = sum(not all(map(baseline.is_that_of, runs)) for runs in compared)
+    return sentence + f"; another baseline is kept for {counted(others, 'row')}" * (others > 0)
 
 
 def _accuracy(table: Table) -> str:
@@ -89,10 +137,10 @@ def _disturbed(table: Table) -> str:
     return "; ".join(parts)
 
 
-def _undecided(table: Table) -> str:
+def _too_few_runs(table: Table) -> str:
     errors = [error for row in table.rows for error in (row.error, *row.errors.values()) if error]
-    if not (undecided := [error for error in errors if error.missing_runs]):
+    if not (unsure := [error for error in errors if error.missing_runs]):
         return ""
     seeds = "--seed 0,1,2" if table.lines[0].cell.runs[0].is_script else "-m seed=0,1,2"
-    fix = f"run at least 3 seeds ({seeds})" if any(each.ratio.size < 3 for each in undecided) else "add seeds"
+    fix = f"run at least 3 seeds ({seeds})" if any(each.ratio.size < 3 for each in unsure) else "add seeds"
     return f"errors without a verdict may or may not be within {TOLERANCE:.0%}: {fix}"

@@ -2,9 +2,10 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
-from harness.compare.labels import COLUMNS, schedule, settings
+from harness.compare.labels import COLUMNS, extent, goal, schedule, settings
 from harness.compare.runs import Run
 
 
@@ -38,6 +39,11 @@ class Cell:
     def algorithm(self) -> str:
         """The algorithm of all runs with its unusual settings."""
         return self.runs[0].algorithm
+
+    @property
+    def option(self) -> str:
+        """The algorithm of all runs without its settings, such as `hogwild`."""
+        return self.runs[0].manifest["tags"][0]
 
     @property
     def hardware(self) -> str:
@@ -89,22 +95,25 @@ def _cell(runs: Sequence[Run]) -> Cell:
 def twins(cells: Sequence[Cell]) -> list[Twins]:
     """Pair real cells with simulated ones; a cell that has no twin stands alone.
 
-    Twins share a `pair_id`, `budget.epochs`, the schedule of checkpoints and faults, and the values of all hardware
-    settings that both have. The twin of `numa2` is `sim_numa2` if there is one, and the twins of `cpu` are `sim_cpu`
-    and `sim_here`. Otherwise a real cell is paired with every simulated machine that has no such namesake.
+    Twins share a `pair_id`, the target, the budget with its evaluations, the schedule of checkpoints and faults, and
+    the values of all hardware settings that both have. The twin of `numa2` is `sim_numa2` if there is one, and the
+    twins of `cpu` are `sim_cpu` and `sim_here`. Otherwise a real cell is paired with every simulated machine that has
+    no such namesake. A simulated cell is paired once: with the most similar real one.
     """
     shared = {id(cell): _identities(cell) for cell in cells}
     real = [cell for cell in cells if cell.kind == "real"]
     simulated = [cell for cell in cells if cell.kind != "real"]
-    able = [
-        Twins(one, other)
+    able = {
+        id(other): [one for one in real if shared[id(one)] & shared[id(other)] and not unlike(one, other)]
         for other in simulated
-        for one in real
-        if shared[id(one)] & shared[id(other)] and not unlike(one, other)
-    ]
-    namesakes = [pair for pair in able if len({_machine(cell) for cell in pair.cells}) == 1]
-    settled = {id(cell) for pair in namesakes for cell in pair.cells}
-    pairs = namesakes + [pair for pair in able if not settled & {id(cell) for cell in pair.cells}]
+    }
+    pairs: list[Twins] = []
+    for by_name in (True, False):
+        settled = {id(cell) for pair in pairs for cell in pair.cells}
+        for other in (each for each in simulated if id(each) not in settled):
+            free = (one for one in able[id(other)] if id(one) not in settled)
+            if found := [one for one in free if not by_name or _machine(one) == _machine(other)]:
+                pairs.append(Twins(min(found, key=partial(_distance, other)), other))
     paired = {id(cell) for pair in pairs for cell in pair.cells}
     alone = [cell for cell in cells if id(cell) not in paired]
     return pairs + [Twins(cell, None) if cell.kind == "real" else Twins(None, cell) for cell in alone]
@@ -117,9 +126,22 @@ def unlike(real: Cell, simulated: Cell) -> list[tuple[str, Any, Any]]:
 
 
 def _identities(cell: Cell) -> set[tuple]:
-    """Return what twins share: `pair_id`, and the budget and the schedule, which `pair_id` does not include."""
-    configs = [(run.pair_id, run.manifest["config"]) for run in cell.runs]
-    return {(pair_id, each.get("budget", {}).get("epochs"), *schedule(each).values()) for pair_id, each in configs}
+    """Return what twins share: `pair_id`, and the settings that it does not include.
+
+    The twins of a script may stop after different steps.
+    """
+    config = cell.runs[0].manifest["config"]
+    same = frozenset((goal(config) | schedule(config) | ({} if cell.runs[0].is_script else extent(config))).items())
+    return {(run.pair_id, same) for run in cell.runs}
+
+
+def _distance(simulated: Cell, real: Cell) -> tuple:
+    """Return a sort key that is smallest for the real cell that a simulated one describes best."""
+    first, second = (cell.runs[0].manifest for cell in (simulated, real))
+    differing = settings(first, "algorithm").items() ^ settings(second, "algorithm").items()
+    is_elsewhere = first.get("host", {}).get("cpu") != second.get("host", {}).get("cpu")
+    seeds = {run.seed for run in simulated.runs} & {run.seed for run in real.runs}
+    return len(differing), simulated.option != real.option, is_elsewhere, real.is_disturbed, -len(seeds)
 
 
 def _machine(cell: Cell) -> str:

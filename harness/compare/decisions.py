@@ -7,6 +7,7 @@ from functools import partial
 from harness.compare.quantities import by_seed, value
 from harness.compare.ranking import Line, Row, Table
 from harness.compare.statistics import Interval, kendall, ratio
+from harness.compare.undecided import undecided
 
 
 @dataclass(frozen=True)
@@ -14,7 +15,7 @@ class Winner:
     """The fastest cell on one clock.
 
     Args:
-        lead: the time of the next one / its own; None if they have no seed in common.
+        lead: the time of the next one / its own, for the same work; None if they have no seed in common.
     """
 
     first: Line
@@ -42,10 +43,14 @@ class Choice:
 
 
 def winner(table: Table, clock: str) -> Winner | None:
-    """Return the fastest cell of a clock, "real" or "simulated"; None unless two cells reached their targets."""
+    """Return the fastest cell of a clock, "real" or "simulated".
+
+    Returns:
+        None unless two cells reached their targets, and while the race is `undecided`.
+    """
     reached = [line for row in table.rows if (line := getattr(row, clock)) and line.reach.reached]
     lines = {line.rank: line for line in reached}  # a cell with several twins has one rank
-    if not table.key or len(lines) < 2:
+    if not table.key or len(lines) < 2 or undecided(table.on(clock)):
         return None
     first, second = (lines[rank] for rank in sorted(lines)[:2])
     return Winner(first, second, _lead(first, second))
@@ -67,6 +72,8 @@ def _choice(rows: Sequence[Row]) -> Choice | None:
     real = [(reach.time_s, place) for place, (_, reach, _) in enumerate(pairs) if reach.reached and reach.time_s]
     if len(pairs) < 2 or not simulated or not real:
         return None
+    if any(undecided([row.lines[clock] for row in rows]) for clock in (0, 1)):
+        return None
     chosen, best = pairs[min(simulated)[1]], pairs[min(real)[1]]
     regret = chosen[1].time_s / best[1].time_s - 1 if chosen[1].reached else None
     correlation = kendall([(first, second) for _, first, second in pairs]) if len(pairs) > 2 else None
@@ -74,6 +81,11 @@ def _choice(rows: Sequence[Row]) -> Choice | None:
 
 
 def _lead(first: Line, second: Line) -> Interval | None:
-    own, other = (by_seed(line.cell, partial(value, key=line.key)) for line in (first, second))
+    own, other = (_for_equal_work(line) for line in (first, second))
     seeds = sorted(own.keys() & other.keys())
     return ratio([other[seed] for seed in seeds], [own[seed] for seed in seeds]) if seeds else None
+
+
+def _for_equal_work(line: Line) -> dict[int, list[float]]:
+    times = by_seed(line.cell, partial(value, key=line.key))
+    return {seed: [time_s / line.work for time_s in each] for seed, each in times.items()}

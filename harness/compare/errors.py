@@ -3,6 +3,7 @@
 import math
 from dataclasses import dataclass, replace
 
+from harness.compare.baselines import against
 from harness.compare.cells import Cell, Twins
 from harness.compare.quantities import QUANTITIES, SHARES, Measure, by_seed, period, shares
 from harness.compare.statistics import MANY, Interval, missing_runs, ratio, spread
@@ -76,12 +77,19 @@ def undisturbed(cell: Cell, baselines_too: bool = False) -> Cell:
 
 
 def _error_of(real: Cell, simulated: Cell, name: str) -> Error | None:
+    if name == "throughput_speedup":
+        real, simulated = _against_own_baselines(real), _against_own_baselines(simulated)
     if name not in COUNTED:
         real = undisturbed(real, baselines_too=name == "throughput_speedup")
     first = next((found for measure in QUANTITIES[name] if (found := error(real, simulated, measure))), None)
     if first and name in COUNTED and (first.ratio.size == 1 or first.ratio.low == first.ratio.high):
         return replace(first, is_exact=True)
     return first
+
+
+def _against_own_baselines(cell: Cell) -> Cell:
+    """Return runs with the baselines of their own settings, since the best ones of two clocks need not be twins."""
+    return Cell([against(run, run.own_baseline) for run in cell.runs if run.own_baseline or not run.baseline])
 
 
 def causes(twins: Twins) -> dict[str, float]:

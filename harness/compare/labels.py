@@ -4,6 +4,8 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from harness.records.target import LOSS, Target
+
 COLUMNS = {  # column of the table -> groups of the configuration whose settings it shows
     "problem": ("problem", "target"),
     "algorithm": ("algorithm", "data", "budget"),
@@ -12,6 +14,11 @@ COLUMNS = {  # column of the table -> groups of the configuration whose settings
 SCHEDULE = ("checkpoint.every_epochs", "checkpoint.every_s", "faults.times_s", "faults.mtbf_s")
 SHORT = 24  # letters of a label that a figure shows in full
 HOST = ("cpu", "cores_usable")  # keys of the manifest that distinguish real machines
+ADDED = {  # settings that runs of earlier versions lack, with their defaults in conf/config.yaml
+    "budget": {"seconds": None, "steps": None, "tokens": None, "until_target": False},
+    "target": {"metric": LOSS, "value": None, "mode": "auto", "resolution": 0.02},
+}
+UNSET = ""  # the value of a setting that labels do not show
 
 
 def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
@@ -21,11 +28,13 @@ def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
     {'hardware.network.ports': 4}
     """
     config = manifest["config"]
-    found = {name: value for group in COLUMNS[column] for name, value in _dotted(group, config.get(group))}
+    groups = (group for group in COLUMNS[column] if group not in ADDED)
+    found = {name: value for group in groups for name, value in _dotted(group, config.get(group))}
     if column == "problem":
-        found["weights.load"] = config.get("weights", {}).get("load")
+        found.pop("problem.target_loss", None)  # it is only the default of the target
+        found |= goal(config) | {"weights.load": config.get("weights", {}).get("load")}
     if column == "algorithm":
-        found |= schedule(config)
+        found |= extent(config) | schedule(config)
         if any(found[name] for name in SCHEDULE):  # the costs of saves and restarts matter only if there are some
             costs = (pair for group in ("checkpoint", "faults") for pair in _dotted(group, config.get(group)))
             found |= {name: value for name, value in costs if name not in SCHEDULE}
@@ -34,6 +43,37 @@ def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
         devices = {device["name"] for device in manifest.get("facts", {}).get("devices", [])}
         found["host.gpu"] = " and ".join(sorted(devices))
     return found
+
+
+def completed(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a configuration with the defaults of the settings that its version did not have."""
+    return {**config, **{group: usual | config.get(group, {}) for group, usual in ADDED.items()}}
+
+
+def goal(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the target of a run in a form that does not depend on the settings that describe it.
+
+    >>> goal({"target": {"loss": 0.4}}) == goal({"target": {"loss": 0.1, "value": 0.4, "mode": "min"}})
+    True
+    >>> goal({"target": {"loss": 0.4, "metric": "eval/accuracy", "value": 0.9}})
+    {'target.loss': '', 'target': 'eval/accuracy>=0.9'}
+    """
+    given = completed(config)["target"]
+    target = Target(given.get("loss"), given["metric"], given["value"], given["mode"])
+    if target.level is None or (target.metric == LOSS and not target.rises):
+        return {"target.loss": target.level, "target": UNSET}
+    return {"target.loss": UNSET, "target": f"{target.metric}{'>=' if target.rises else '<='}{target.level}"}
+
+
+def extent(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return how long a run trains and how often it is evaluated. Settings of `ADDED` at their default are `UNSET`."""
+    whole = completed(config)
+    found = {("budget", key): value for key, value in whole["budget"].items()}
+    found["target", "resolution"] = whole["target"]["resolution"]
+    return {
+        f"{group}.{key}": UNSET if (key, value) in ADDED[group].items() else value
+        for (group, key), value in found.items()
+    }
 
 
 def schedule(config: Mapping[str, Any]) -> dict[str, Any]:
@@ -52,7 +92,11 @@ def differing(found: Sequence[Mapping[str, Any]]) -> list[str]:
     for each in found:
         first = {**each, **first}
     names = [name for name in first if any(each.get(name, first[name]) != first[name] for each in found)]
-    return [",".join(f"{name.rpartition('.')[2]}={each[name]}" for name in names if name in each) for each in found]
+    shown = ([name for name in names if each.get(name, UNSET) != UNSET] for each in found)
+    return [
+        ",".join(f"{name.rpartition('.')[2]}={each[name]}" for name in own)
+        for each, own in zip(found, shown, strict=True)
+    ]
 
 
 def in_brackets(name: str, option: str) -> str:

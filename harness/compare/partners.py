@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from harness.compare.cells import Cell, Twins, unlike
-from harness.compare.labels import schedule
+from harness.compare.labels import completed, schedule
 from harness.compare.runs import Run
 from harness.records.canonical import differences
 
@@ -56,21 +56,18 @@ def _seeds(cell: Cell, twin: Cell) -> Iterator[str]:
 
 def _reason(cell: Cell, simulated: Sequence[Cell]) -> str:
     """Return the setting in which a real cell differs from the most similar simulated one; "" if none is similar."""
-    kin = [each for each in simulated if _option(each) == _option(cell)]
+    kin = [each for each in simulated if each.option == cell.option]
     found = min(
         ([*differences(_settings(cell), _settings(each)), *unlike(cell, each)] for each in kin), key=len, default=[]
     )
     if kin and not found:
-        return "no seed in common"
+        is_taken = {run.pair_id for run in cell.runs} & {run.pair_id for each in kin for run in each.runs}
+        return "the simulated runs are paired with other real ones" if is_taken else "no seed in common"
     return f"{found[0][0]} is {found[0][1]} here and {found[0][2]} there" if found else ""
 
 
 def _settings(cell: Cell) -> Mapping[str, Any]:
-    config = cell.runs[0].manifest["config"]
+    config = completed(cell.runs[0].manifest["config"])
     return (
         {"num_workers": cell.num_workers} | {key: config[key] for key in COMPARED if key in config} | schedule(config)
     )
-
-
-def _option(cell: Cell) -> str:
-    return cell.runs[0].manifest["tags"][0]

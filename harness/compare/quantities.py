@@ -1,11 +1,13 @@
 """The quantities that are compared, each a number from a run's `summary.json`, or None if it does not apply."""
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from statistics import fmean
 from typing import Any
 
 from harness.compare.cells import Cell
+from harness.compare.runs import Run
 from harness.compare.statistics import Interval, geometric_mean
 
 Summary = Mapping[str, Any]
@@ -36,6 +38,32 @@ def held(summary: Summary) -> float | None:
 def sent(summary: Summary) -> float | None:
     """Return the bytes that a run sent; for a script those of a step, since twins may stop after different steps."""
     return value(summary, "comm/bytes_per_update" if "perf/step_s" in summary else "comm/bytes_total")
+
+
+def global_batch(run: Run) -> int | None:
+    """Return the samples of one update of the model, over all workers; None if the run does not count them."""
+    samples, updates = (run.summary.get(f"progress/{name}") for name in ("sample", "update"))
+    if not samples or not updates:
+        return None
+    size = run.manifest["config"].get("algorithm", {}).get("batch_size") or 1
+    whole = size * math.ceil(samples / updates / size)
+    return whole if (updates - 1) * whole < samples else round(samples / updates)  # the last batch may be smaller
+
+
+def step_samples(summary: Summary) -> float | None:
+    """Return the samples that all workers together take in the time of a step; None if they are unknown."""
+    samples, updates = (summary.get(f"progress/{name}") for name in ("sample", "update"))
+    if not samples or not updates:
+        return None
+    # Each asynchronous worker makes an update in a step. `predicted/steps` does not count the first step.
+    return samples / min(updates, summary.get("predicted/steps", updates) + 1)
+
+
+def tokens_per_s(summary: Summary) -> float | None:
+    """Return the predicted tokens a second of all workers; None unless they take their steps together."""
+    each = summary.get("predicted/tokens_per_s_per_device")
+    is_together = summary.get("progress/update", 0) <= summary.get("predicted/steps", 0) + 1
+    return each * summary["run/num_workers"] if each and is_together else None
 
 
 def period(cell: Cell) -> str:

@@ -2,6 +2,7 @@
 
 Times are ranked among the real runs and among the simulated ones, never across the two clocks. A cell whose runs all
 reached the target comes before one that did so with some seeds only, and that before one that missed it.
+Steps that do different amounts of work are ranked by their work a second.
 """
 
 import math
@@ -11,12 +12,15 @@ from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from statistics import fmean
 
+from harness.compare.baselines import Baseline, shared
 from harness.compare.cells import Cell, Twins, cells, twins
 from harness.compare.coverage import Nearest, nearest
 from harness.compare.errors import Error, causes, error, errors, undisturbed
-from harness.compare.quantities import QUANTITIES, period, quantity, shares, value
+from harness.compare.quantities import QUANTITIES, period, quantity, shares, step_samples, value
 from harness.compare.runs import Run
 from harness.compare.statistics import Interval, Reach
+from harness.compare.targets import with_uncertainty
+from harness.records.target import Target, is_rough
 
 TARGET, EPOCH, STEP = "target/time_s", "perf/time_per_epoch_s", "predicted/step_s"
 SCRIPT_STEP, RUN = "perf/step_s", "time/run_s"  # of scripts with and without optimizer steps
@@ -37,16 +41,40 @@ class Line:
     Args:
         key: the key of `summary.json` with the time by which the table is ranked.
         rank: 1 for the fastest cell on the same clock.
+        work: what the cell does in that time, in the table's `unit`; 1 if the table has none.
     """
 
     cell: Cell
     key: str
     rank: int = 0
+    work: float = 1.0
 
     @cached_property
     def time(self) -> Interval | None:
         """The ranked time over the runs that have it; None if no run has it."""
         return quantity(self.cell, partial(_exactly, key=self.key))
+
+    @property
+    def rate(self) -> float | None:
+        """The work a second; None without a time."""
+        return self.work / self.time.value if self.time and self.time.value else None
+
+    @property
+    def is_rough(self) -> bool:
+        """Whether a time to the target lies between evaluations that are far apart."""
+        return self.key == TARGET and any(is_rough(run.summary) for run in self.cell.runs)
+
+    @property
+    def has_rough_speedup(self) -> bool:
+        """Whether it has a speedup to the target, and its own time or that of its baseline is rough."""
+        compared = (run.baseline for run in self.cell.runs if "speedup/time_to_target" in run.summary)
+        is_baseline_rough = any(baseline and is_rough(baseline.summary) for baseline in compared)
+        return "time_to_target" in self.speedups and (self.is_rough or is_baseline_rough)
+
+    @property
+    def uncertainty(self) -> float:
+        """The largest distance of the evaluations around a crossing of the target, as a fraction of its samples."""
+        return max(self.cell.values("target/uncertainty_frac"), default=0.0)
 
     @cached_property
     def missed_s(self) -> float | None:
@@ -55,8 +83,8 @@ class Line:
 
     @property
     def missed_loss(self) -> float | None:
-        """The mean final loss of the runs that missed their target; None if none did."""
-        losses = [run.summary["train/loss"] for run in self._missed if "train/loss" in run.summary]
+        """The mean final value of the target's metric, of the runs that missed the target; None if none did."""
+        losses = [run.summary[run.target.metric] for run in self._missed if run.target.metric in run.summary]
         return fmean(losses) if losses else None
 
     @property
@@ -158,6 +186,8 @@ class Table:
         key: the key of `summary.json` with the time by which rows are ranked; "" for primitives.
         metrics: other keys of `summary.json` to show.
         all_rows: the rows of all tables of the comparison, which share their colours.
+        baselines: the sequential settings that rows are compared with, at most one for each clock.
+        unit: "samples" or "batches" if rows are ranked by how many of these they take in a second; else "".
     """
 
     problem: str
@@ -165,6 +195,13 @@ class Table:
     rows: Sequence[Row]
     metrics: Sequence[str] = ()
     all_rows: Sequence[Row] = ()
+    baselines: Sequence[Baseline] = ()
+    unit: str = ""
+
+    @property
+    def target(self) -> Target:
+        """The target of all rows; its `level` is None if they have none."""
+        return self.rows[0].lines[0].cell.runs[0].target
 
     @property
     def period(self) -> str:
@@ -176,16 +213,48 @@ class Table:
         """A line for each cell, also for one that has several twins."""
         return list({id(line.cell): line for row in self.rows for line in row.lines}.values())
 
+    def on(self, kind: str) -> list[Line]:
+        """Return the lines of one clock, "real" or "simulated", the fastest first."""
+        return sorted((line for line in self.lines if line.cell.kind == kind), key=lambda line: line.rank)
+
 
 def tables(runs: Sequence[Run], metrics: Sequence[str] = ()) -> list[Table]:
-    """Rank runs, in a table for each problem, which also shows some `metrics`: keys of `summary.json`."""
+    """Rank runs, in a table for each problem, which also shows some `metrics`: keys of `summary.json`.
+
+    The runs of a table have their speedups against its `baselines`, whatever their files say.
+    """
     found: dict[tuple[str, str], list[Run]] = {}
     for run in runs:
         key = _ranked_by(run)
-        found.setdefault((run.problem if key else "communication", key), []).append(run)
-    rows = {(problem, key): _rows(twins(cells(each)), key) for (problem, key), each in found.items()}
-    all_rows = [row for (_, key), own in rows.items() if key for row in own]
-    return [Table(problem, key, own, metrics, all_rows) for (problem, key), own in rows.items()]
+        found.setdefault((run.problem if key else "communication", key), []).append(with_uncertainty(run))
+    ranked = [_table(problem, key, each) for (problem, key), each in found.items()]
+    all_rows = [row for table in ranked if table.key for row in table.rows]
+    return [replace(table, metrics=metrics, all_rows=all_rows) for table in ranked]
+
+
+def _table(problem: str, key: str, runs: Sequence[Run]) -> Table:
+    runs, baselines = shared(runs) if key in (TARGET, EPOCH) else (runs, [])
+    unit = _unit(runs) if key in (STEP, SCRIPT_STEP) else ""
+    return Table(problem, key, _rows(twins(cells(runs)), key, unit), baselines=baselines, unit=unit)
+
+
+def _unit(runs: Sequence[Run]) -> str:
+    """Return in what the work of all these runs' steps is known: "samples", "batches" or "".
+
+    One script with `--scaling weak` takes a batch for each rank, however many samples that is.
+    """
+    if all(step_samples(run.summary) for run in runs):
+        return "samples"
+    configs = [run.manifest["config"] for run in runs]
+    is_weak = all(config.get("script", {}).get("scaling") == "weak" for config in configs)
+    is_one_script = all(config.get("algorithm") == configs[0].get("algorithm") for config in configs)
+    return "batches" if is_weak and is_one_script and len({run.num_workers for run in runs}) > 1 else ""
+
+
+def _work(cell: Cell, unit: str) -> float:
+    if unit == "samples":
+        return fmean(step_samples(run.summary) or 0.0 for run in cell.runs)
+    return cell.num_workers if unit else 1.0
 
 
 def _ranked_by(run: Run) -> str:
@@ -198,15 +267,17 @@ def _ranked_by(run: Run) -> str:
     return TARGET if "target/value" in run.summary else EPOCH
 
 
-def _rows(pairs: Sequence[Twins], key: str) -> list[Row]:
-    rows = [_row(pair, pair.cells[0].algorithm, key) for pair in pairs] if key else [*_primitives(pairs)]
+def _rows(pairs: Sequence[Twins], key: str, unit: str) -> list[Row]:
+    rows = [_row(pair, pair.cells[0].algorithm, key, unit) for pair in pairs] if key else [*_primitives(pairs)]
     measured = [(row.twins, row.error) for row in rows if row.error is not None]
     rows = [row if row.real else replace(row, nearest=nearest(row.twins.cells[0], measured)) for row in rows]
     return _ranked(rows) if key else rows
 
 
-def _row(pair: Twins, name: str, key: str) -> Row:
-    real, simulated = (Line(cell, key) if cell else None for cell in (pair.real, pair.simulated))
+def _row(pair: Twins, name: str, key: str, unit: str = "") -> Row:
+    real, simulated = (
+        Line(cell, key, work=_work(cell, unit)) if cell else None for cell in (pair.real, pair.simulated)
+    )
     measure = partial(value, key=key)
     both = error(undisturbed(pair.real), pair.simulated, measure) if pair.real and pair.simulated else None
     return Row(name, pair, real, simulated, None if key == RUN else both)  # a real script's time includes its imports
@@ -243,11 +314,13 @@ def _ranks(lines: Sequence[Line | None]) -> dict[int, int]:
 
 
 def _order(line: Line) -> tuple:
-    """Return the sort key of a line: first by how many seeds reached the target, then by time, or else by loss."""
+    """Return the sort key of a line: first by how many seeds reached the target, then by time or its metric."""
     missed = 1 - len(line.cell.values(line.key)) / len(line.cell.runs)
     if line.time is not None:
-        return missed, line.time.value
-    return missed, math.inf if line.missed_loss is None else line.missed_loss
+        return missed, line.time.value / line.work
+    if line.missed_loss is None:
+        return missed, math.inf
+    return missed, -line.missed_loss if line.cell.runs[0].target.rises else line.missed_loss
 
 
 def _exactly(summary: Mapping, key: str) -> float | None:

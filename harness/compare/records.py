@@ -8,9 +8,11 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any
 
-from harness.compare.ranking import Line, Row, Table, tables
+from harness.compare.quantities import global_batch, quantity, tokens_per_s
+from harness.compare.ranking import TARGET, Line, Row, Table, tables
 from harness.compare.runs import Run
 from harness.compare.statistics import Interval
+from harness.compare.undecided import Undecided, undecided
 from harness.errors import UserError
 from harness.records.canonical import to_json
 
@@ -25,7 +27,11 @@ def records(runs: Sequence[Run], metrics: Sequence[str] = ()) -> list[Record]:
     Args:
         metrics: keys of `summary.json` whose means to add.
     """
-    return [_record(table, row) for table in tables(runs, metrics) for row in table.rows]
+    found = []
+    for table in tables(runs, metrics):
+        races = [race for kind in ("real", "simulated") for race in undecided(table.on(kind))]
+        found += [_record(table, row, races) for row in table.rows]
+    return found
 
 
 def require_known(metrics: Sequence[str], runs: Sequence[Run], option: str) -> None:
@@ -76,16 +82,20 @@ def read_records(path: Path) -> list[Record]:
     return found
 
 
-def _record(table: Table, row: Row) -> Record:
+def _record(table: Table, row: Row, races: Sequence[Undecided]) -> Record:
     found: Record = {
         "problem": table.problem,
-        "ranked_by": table.key or "primitives",
+        "ranked_by": f"{table.unit}_per_s" if table.unit else table.key or "primitives",
         "algorithm": row.name,
         "num_workers": row.lines[0].cell.num_workers,
     }
+    found |= {"target": str(table.target)} if table.key == TARGET else {}
+    if table.key and (batch := global_batch(row.lines[0].cell.runs[0])):
+        found["global_batch"] = batch
     found |= {"simulated_algorithm": row.alias} if row.alias else {}
     for line in row.lines:
-        found |= {f"{line.cell.kind}_{key}": value for key, value in _line(line)}
+        entries = (*_line(line), *_rates(line, table.unit), *_baseline(line, table), *_undecided(line, races))
+        found |= {f"{line.cell.kind}_{key}": value for key, value in entries}
         means = {key: line.cell.values(key) for key in table.metrics}
         found |= {f"{line.cell.kind}_{key}": fmean(values) for key, values in means.items() if values}
     named = {"time": row.error} if row.error and not row.errors else row.errors
@@ -109,6 +119,10 @@ def _line(line: Line) -> Iterator[tuple[str, Any]]:
         yield "runs_disturbed", sum(run.is_disturbed for run in line.cell.runs)
     if line.time:
         yield from _interval("time_s", line.time)
+    if line.key == TARGET and line.cell.values("target/uncertainty_frac"):
+        yield from {"time_uncertainty_frac": line.uncertainty, "time_is_rough": line.is_rough}.items()
+    if "time_to_target" in line.speedups:
+        yield "speedup_is_rough", line.has_rough_speedup
     if line.missed_s is not None:
         yield "missed_for_s", line.missed_s
     for name, speedup in line.speedups.items():
@@ -117,6 +131,30 @@ def _line(line: Line) -> Iterator[tuple[str, Any]]:
     for name in ("time_per_epoch", "bytes", "memory"):
         if found := line.quantity(name):
             yield from _interval(name if name != "time_per_epoch" else "time_per_epoch_s", found)
+
+
+def _rates(line: Line, unit: str) -> Iterator[tuple[str, float]]:
+    if unit and line.rate:
+        yield f"{unit}_per_s", line.rate
+    if tokens := quantity(line.cell, tokens_per_s):
+        yield "tokens_per_s", tokens.value
+
+
+def _baseline(line: Line, table: Table) -> Iterator[tuple[str, Any]]:
+    if run := next((run for run in line.cell.runs if run.baseline), None):
+        assert run.baseline is not None
+        yield "baseline", f"{run.baseline.algorithm} on {run.baseline.hardware}"
+        for each in (each for each in table.baselines if each.is_that_of(run)):
+            yield from {"baseline_settings_tried": each.tried, "baseline_is_tuned": each.is_tuned}.items()
+
+
+def _undecided(line: Line, races: Sequence[Undecided]) -> Iterator[tuple[str, Any]]:
+    if any(line.cell is each.cell for race in races for each in (race.line, race.leader)):
+        yield "undecided", True
+    for race in (race for race in races if race.line.cell is line.cell):
+        yield "deciding_settings", " ".join(race.settings)
+        if command := race.command:
+            yield "deciding_command", command
 
 
 def _interval(name: str, interval: Interval, less: float = 0.0) -> Iterator[tuple[str, float]]:

@@ -16,6 +16,7 @@ from typing import Any
 from harness.compare.labels import COLUMNS, differing, in_brackets, labelled, settings
 from harness.errors import UserError
 from harness.records.record import Record
+from harness.records.target import Target, in_order
 from harness.terminal.commands import typed
 from harness.terminal.summary import is_disturbed
 
@@ -40,17 +41,39 @@ class Run:
         summary: the content of `summary.json`; docs/metrics.md defines its keys.
         varied: by column, the settings in which runs of the same name differ, such as {"hardware": "latency_s=0.001"};
             `read_runs` finds them.
+        is_retargeted: whether manifest and summary have another target than the run's files.
+        baseline: the run that the speedups of `summary` are against, once `baselines.shared` has found it.
+        own_baseline: the run that it was compared with when it ended, likewise.
     """
 
     directory: Path
     manifest: Mapping[str, Any] = field(repr=False)
     summary: Mapping[str, Any] = field(repr=False)
     varied: Mapping[str, str] = field(default_factory=dict)
+    is_retargeted: bool = False
+    baseline: "Run | None" = field(default=None, repr=False, compare=False)
+    own_baseline: "Run | None" = field(default=None, repr=False, compare=False)
 
     @cached_property
     def rows(self) -> list[dict[str, Any]]:
         """The rows of `history.jsonl`, read at first use."""
         return Record(self.directory).rows()
+
+    @cached_property
+    def evaluations(self) -> list[Mapping[str, Any]]:
+        """The rows together with the probes that located the target, read at first use."""
+        return in_order(self.rows, Record(self.directory).probes())
+
+    def changed(self, **changes: Any) -> "Run":
+        """Return the run with other values of its fields, without forgetting the rows that were read."""
+        found = replace(self, **changes)
+        vars(found).update({name: vars(self)[name] for name in ("rows", "evaluations") if name in vars(self)})
+        return found
+
+    @cached_property
+    def target(self) -> Target:
+        """The target of the summary; its `level` is None if there is none."""
+        return Target.of(self.summary)
 
     @property
     def id(self) -> str:
@@ -145,10 +168,10 @@ def read_runs(paths: Iterable[str | Path]) -> tuple[list[Run], list[Skipped]]:
     """
     read: dict[Path, Run | Skipped] = {}
     for directory in [found for path in paths for found in _expanded(path)]:
-        folders = {folder.resolve(): _read(folder) for folder in _candidates(directory)}
+        folders = {folder.resolve(): read_run(folder) for folder in _candidates(directory)}
         read |= folders or {directory.resolve(): Skipped(directory, _nothing(directory))}
     runs = [each for each in read.values() if isinstance(each, Run)]
-    return _distinguished(runs), [each for each in read.values() if isinstance(each, Skipped)]
+    return distinguished(runs), [each for each in read.values() if isinstance(each, Skipped)]
 
 
 def with_readable_rows(runs: Sequence[Run]) -> tuple[list[Run], list[Skipped]]:
@@ -157,7 +180,7 @@ def with_readable_rows(runs: Sequence[Run]) -> tuple[list[Run], list[Skipped]]:
     broken: list[Skipped] = []
     for run in runs:
         try:
-            run.rows  # noqa: B018 - reads the file, and caches the rows
+            run.evaluations  # noqa: B018 - reads the files, and caches the rows
             whole.append(run)
         except UserError as error:
             broken.append(Skipped(run.directory, str(error)))
@@ -191,7 +214,8 @@ def _natural(name: str) -> list[tuple[int, str]]:
     return [(int(part), "") if part.isdigit() else (-1, part) for part in re.split(r"(\d+)", name)]
 
 
-def _read(directory: Path) -> Run | Skipped:
+def read_run(directory: Path) -> Run | Skipped:
+    """Read the run in a folder, or return why it cannot be compared."""
     record = Record(directory)
     if not (directory / "manifest.json").exists():
         return Skipped(directory, "has no manifest.json: its run never began")
@@ -200,7 +224,10 @@ def _read(directory: Path) -> Run | Skipped:
     except UserError as error:
         return Skipped(directory, str(error))
     reason = _refusal(run)
-    return Skipped(directory, reason) if reason else run
+    if reason:
+        return Skipped(directory, reason)
+    config = run.manifest["config"]  # a baseline has its budget, target and so on in the section `settings`
+    return replace(run, manifest={**run.manifest, "config": config.get("settings", {}) | config})
 
 
 def _refusal(run: Run) -> str:
@@ -216,8 +243,9 @@ def _refusal(run: Run) -> str:
     return ""
 
 
-def _distinguished(runs: Sequence[Run]) -> list[Run]:
+def distinguished(runs: Sequence[Run]) -> list[Run]:
     """Return the same runs, with the differing settings added to labels that would otherwise be equal."""
+    runs = [run.changed(varied={}) for run in runs]
     for column in COLUMNS:
         kin: dict[tuple, list[int]] = {}
         for place, run in enumerate(runs):
@@ -227,5 +255,5 @@ def _distinguished(runs: Sequence[Run]) -> list[Run]:
         labels: dict[int, str] = {}
         for places in kin.values():
             labels |= zip(places, differing([settings(runs[place].manifest, column) for place in places]), strict=True)
-        runs = [replace(run, varied={**run.varied, column: labels[place]}) for place, run in enumerate(runs)]
+        runs = [run.changed(varied={**run.varied, column: labels[place]}) for place, run in enumerate(runs)]
     return list(runs)

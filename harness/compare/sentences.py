@@ -4,7 +4,8 @@ from collections.abc import Iterator, Sequence
 
 from harness.compare.decisions import Choice, Winner
 from harness.compare.partners import described, workers
-from harness.compare.ranking import Row
+from harness.compare.ranking import Row, Table
+from harness.compare.undecided import Undecided
 from harness.records.accuracy import signed
 from harness.terminal.summary import written
 
@@ -36,6 +37,28 @@ def lead_phrase(won: Winner) -> str:
     basis = interval if lead.is_informative else f"from {counted(lead.size, 'run')} each"
     doubt = ", so it may be the slower one" if lead.is_known and lead.low < 1 else ""
     return f"{factor(lead.value)} as fast as {behind} ({basis}{doubt})"
+
+
+def deciding_sentence(race: Undecided) -> str:
+    """Return how to find out whether a cell that stopped early beats the leader. A command comes last, for copying."""
+    if command := race.command:
+        return f"run this, and compare its folder too: {command}"
+    return f"repeat {described(race.line.cell)} with {' '.join(race.settings)}"
+
+
+def rough_sentence(table: Table) -> str:
+    """Return which times to the target are known only roughly; "" if none are."""
+    rough = [line for line in table.lines if line.is_rough]
+    baselines = [line for line in table.lines if line.has_rough_speedup and not line.is_rough]
+    if not rough and not baselines:
+        return ""
+    runs = [each for line in (*rough, *baselines) for run in line.cell.runs for each in (run, run.baseline) if each]
+    width = max(run.summary.get("target/uncertainty_frac", 0.0) for run in runs)
+    whose = counted(len(rough), "row") if rough else "the baseline"
+    return (
+        f"the time to the target of {whose} is interpolated between evaluations that are up to {width:.0%} of it "
+        "apart, so smaller differences mean little: new runs with this target locate it by target.resolution"
+    )
 
 
 def choice_sentence(choice: Choice) -> str:

@@ -7,15 +7,17 @@ from rich.console import Console
 from rich.table import Table as Grid
 from rich.text import Text
 
-from harness.compare.answer import answer
+from harness.compare.answer import COMMANDS, KINDS, answer
 from harness.compare.decisions import choices
 from harness.compare.errors import Error
 from harness.compare.partners import alone, versions
-from harness.compare.quantities import QUANTITIES, period
+from harness.compare.quantities import QUANTITIES, global_batch, period, quantity, tokens_per_s
 from harness.compare.ranking import RANKED_BY, SCRIPT_STEP, SPEEDUPS, TARGET, Line, Row, Table, tables
 from harness.compare.runs import Run, Skipped
-from harness.compare.sentences import choice_sentence, coverage_sentence
+from harness.compare.sentences import choice_sentence, coverage_sentence, deciding_sentence
 from harness.compare.statistics import Interval
+from harness.compare.undecided import undecided
+from harness.records import target
 from harness.records.accuracy import signed
 from harness.terminal.commands import typed
 from harness.terminal.summary import written
@@ -33,6 +35,7 @@ SPARE = {  # columns to leave out on a narrow terminal, before names are wrapped
     "intervals": ("95%\ninterval",),
     "losses": (LOSS,),
 }
+BATCH = "global\nbatch"
 COLOURS = {"within": "green", "off": "red"}  # of verdicts in the terminal; on the page, colours are for algorithms
 
 
@@ -71,6 +74,8 @@ def parts(table: Table) -> Iterator[tuple[str, Grid]]:
 
 def conclusions(table: Table) -> Iterator[str]:
     """Yield the notes below a table: the simulator's choices, and the runs that could not be compared."""
+    for kind in KINDS:
+        yield from (f"to decide: {deciding_sentence(race)}" for race in undecided(table.on(kind))[COMMANDS:])
     yield from map(choice_sentence, choices(table))
     yield from coverage_sentence(table.rows)
     yield from dict.fromkeys(alone([row.twins for row in table.rows]))  # rows of primitives share their twins
@@ -119,8 +124,10 @@ def _say(console: Console, sentence: str) -> None:
 def title(table: Table) -> str:
     """Return the problem of a table and what it is ranked by."""
     if table.key == TARGET:
-        target = table.rows[0].lines[0].cell.values("target/value")[0]
-        return f"{table.problem}: time until train/loss <= {target:.4g}"
+        return f"{table.problem}: time until {table.target}"
+    if table.unit:
+        has_tokens = all(quantity(line.cell, tokens_per_s) for line in table.lines)
+        return f"{table.problem}: {'tokens' if has_tokens else table.unit} a second"
     return f"{table.problem}: {RANKED_BY[table.key]}"
 
 
@@ -147,22 +154,33 @@ def _colour(text: str) -> str:
 
 def _ranking(table: Table) -> Grid:
     unit = _unit(table)
-    # A real cell with several twins comes once; a simulated one has an error against each of its twins.
+    # A real cell with several twins comes once.
     lines = {(id(row.twins.real), id(line.cell), line.key): (row, line) for row in table.rows for line in row.lines}
-    return _grid([_line(row, line, table, unit) | _metrics(line, table.metrics) for row, line in lines.values()])
+    stopped = {id(race.line.cell) for kind in KINDS for race in undecided(table.on(kind))}
+    found = [
+        _line(row, line, table, unit, id(line.cell) in stopped) | _metrics(line, table.metrics)
+        for row, line in lines.values()
+    ]
+    if len({each[BATCH] for each in found} - {""}) < 2:
+        found = [each | {BATCH: ""} for each in found]
+    return _grid(found)
 
 
-def _line(row: Row, line: Line, table: Table, unit: str) -> dict[str, str]:
+def _line(row: Row, line: Line, table: Table, unit: str, is_undecided: bool) -> dict[str, str]:
     rank, is_first_clock = str(line.rank or ""), line.cell.kind == table.rows[0].lines[0].cell.kind
+    metric, batch = table.target.metric, None if line.is_primitive else global_batch(line.cell.runs[0])
     return {
         "#": rank if is_first_clock else "",
         "algorithm": row.name.replace(",", ", ") if line is row.lines[0] else row.alias,
         "workers": str(line.cell.num_workers),
+        BATCH: f"{batch:,}" if batch else "",
         "hardware": line.cell.hardware,
+        **_rates(line, table.unit),
         RANKED_BY[table.key].replace(" to ", " to\n"): _time(line, unit),
         " ": f"virtual {unit}" if line.cell.runs[0].clock == "virtual" else unit,
         "95%\ninterval": line.reached or _range(line.time, unit),
-        LOSS: "" if line.missed_loss is None else f"{line.missed_loss:.3g}",
+        "  ": "undecided" * is_undecided,
+        LOSS if metric == target.LOSS else f"{metric}\nat the end": _number(line.missed_loss),
         "error": _against(row) if line is row.simulated else "disturbed" * line.cell.is_disturbed,
         "sim.\nrank": "" if is_first_clock or len(table.rows) == 1 else rank,
         "speedup =\nthroughput x stat.": _speedup(line),
@@ -171,6 +189,18 @@ def _line(row: Row, line: Line, table: Table, unit: str) -> dict[str, str]:
         "memory": _bytes(line.quantity("memory")),
         "MFU\n%": _percent(line.cell.values("predicted/mfu")),
     }
+
+
+def _rates(line: Line, unit: str) -> dict[str, str]:
+    """Return the work a second, if the table is ranked by it."""
+    if not unit:
+        return {}
+    tokens = quantity(line.cell, tokens_per_s)
+    return {"tokens/s": written(tokens.value) if tokens else "", f"{unit}/s": written(line.rate) if line.rate else ""}
+
+
+def _number(value: float | None) -> str:
+    return "" if value is None else f"{value:.3g}"
 
 
 def _metrics(line: Line, keys: Sequence[str]) -> dict[str, str]:
@@ -196,7 +226,7 @@ def _percent(shares: Sequence[float]) -> str:
 def _speedup(line: Line) -> str:
     values = [f"{_factor(line.speedups[name].value)}" for name in SPEEDUPS if name in line.speedups]
     if len(values) == len(SPEEDUPS):
-        return "{} = {} x {}".format(*values)
+        return "~" * line.has_rough_speedup + "{} = {} x {}".format(*values)
     return f"throughput {values[0]}" if values else ""
 
 
@@ -264,7 +294,7 @@ def _unit(table: Table) -> str:
 
 def _time(line: Line, unit: str) -> str:
     if line.time is not None:
-        return written(line.time.value / UNITS[unit])
+        return "~" * line.is_rough + written(line.time.value / UNITS[unit])
     if any(run.status == "diverged" for run in line.cell.runs):
         return "diverged"
     return f"> {written((line.missed_s or 0.0) / UNITS[unit])}"

@@ -32,6 +32,31 @@ logger = logging.getLogger(__name__)
 START_WAIT_S = 3.0  # a usual start takes less, and then does not compete with training for the cores
 
 
+def begin_run(settings: "WandB", info: RunInfo, resumes: bool) -> Any:
+    """Begin a run on W&B with its name, settings and axes, or a further part of it."""
+    config = plain(info.config) | {"pair_id": info.pair_id}
+    run = wandb_runs.begin(
+        settings,
+        id=settings.run_id(info.id),
+        resume="allow" if resumes else None,
+        name=settings.name or info.name,
+        notes=settings.notes,
+        group=settings.group or info.group,
+        job_type=info.kind,
+        tags=list(dict.fromkeys([*info.tags, *settings.tags])),
+        config=config,
+    )
+    # The parameters of an agent's sweep replace ours, so that `algorithm: ddp` would hide the algorithm's settings.
+    groups = {key: value for key, value in config.items() if isinstance(value, Mapping)}
+    if hidden := {f"{key}_settings": value for key, value in groups.items() if isinstance(run.config.get(key), str)}:
+        run.config.update(hidden, allow_val_change=True)
+    for keys in OVER_EPOCHS:
+        run.define_metric(keys, step_metric="progress/update" if "script" in config else "progress/epoch")
+    run.define_metric(f"{BY_TIME}*", step_metric="time/run_s", summary="none")
+    run.summary.update({"pair_id": info.pair_id})
+    return run
+
+
 class RunTracker(Tracker):
     """A run on W&B. An error there costs one warning, never the run."""
 
@@ -100,7 +125,7 @@ class RunTracker(Tracker):
 
     def _start(self, info: RunInfo) -> None:
         try:
-            run = self._begin(info)
+            run = begin_run(self._settings, info, self._is_resumed)
         except Exception as error:  # wandb raises errors of many modules
             self._refused = info if self._settings.mode == "online" else None
             what = "is kept offline" if self._refused else "goes on without it"
@@ -117,31 +142,6 @@ class RunTracker(Tracker):
         with self._guarded("start"), contained("offline"):
             wandb_runs.end_service()
             self._start(info)
-
-    def _begin(self, info: RunInfo) -> Any:
-        settings, config = self._settings, plain(info.config) | {"pair_id": info.pair_id}
-        run = wandb_runs.begin(
-            settings,
-            id=settings.run_id(info.id),
-            resume="allow" if self._is_resumed else None,
-            name=settings.name or info.name,
-            notes=settings.notes,
-            group=settings.group or info.group,
-            job_type=info.kind,
-            tags=list(dict.fromkeys([*info.tags, *settings.tags])),
-            config=config,
-        )
-        # The parameters of an agent's sweep replace ours, so that `algorithm: ddp` would hide the algorithm's settings.
-        groups = {key: value for key, value in config.items() if isinstance(value, Mapping)}
-        if hidden := {
-            f"{key}_settings": value for key, value in groups.items() if isinstance(run.config.get(key), str)
-        }:
-            run.config.update(hidden, allow_val_change=True)
-        for keys in OVER_EPOCHS:
-            run.define_metric(keys, step_metric="progress/update" if "script" in config else "progress/epoch")
-        run.define_metric(f"{BY_TIME}*", step_metric="time/run_s", summary="none")
-        run.summary.update({"pair_id": info.pair_id})
-        return run
 
     def _send_missing(self) -> None:
         """Send the recorded rows that a killed run had not uploaded, unless `wandb sync` is to upload its rows."""

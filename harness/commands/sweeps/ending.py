@@ -1,8 +1,9 @@
-"""Prints the result of a sweep."""
+"""Ends a sweep: gives its jobs one baseline, and prints their comparison."""
 
 from pathlib import Path
 
 from harness.commands.sweeps import journal
+from harness.commands.sweeps.rebasing import rebase
 from harness.compare.runs import read_runs
 from harness.compare.table import show
 from harness.settings.folders import shown
@@ -10,7 +11,7 @@ from harness.terminal.console import Terminal
 
 
 def conclude(directory: Path) -> int:
-    """Print the comparison of a sweep's runs and the number of jobs; return how many did not finish."""
+    """Give a sweep's jobs one baseline, and print their comparison and number; return how many did not finish."""
     ended, console = journal.read(directory).values(), Terminal()
     failed = [each for each in ended if each.status != "finished"]
     try:
@@ -18,6 +19,8 @@ def conclude(directory: Path) -> int:
         reported = {(directory / each.folder).resolve() for each in failed}  # their own lines say why
         if runs:
             show(runs, [each for each in skipped if each.directory.resolve() not in reported], console)
+            for sentence in rebase(runs):
+                console.say(sentence)
     finally:
         console.say(f"{len(ended) - len(failed)} jobs finished, {len(failed)} failed: {shown(directory)}")
     return len(failed)

@@ -12,19 +12,19 @@ from rich.console import Console
 
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.journal import Ended, Status
-from harness.commands.sweeps.log import logged, terminal
+from harness.commands.sweeps.log import LOG, logged, terminal
+from harness.compare.quantities import step_samples
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.records.metrics import Summary
 from harness.records.record import Record
+from harness.records.target import Target, is_rough
 from harness.runner.objective import DEFAULT, objective, worst
 from harness.runner.run import run
 from harness.settings.invocation import Invocation
 from harness.settings.mistakes import MISTAKES, say, sentence
 from harness.settings.varied import label, parsed
 from harness.terminal.console import Terminal
-from harness.terminal.summary import seconds
-
-LOG = "log.txt"
+from harness.terminal.summary import seconds, written
 
 
 def run_job(config: DictConfig, key: str, raises: bool = False) -> float:
@@ -103,12 +103,17 @@ def _result(summary: Summary, key: str) -> str:
     'target after 12.3 virtual ms'
     >>> _result({"target/reached": False, "target/value": 0.4, "train/loss": 0.98}, "target/time_s")
     'train/loss 0.98, target 0.4 missed'
+    >>> _result({"target/value": 0.9, "target/metric": "eval/accuracy", "eval/accuracy": 0.8}, "target/time_s")
+    'eval/accuracy 0.8, target 0.9 missed'
     """
     if key != DEFAULT and key in summary:
         return f"{key} {summary[key]:.4g}"
     if summary.get("target/reached"):
-        return f"target after {seconds(summary['target/time_s'], summary)}"
-    if "train/loss" in summary:
+        return f"target after {'about ' * is_rough(summary)}{seconds(summary['target/time_s'], summary)}"
+    if (metric := Target.of(summary).metric) in summary:
         missed = f", target {summary['target/value']:.4g} missed" if "target/value" in summary else ""
-        return f"train/loss {summary['train/loss']:.4g}{missed}"
-    return f"{seconds(summary['predicted/step_s'], summary)} a step" if "predicted/step_s" in summary else ""
+        return f"{metric} {summary[metric]:.4g}{missed}"
+    if "predicted/step_s" not in summary:
+        return ""
+    step_s, samples = summary["predicted/step_s"], step_samples(summary)
+    return f"{seconds(step_s, summary)} a step" + (f", {written(samples / step_s)} samples/s" if samples else "")

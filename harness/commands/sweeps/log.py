@@ -11,6 +11,8 @@ from rich.console import Console
 from hardware.real.workers.output import LOG_VARIABLE
 from harness.errors import UserError, unwritable
 
+LOG = "log.txt"  # in the folder of a job
+
 
 @contextmanager
 def logged(path: Path) -> Iterator[None]:

@@ -23,7 +23,7 @@ def predicted_and_measured(table: Table) -> go.Figure | None:
     for group in series(known):
         real, simulated = ([times[id(look)][clock] / size for look in group] for clock in (0, 1))
         counts = [f"{look.cell.num_workers}" for look in group]
-        drawn.append(Line(real, simulated, group[0].pair, group[0].colour, "", "filled", labels=counts))
+        drawn.append(Line(real, simulated, group[0].pair, group[0].tint, "", "filled", labels=counts))
     what = "a step" if table.period == "step" else "an epoch"
     x, y = Axis(f"real time of {what} ({name})", log=True), Axis(f"simulated (virtual {name})", log=True)
     return _selection(table).noted(agreement(drawn, x, y, "Predicted and measured"))
@@ -44,7 +44,7 @@ def error_over_workers(table: Table) -> go.Figure | None:
         if not all(each.is_informative for each in ratios):
             low, high = [], []
         counts = [look.cell.num_workers for look in group]
-        drawn.append(Line(counts, mean, group[0].pair, group[0].colour, "solid", "filled", low=low, high=high))
+        drawn.append(Line(counts, mean, group[0].pair, group[0].tint, "solid", "filled", low=low, high=high))
     errors = [error for line in drawn for error in line.y]
     room = max(10, 0.3 * (max(errors) - min(errors)))
     y = Axis("error of the simulated time", limits=(min(errors) - room, max(errors) + room), suffix="%")

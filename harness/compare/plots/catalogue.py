@@ -7,8 +7,10 @@ from typing import NamedTuple
 
 import plotly.graph_objects as go
 
-from harness.compare.plots import accuracy, causes, curves, scaling, timelines, tradeoffs
-from harness.compare.ranking import Table
+from harness.compare.plots import accuracy, causes, curves, scaling, timelines, tradeoffs, varied
+from harness.compare.ranking import TARGET, Table
+from harness.compare.sentences import rough_sentence
+from harness.compare.undecided import undecided
 
 
 class Plot(NamedTuple):
@@ -18,22 +20,29 @@ class Plot(NamedTuple):
         draw: returns the figure of a table, or None if there is no data for it.
         reading: how to read it.
         key: the metric that it shows, if the user has asked for one.
+        setting: the setting over which it shows the result, if any.
     """
 
     draw: Callable[[Table], go.Figure | None]
     reading: str
     key: str = ""
+    setting: str = ""
 
     @property
     def name(self) -> str:
         """The name of its files, such as "loss_over_time"."""
+        if self.setting:
+            return "result_over_" + re.sub(r"\W+", "_", self.setting)
         return re.sub(r"\W+", "_", self.key) + "_over_epochs" if self.key else self.draw.__name__
 
 
 PLOTS = (
     Plot(curves.loss_over_time, "The curve that reaches the target first wins; each is timed by its own clock."),
-    Plot(curves.loss_over_epochs, "A lower curve learns more from the same samples, whatever time they take."),
-    Plot(curves.loss_over_updates, "A lower curve learns more from each update of the model."),
+    Plot(
+        curves.loss_over_epochs,
+        "A curve that improves sooner learns more from the same samples, whatever time they take.",
+    ),
+    Plot(curves.loss_over_updates, "A curve that improves sooner learns more from each update of the model."),
     Plot(scaling.throughput_speedup, "On the dotted diagonal twice the workers process samples twice as fast."),
     Plot(
         scaling.time_speedup,
@@ -56,11 +65,30 @@ PLOTS = (
 
 
 MEANS = "Means over seeds after the same number of samples; bands reach from the lowest to the highest seed."
+OVER_SETTING = (
+    "A line joins runs that differ in this setting alone; if its best point is at an end, try further values."
+)
+AT_TARGET = (curves.loss_over_time, scaling.time_speedup, tradeoffs.efficiency_plane, tradeoffs.time_and_bytes)
 
 
 def drawn(table: Table) -> Iterator[tuple[Plot, go.Figure]]:
     """Draw every plot for which a table has data; there is none for primitives of communication."""
+    if not table.key:
+        return
     chosen = [Plot(partial(curves.metric_over_epochs, key=key), MEANS, key) for key in table.metrics]
-    for plot in (*PLOTS, *chosen) if table.key else ():
+    swept = [Plot(partial(varied.result_over, name=name), OVER_SETTING, setting=name) for name in varied.numbers(table)]
+    doubts = _doubts(table)
+    for plot in (*PLOTS[:1], *swept, *PLOTS[1:], *chosen):
         if figure := plot.draw(table):
-            yield plot, figure
+            is_affected = plot.setting or plot.draw in AT_TARGET
+            yield (plot._replace(reading=plot.reading + doubts) if is_affected else plot), figure
+
+
+def _doubts(table: Table) -> str:
+    """Return what a caption adds about times to the target, since a figure may be printed without its table."""
+    found = ""
+    if table.key == TARGET and any(undecided(table.on(kind)) for kind in ("real", "simulated")):
+        found += " The winner is undecided: some runs stopped before the leader reached the target."
+    if rough := rough_sentence(table):
+        found += f" Rough: {rough.partition(':')[0]}."
+    return found

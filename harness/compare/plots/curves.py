@@ -1,4 +1,4 @@
-"""Learning curves: the loss over epochs, run time and updates, and other metrics, with a band over seeds."""
+"""Learning curves with a band over seeds: the target's metric over epochs, run time and updates, and other metrics."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -14,6 +14,7 @@ from harness.compare.plots.selection import Selection
 from harness.compare.plots.style import GREY, Axis, unit
 from harness.compare.ranking import Table
 from harness.compare.runs import Run
+from harness.records.target import LOSS
 
 POINTS = 250  # of a curve at most, which is enough for a column of a paper
 SHOWN = 6  # rows of the table that are visible at first; a click on a name shows another one
@@ -30,32 +31,32 @@ class Curve(NamedTuple):
 
 
 def loss_over_epochs(table: Table) -> go.Figure | None:
-    """Return the loss of each cell after the same number of samples, whatever time they take."""
-    return _figure(table, "progress/epoch", Axis("epochs"), "Loss over epochs")
+    """Return the target's metric of each cell after the same number of samples, whatever time they take."""
+    return _figure(table, "progress/epoch", Axis("epochs"), "epochs")
 
 
 def loss_over_updates(table: Table) -> go.Figure | None:
-    """Return the loss of each cell after the same number of updates."""
-    return _figure(table, "progress/update", Axis("updates of the model"), "Loss over updates")
+    """Return the target's metric of each cell after the same number of updates."""
+    return _figure(table, "progress/update", Axis("updates of the model"), "updates")
 
 
 def loss_over_time(table: Table) -> go.Figure | None:
-    """Return the loss of each cell after the same time on its own clock."""
+    """Return the target's metric of each cell after the same time on its own clock."""
     found = looks(table)
     ends = [run.rows[-1]["time/run_s"] for look in found for run in look.cell.runs if run.rows]
     name, size = unit(ends)
     axis = Axis(f"run time ({clock(found, name)})", log=bool(ends) and max(ends) > WIDE * min(ends))
-    return _figure(table, "time/run_s", axis, "Loss over run time", size)
+    return _figure(table, "time/run_s", axis, "run time", size)
 
 
 def metric_over_epochs(table: Table, key: str) -> go.Figure | None:
     """Return the curve of any column of `history.jsonl` for each cell; None if no cell has one."""
     if table.period == "step":
-        return _figure(table, "progress/update", Axis("steps"), f"{key} over steps", key=key)
-    return _figure(table, "progress/epoch", Axis("epochs"), f"{key} over epochs", key=key)
+        return _figure(table, "progress/update", Axis("steps"), "steps", key=key)
+    return _figure(table, "progress/epoch", Axis("epochs"), "epochs", key=key)
 
 
-def curve(cell: Cell, over: str, key: str = "train/loss") -> Curve | None:
+def curve(cell: Cell, over: str, key: str = LOSS) -> Curve | None:
     """Average the runs of a cell, as far as all of them got; None if one of them has fewer than two values.
 
     Runs are compared after the same number of epochs, so that a slow seed moves the mean to the right without bending
@@ -69,6 +70,9 @@ def curve(cell: Cell, over: str, key: str = "train/loss") -> Curve | None:
     if min(map(len, runs)) < 2:
         return None
     epochs = min(runs, key=lambda run: run[-1, 0])[:, 0]
+    epochs = epochs[epochs >= max(run[0, 0] for run in runs)]  # a script may log its first value late
+    if len(epochs) < 2:
+        return None
     epochs = epochs[np.linspace(0, len(epochs) - 1, min(POINTS, len(epochs))).round().astype(int)]
     x, y = (np.stack([np.interp(epochs, run[:, 0], run[:, column]) for run in runs]) for column in (1, 2))
     return _with_band(np.maximum.accumulate(x, axis=1), y)  # rows of asynchronous runs may be out of order
@@ -83,12 +87,14 @@ def _with_band(x: np.ndarray, y: np.ndarray) -> Curve:
 
 
 def _columns(run: Run, names: Sequence[str]) -> list[tuple[float | None, ...]]:
-    return [tuple(row.get(name) for name in names) for row in run.rows]
+    return [tuple(row.get(name) for name in names) for row in run.evaluations]
 
 
-def _figure(table: Table, over: str, x: Axis, title: str, size: float = 1, key: str = "train/loss") -> go.Figure | None:
-    """Draw the losses of all cells, or another metric, over a column in units of `size`."""
-    chosen = Selection(table)
+def _figure(table: Table, over: str, x: Axis, words: str, size: float = 1, key: str = "") -> go.Figure | None:
+    """Draw a metric of all cells, by default the target's, over a column in units of `size` that `words` name."""
+    chosen, target = Selection(table), table.target
+    title = f"{key or ('Loss' if target.metric == LOSS else target.metric)} over {words}"
+    key = key or target.metric
     curves = {id(look): curve(look.cell, over, key) for look in chosen.kept}
     found = chosen.keep(lambda look: curves[id(look)], f"a run has fewer than two finite values of {key}").kept
     first = {id(look) for look in chosen.limit(SHOWN, "lines").kept}
@@ -103,10 +109,10 @@ def _figure(table: Table, over: str, x: Axis, title: str, size: float = 1, key: 
             drawn.append(line)
     if not drawn:
         return None
-    if key != "train/loss":
-        return chosen.noted(lines(drawn, x, Axis(key), title))
-    if target := table.rows[0].lines[0].cell.values("target/value"):
+    if key == target.metric and target.level is not None:
         visible = [value for line in drawn if line.shown for value in line.x if value > 0 or not x.log]
         ends = [min(visible, default=0), max(visible, default=0)]
-        drawn.insert(len(first), Line(ends, target[:1] * 2, "target", GREY, "dot", width=1))
-    return chosen.noted(lines(drawn, x, Axis("training loss", log=min(min(line.y) for line in drawn) > 0), title))
+        drawn.insert(len(first), Line(ends, [target.level] * 2, "target", GREY, "dot", width=1))
+    falls = key == LOSS or (key == target.metric and not target.rises)
+    y = Axis("training loss" if key == LOSS else key, log=falls and min(min(line.y) for line in drawn) > 0)
+    return chosen.noted(lines(drawn, x, y, title))

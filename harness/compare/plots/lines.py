@@ -1,7 +1,7 @@
 """Lines, dots and bands over plain numbers, for curves, scaling plots, distributions and scatter plots."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Literal
 
 import numpy as np
@@ -67,7 +67,12 @@ class Line:
 def lines(
     drawn: Sequence[Line], x: Axis, y: Axis, title: str = "", names: Literal["legend", "ends"] = "legend"
 ) -> go.Figure:
-    """Return a figure of lines, named in a legend or at their right ends."""
+    """Return a figure of lines, named in a legend or at their right ends.
+
+    A logarithmic x axis has no place for points at 0, so their lines begin at the next point.
+    """
+    if x.log:
+        drawn = [line for line in map(_above_zero, drawn) if len(line.x)]
     groups = [line.group or f"{number}" for number, line in enumerate(drawn)]
     traces = [
         trace
@@ -100,6 +105,21 @@ def agreement(points: Sequence[Line], x: Axis, y: Axis, title: str = "", within:
     low, high = ([factor * end for end in ends] for factor in (1 - within, 1 + within))
     equal = Line(ends, ends, f"equal, ±{within:.0%}", GREY, "dot", low=low, high=high, width=1)
     return lines([equal, *points], x, y, title)
+
+
+def _above_zero(line: Line) -> Line:
+    """Return a line without its points at x <= 0. Plotly would join them to the next one by a level line."""
+    low_x, high_x = line.band_x or (line.x, line.x)
+    if all(value > 0 for each in (line.x, low_x, high_x) for value in each):
+        return line
+
+    def kept(values: Any, x: Numbers = line.x) -> list:
+        return [value for value, place in zip(values, x, strict=False) if place > 0]
+
+    points = {name: kept(getattr(line, name)) for name in ("x", "y", "labels", "hover")}
+    band = {"low": kept(line.low, low_x), "high": kept(line.high, high_x)}
+    found = replace(line, **points, **band, band_x=(kept(low_x, low_x), kept(high_x, high_x)))  # type: ignore[arg-type]
+    return replace(found, marks=line.marks or "filled") if len(found.x) == 1 else found
 
 
 def _traces(line: Line, group: str, in_legend: bool) -> list[dict[str, Any]]:

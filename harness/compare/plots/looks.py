@@ -1,12 +1,12 @@
 """The name and the colour of each cell of a table, which are the same in all figures.
 
-An algorithm on a machine has a colour, which its simulated twin shares. Real runs are solid lines and filled marks,
-simulated ones dashed lines and hollow marks. The fastest number of workers has the full colour, slower ones are paler.
-No colour is used twice in a comparison, and whatever is not an algorithm is grey.
+An algorithm has one colour, whatever its settings and machine. Its fastest row has the full colour, slower ones are
+paler, and twins look alike. Real runs are solid lines and filled marks, simulated ones dashed lines and hollow marks.
+No colour is used for two algorithms in a comparison, and whatever is not an algorithm is grey.
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from colorsys import hls_to_rgb
 from dataclasses import dataclass
 from typing import Literal
@@ -19,7 +19,7 @@ from harness.compare.plots.style import BLUE, GREEN, ORANGE, PURPLE, RED, Axis, 
 # Without sky blue, which looks like a pale blue.
 PALETTE = BLUE, ORANGE, GREEN, RED, PURPLE, "#442299", "#99992B", "#881144", "#00BBCC", "#664411"
 COMPUTING, COMMUNICATING, WAITING, OTHER = "#333333", "#8C8C8C", "#C4C4C4", "#E8E8E8"
-PALEST = 0.6  # fraction of white
+PALEST = 0.6  # fraction of white in the fourth row of an algorithm; later rows have at most a quarter more
 
 
 @dataclass(frozen=True)
@@ -32,8 +32,9 @@ class Look:
         pair: the name that it shares with its twin and with other numbers of workers, such as "hogwild".
         series: the name that it shares with other numbers of workers, such as "hogwild, simulated".
         name: the name of this cell alone, such as "hogwild, 2 workers, simulated".
-        colour: the colour of the pair.
+        colour: the colour of the algorithm.
         shade: the colour of this cell, in figures that distinguish numbers of workers.
+        tint: the colour of the pair, in figures that join numbers of workers; by default `colour`.
     """
 
     row: ranking.Row
@@ -43,6 +44,10 @@ class Look:
     name: str
     colour: str
     shade: str
+    tint: str = ""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "tint", self.tint or self.colour)
 
     @property
     def cell(self) -> Cell:
@@ -74,15 +79,29 @@ def twins(table: ranking.Table) -> list[Look]:
 
 
 def _looks(table: ranking.Table) -> list[Look]:
-    colours, cells = _colours(table.all_rows or table.rows), [line.cell for line in table.lines]
-    sizes = Counter(colours[id(row)] for row in table.rows)
-    faster: Counter[str] = Counter()  # how many faster numbers of workers each colour has been given to
+    of_row, cells = colours(table), [line.cell for line in table.lines]
+    own = [of_row[id(row)] for row in table.rows]
+    tints, shades = paler(own, _pairs(table.rows)), paler(own, range(len(own)))
+    return [
+        Look(row, line, *_names(line.cell, cells), colour, shade, tint)
+        for row, colour, shade, tint in zip(table.rows, own, shades, tints, strict=True)
+        for line in row.lines
+    ]
+
+
+def paler(colours: Sequence[str], keys: Iterable[Hashable]) -> list[str]:
+    """Return each colour paler by the number of other keys that have had it before.
+
+    >>> paler(["#000000", "#000000", "#0072B2", "#000000"], "abca")
+    ['#000000', '#4c4c4c', '#0072B2', '#000000']
+    """
+    known: dict[str, dict[Hashable, int]] = {colour: {} for colour in colours}
+    places = [known[colour].setdefault(key, len(known[colour])) for colour, key in zip(colours, keys, strict=True)]
     found = []
-    for row in table.rows:
-        colour = colours[id(row)]
-        shade = pale(colour, PALEST * faster[colour] / max(2, sizes[colour] - 1))
-        faster[colour] += 1
-        found += [Look(row, line, *_names(line.cell, cells), colour, shade) for line in row.lines]
+    for colour, place in zip(colours, places, strict=True):
+        steps = 2 if len(known[colour]) <= 3 else 3
+        white = PALEST * (place / steps if place <= 3 else 1.25 - 0.75 / place)
+        found.append(pale(colour, white) if place else colour)
     return found
 
 
@@ -98,16 +117,18 @@ def _names(cell: Cell, cells: Sequence[Cell]) -> tuple[str, str, str]:
     return name, f"{name}{kind}", f"{name}{workers}{kind}" + " (disturbed)" * cell.is_disturbed
 
 
-def _colours(rows: Sequence[ranking.Row]) -> dict[int, str]:
-    """Return the colour of each row, by its id. A real machine counts as its simulated twin, also where it has none."""
+def colours(table: ranking.Table) -> dict[int, str]:
+    """Return the colour of each row of a table and of the other tables of its comparison, by the row's id."""
+    numbers: dict[str, int] = {}
+    options = {id(row): row.lines[-1].cell.option for row in table.all_rows or table.rows}
+    return {row: _colour(numbers.setdefault(option, len(numbers))) for row, option in options.items()}
+
+
+def _pairs(rows: Sequence[ranking.Row]) -> list[tuple[str, str]]:
+    """Return algorithm and machine of each row. A real machine counts as its simulated twin, also where it has none."""
     twin = {row.real.cell.hardware: row.simulated.cell.hardware for row in rows[::-1] if row.real and row.simulated}
-    numbers: dict[tuple[str, str], int] = {}
-    found = {}
-    for row in rows:
-        hardware = row.lines[-1].cell.hardware
-        pair = row.alias or row.name, twin.get(hardware, hardware)
-        found[id(row)] = _colour(numbers.setdefault(pair, len(numbers)))
-    return found
+    machines = (row.lines[-1].cell.hardware for row in rows)
+    return [(row.alias or row.name, twin.get(each, each)) for row, each in zip(rows, machines, strict=True)]
 
 
 def _colour(number: int) -> str:
@@ -133,12 +154,16 @@ def with_speedup(found: Sequence[Look], name: str) -> list[Look]:
 
 
 def foremost(found: Sequence[Look], most: int) -> list[Look]:
-    """Return a few cells: the winners, the fastest of every series, the second of every series, and so on."""
-    seen: Counter[str] = Counter()
+    """Return a few cells: the winners, the fastest of every series, the second of every series, and so on.
+
+    Algorithms take turns, so that one with many settings does not hide the others.
+    """
+    seen: Counter[Hashable] = Counter()
     places = []
     for look in found:
-        places.append(-1 if look.line.rank == 1 else seen[look.series])
-        seen[look.series] += 1
+        algorithm = look.colour, look.cell.kind
+        places.append((-1, 0) if look.line.rank == 1 else (seen[look.series], seen[algorithm]))
+        seen.update((look.series, algorithm))
     order = sorted(range(len(found)), key=places.__getitem__)
     return [found[place] for place in order[:most]]
 

@@ -48,7 +48,7 @@ def _speedups(table: Table, name: str, title: str) -> go.Figure | None:
     found = _groups(chosen)
     if not found:
         return None
-    fitted = {group[0].colour: group for group in reversed(found)}  # for twins, the real one
+    fitted = {group[0].tint: group for group in reversed(found)}  # for twins, the real one
     fits = [fit for group in fitted.values() for fit in _fits(group, name)]
     x = workers_axis([look for group in found for look in group], beyond=bool(fits))
     ends = [min(x.ticks), max(x.ticks)]
@@ -78,7 +78,7 @@ def _line(group: Sequence[Look], name: str, per_worker: bool = False) -> Line:
         values.append((min(mean, *runs), mean, max(mean, *runs)))
     low, mean, high = np.transpose(values) / (np.divide(workers, _baseline_workers(group[0])) if per_worker else 1)
     look = group[0]
-    return Line(workers, mean, look.series, look.colour, look.stroke, look.marks, low=low, high=high)
+    return Line(workers, mean, look.series, look.tint, look.stroke, look.marks, low=low, high=high)
 
 
 def _fits(group: Sequence[Look], name: str) -> list[Line]:
@@ -92,6 +92,6 @@ def _fits(group: Sequence[Look], name: str) -> list[Line]:
             says = f"{group[0].series}: {found.contention:.2g} one at a time, {found.crosstalk:.2g} crosstalk"
             curve = [found.speedup(each) for each in fine]
             drawn.append(
-                Line(fine, curve, title, group[0].colour, stroke, width=1, hover=[says] * len(fine), group=title)
+                Line(fine, curve, title, group[0].tint, stroke, width=1, hover=[says] * len(fine), group=title)
             )
     return drawn

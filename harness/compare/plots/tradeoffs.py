@@ -63,9 +63,9 @@ def _paths(known: Sequence[Look], places: Sequence[tuple[float, ...]]) -> list[L
     for group in series(known):
         look = group[0]
         x, y = ([at[id(each)][axis] for each in group] for axis in (0, 1))
-        counts = [] if look.colour in labelled else [f"{each.cell.num_workers}" for each in group]
-        labelled.add(look.colour)
-        found.append(Line(x, y, look.series, look.colour, look.stroke, look.marks, width=1, labels=counts))
+        counts = [] if look.tint in labelled else [f"{each.cell.num_workers}" for each in group]
+        labelled.add(look.tint)
+        found.append(Line(x, y, look.series, look.tint, look.stroke, look.marks, width=1, labels=counts))
     return found
 
 

@@ -11,7 +11,9 @@ from harness.compare.runs import Run
 from harness.records.tracking import WandB
 from harness.records.wandb_runs import upload_comparison
 
-COLUMNS = re.compile(r"\w*(_time_s|_speedup|statistical_efficiency|_error|_spread|_verdict)(_low|_high)?")
+COLUMNS = re.compile(
+    r"\w*(_time_s|_speedup|statistical_efficiency|_error|_spread|_verdict|_undecided|_is_rough|_per_s)(_low|_high)?"
+)
 
 
 def upload(runs: Sequence[Run]) -> str:

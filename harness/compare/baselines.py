@@ -1,0 +1,140 @@
+"""Gives all runs of a problem and clock one baseline: the best sequential setting among them and their baselines.
+
+A run's own baseline has the run's learning rate, so a rate that harms the baseline would look like a speedup. The best
+setting reaches the target with the most seeds, and then in the shortest time by the geometric mean. Each run is
+compared with that setting's run of its own seed.
+"""
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from harness.compare.cells import Cell, cells
+from harness.compare.quantities import quantity, value
+from harness.compare.references import ID, OWN_ID, own_id, references
+from harness.compare.runs import Run
+from harness.records.metrics import compare
+
+TUNED = "speedup/baseline_tuned"
+FOUND = ("auto", "fresh", "tuned", "none")  # values of `baseline`; any other one is the id of a run
+
+_TIME = "target/time_s"
+_OF_ANY_BASELINE = ("speedup/self", "speedup/self_over", "speedup/tune_command", OWN_ID)
+
+
+@dataclass(frozen=True)
+class Baseline:
+    """The best sequential setting on one clock.
+
+    Args:
+        cell: its runs.
+        tried: the number of sequential settings that it was chosen from.
+        is_tuned: whether `baseline=tuned` has found it.
+    """
+
+    cell: Cell
+    tried: int
+    is_tuned: bool
+
+    def of_seed(self, seed: int) -> Run:
+        """Return its run with a seed: the median one of several, and of all its runs if none has this seed."""
+        runs = [run for run in self.cell.runs if run.seed == seed] or self.cell.runs
+        runs = [run for run in runs if _TIME in run.summary] or runs
+        return sorted(runs, key=lambda run: _order(Cell([run])))[len(runs) // 2]
+
+    def is_that_of(self, run: Run) -> bool:
+        """Return whether the speedups of a run are against this setting."""
+        return any(each.id == run.summary.get(ID) for each in self.cell.runs)
+
+
+def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
+    """Return the runs of one problem with their speedups against the best baseline of their clock, and the baselines.
+
+    A run keeps a baseline that the user has named, and so does an algorithm that is compared with itself.
+    """
+    known = references(runs)
+    runs = [run.changed(own_baseline=known.get(own_id(run) or "")) for run in runs]
+    best = {kind: _best([run for run in runs if run.kind == kind], known) for kind in ("real", "simulated")}
+    compared = [_compared(run, best[run.kind]) for run in runs]
+    return compared, [each for each in best.values() if each and any(map(each.is_that_of, compared))]
+
+
+def against(run: Run, baseline: Run | None) -> Run:
+    """Return a run with its speedups against a baseline; unchanged if there is none, or they cannot be compared."""
+    if baseline is None or not _is_comparable(run, baseline):
+        return run
+    summary = dict(run.summary)
+    if summary.get(ID, baseline.id) != baseline.id:
+        summary = {key: each for key, each in summary.items() if not depends_on_baseline(key)} | {OWN_ID: own_id(run)}
+    return run.changed(summary=summary | compare(summary, dict(baseline.summary)), baseline=baseline)
+
+
+def depends_on_baseline(key: str) -> bool:
+    """Return whether a key of `summary.json` is out of date when a run gets another baseline."""
+    return key == "stat/efficiency_ratio" or (key.startswith("speedup/") and key not in _OF_ANY_BASELINE)
+
+
+def _compared(run: Run, best: Baseline | None) -> Run:
+    if best is None or _is_named(run) or _is_its_own_measure(run):
+        return against(run, run.own_baseline)
+    found = against(run, best.of_seed(run.seed))
+    if found.baseline is None:
+        return found
+    kept = {key: each for key, each in found.summary.items() if not (best.is_tuned and key == "speedup/tune_command")}
+    return found.changed(summary=kept | {TUNED: best.is_tuned})
+
+
+def _best(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline | None:
+    """Return the best sequential setting among some runs and their baselines; None if there is none."""
+    runs = [run for run in runs if not _is_its_own_measure(run)]
+    ids = dict.fromkeys([*(run.id for run in runs), *map(own_id, runs), *(run.summary.get(ID) for run in runs)])
+    named: dict[tuple[str, str], list[Run]] = {}
+    for run in (known[each] for each in ids if each in known and _is_sequential(known[each])):
+        named.setdefault((run.algorithm, run.manifest["tags"][1]), []).append(run)
+    if not named:
+        return None
+    best = min((cell for each in named.values() for cell in cells(each)), key=_order)
+    tuned = {run.summary.get(ID) for run in runs if run.summary.get(TUNED)}
+    tuned |= {own_id(run) for run in runs if run.manifest["config"].get("baseline") == "tuned"}
+    return Baseline(best, len(named), any(run.id in tuned for run in best.runs))
+
+
+def _order(cell: Cell) -> tuple[int, float, float]:
+    """Return the sort key of a setting. Among those that never reach the target, the throughput decides."""
+    seeds = {run.seed for run in cell.runs if _TIME in run.summary}
+    time, rate = (quantity(cell, partial(value, key=key)) for key in (_TIME, "perf/samples_per_s"))
+    return -len(seeds), time.value if time else math.inf, -rate.value if rate else 0.0
+
+
+def _is_sequential(run: Run) -> bool:
+    """Return whether a run had one worker with one thread, and no server to send anything to."""
+    threads = run.manifest["config"].get("hardware", {}).get("intra_op_threads", 1)
+    return run.num_workers == 1 and threads == 1 and not run.summary.get("comm/bytes_total")
+
+
+def _is_named(run: Run) -> bool:
+    return run.manifest["config"].get("baseline", "auto") not in FOUND
+
+
+def _is_its_own_measure(run: Run) -> bool:
+    """Return whether a run is compared with itself on one worker, as a search is, which trains many models."""
+    if "search/trials" in run.summary or "ensemble/members" in run.summary:
+        return True
+    option, own = run.manifest["tags"][0], run.own_baseline
+    return own is not None and own.id != run.id and not _is_named(run) and own.manifest["tags"][0] == option != "sgd"
+
+
+def _is_comparable(run: Run, baseline: Run) -> bool:
+    """Return whether a run finished with the baseline's target and training set, whose file may have changed."""
+    if run.status != "finished" or "perf/samples_per_s" not in run.summary or run.target != baseline.target:
+        return False
+    own, other = _epoch_samples(run.summary), _epoch_samples(baseline.summary)
+    return own is None or other is None or math.isclose(own, other, rel_tol=1e-10)
+
+
+def _epoch_samples(summary: Mapping[str, Any]) -> float | None:
+    if "target/samples_per_s" not in summary:
+        return None
+    return summary["target/samples_per_s"] * summary[_TIME] / summary["stat/epochs_to_target"]

@@ -1,0 +1,48 @@
+"""The command that repeats recorded runs with other settings, from the command line that Hydra has kept."""
+
+import shlex
+from collections.abc import Sequence
+from pathlib import Path
+
+from harness.compare.cells import Cell
+from harness.compare.runs import Run
+from harness.terminal.commands import typed
+
+DROPPED = ("seed", "sweep", "replay", "resume", "tracking.id")  # they belong to the earlier run or its sweep
+
+
+def command(cell: Cell, settings: Sequence[str]) -> str:
+    """Return the command that repeats all seeds of a cell, quoted for a shell; "" if its command is unknown."""
+    recorded = next(filter(None, map(_recorded, cell.runs)), None)
+    if recorded is None:
+        return ""
+    arguments, folder = recorded
+    replaced = {*DROPPED, *map(_key, settings)}
+    seeds = [str(seed) for seed in sorted({run.seed for run in cell.runs})]
+    kept = [each for each in arguments if _key(each) not in replaced]
+    words = shlex.join([*["-m"] * (len(seeds) > 1), *kept, f"seed={','.join(seeds)}", *settings])
+    if cell.runs[0].manifest["tags"][1] == "torchrun":
+        return f"the same launcher with {words}"
+    if folder.is_dir() and not folder.samefile("."):  # relative paths and the user's modules are found from there
+        return f"(cd {shlex.quote(str(folder))} && twinclock run {words})"
+    return f"{typed('run')} {words}"
+
+
+def _key(argument: str) -> str:
+    return argument.partition("=")[0].lstrip("+~")
+
+
+def _recorded(run: Run) -> tuple[list[str], Path] | None:
+    """Return the arguments of a run and the folder in which it was started; None if they were not kept."""
+    import yaml  # noqa: PLC0415 - few comparisons need it
+
+    try:
+        hydra = yaml.safe_load((run.directory / ".hydra" / "hydra.yaml").read_text(encoding="utf-8"))["hydra"]
+        sources, overrides = hydra["runtime"]["config_sources"], hydra["overrides"]
+        found = [f"--config-dir={each['path']}" for each in sources if each["provider"] == "command-line"]
+        found += [each for each in overrides["hydra"] if _key(each) == "hydra.searchpath"]
+        arguments, folder = [*found, *overrides["task"]], Path(hydra["runtime"]["cwd"])
+    except (OSError, LookupError, TypeError, ValueError, yaml.YAMLError):
+        arguments, folder = [], Path()
+    arguments = run.manifest.get("arguments", arguments)  # those of a resumed run are newer than Hydra's
+    return (arguments, folder) if arguments else None

@@ -1,0 +1,103 @@
+"""Measures recorded runs against another target than their own, from their histories and probes."""
+
+import math
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from difflib import get_close_matches
+from typing import Literal
+
+from harness.compare.runs import Run, Skipped, distinguished, with_readable_rows
+from harness.errors import UserError
+from harness.records.metrics import retarget
+from harness.records.target import Target
+
+Wanted = Target | str | float  # a target, a text such as "eval/accuracy>=0.9", or a value of each run's own metric
+
+_TYPED = re.compile(r"(?:([^<>=]+?)\s*(<=|>=|<|>|=)\s*)?([^<>=]+)")
+_MODES: dict[str, Literal["auto", "min", "max"]] = {"<": "min", ">": "max", "=": "auto"}
+_AT_TARGET = ("speedup/time_to_target", "stat/efficiency_ratio", "speedup/parallel_efficiency", "speedup/baseline_s")
+_AT_TARGET += ("speedup/throughput", "speedup/throughput_over", "speedup/self", "speedup/self_over")
+_AT_TARGET += ("speedup/cause", "speedup/command", "speedup/advice")
+
+
+def with_target(runs: Sequence[Run], wanted: Wanted, option: str) -> tuple[list[Run], list[Skipped]]:
+    """Return the runs with their results at another target, and those that cannot be measured against it.
+
+    Args:
+        option: how the user has named the target, such as "--target ".
+
+    Raises:
+        UserError: if the target cannot be read, or no run has its metric.
+    """
+    runs, skipped = with_readable_rows(runs)
+    found = []
+    for run in runs:
+        target = _target(wanted, run.target, option)
+        if target.metric in _metrics(run):
+            found.append(retargeted(run, target))
+        else:
+            reason = "is a script, which has no target" if run.is_script else f"has no curve of {target.metric}"
+            skipped.append(Skipped(run.directory, reason))
+    if runs and not found:
+        known = sorted({key for run in runs for key in _metrics(run)})
+        close = get_close_matches(target.metric, known, n=1) or known
+        hint = f"use {' or '.join(close)}" if close else "scripts and predictions have no target, so leave it out"
+        raise UserError(f"{option}{wanted}: no run has a curve of {target.metric} to reach it on: {hint}")
+    return distinguished(found), skipped
+
+
+def retargeted(run: Run, target: Target) -> Run:
+    """Return a run with its results at a target. If that is not its own, it has no speedups any more.
+
+    Raises:
+        UserError: if its rows are needed and cannot be read.
+    """
+    if _identity(target) == _identity(run.target):
+        return with_uncertainty(run)
+    summary = retarget(dict(run.summary), [dict(row) for row in run.evaluations], target)
+    settings = {"metric": target.metric, "value": target.level, "mode": "max" if target.rises else "min"}
+    config = run.manifest["config"]
+    return run.changed(
+        manifest={**run.manifest, "config": config | {"target": config.get("target", {}) | settings}},
+        summary={key: value for key, value in summary.items() if key not in _AT_TARGET},
+        is_retargeted=True,
+    )
+
+
+def with_uncertainty(run: Run) -> Run:
+    """Return a run with `target/uncertainty_frac`, which earlier versions did not record."""
+    key = "target/uncertainty_frac"
+    if key not in run.summary and run.summary.get("target/time_s"):
+        with suppress(UserError):  # the table does without the rows
+            if key in (found := run.target.summary(run.rows)):
+                return run.changed(summary={**run.summary, key: found[key]})
+    return run
+
+
+def _target(wanted: Wanted, own: Target, option: str) -> Target:
+    """Return the target that a user means for a run.
+
+    >>> [str(_target(each, Target(0.4), "")) for each in ("eval/accuracy>=0.9", "eval/loss=1", 0.5)]
+    ['eval/accuracy >= 0.9', 'eval/loss <= 1', 'train/loss <= 0.5']
+    """
+    if isinstance(wanted, Target) and wanted.level is not None:
+        return wanted
+    match, level = _TYPED.fullmatch(str(wanted).strip()), math.nan
+    with suppress(ValueError):
+        level = float(match[3]) if match else level
+    if match is None or not math.isfinite(level):
+        fix = "such as 0.5 or 'eval/accuracy>=0.9', in quotes for the shell"
+        raise UserError(f"{option}{wanted} must be a number, or a metric with its bound, {fix}")
+    return Target(None, match[1], level, _MODES[match[2][0]]) if match[1] else replace(own, value=level)
+
+
+def _identity(target: Target) -> tuple:
+    return () if target.level is None else (target.metric, target.level, target.rises)
+
+
+def _metrics(run: Run) -> set[str]:
+    """Return the keys of a run's history that a target may be on."""
+    keys = set() if run.is_script else {key for row in run.rows for key in row}
+    return {key for key in keys if not key.startswith(("progress/", "time/", "perf/"))}
