@@ -14,9 +14,9 @@ from harness.records.metrics import Row
 from harness.records.target import Target
 from harness.runner.evaluation import Point, joined, stamp_of
 
-# After n samples, a convex curve with the fraction f of its way left needs at least f * n more. A quarter of that is
-# skipped, which leaves room for noise and for curves that begin flat.
-SKIPPED = 0.25
+# After n samples, a convex curve with the fraction f of its way left needs at least f * n more. An eighth of that is
+# skipped, which leaves room for noise and for curves that begin flat. The best probe so far decides, not a spike.
+SKIPPED = 0.125
 
 Metrics = Mapping[str, float]
 
@@ -77,7 +77,7 @@ class Probes:
             if self._grid[number] >= self.wanted_from:
                 values = self._evaluated[number] = self._evaluate(joined(point)[0])
                 self.rows.append(self._row_of(stamp_of(point), values))
-                self.wanted_from = self._next_after(self._grid[number], self.rows[-1])
+                self.wanted_from = self._next_after(self._grid[number])
         for number in [each for each in [*self._open] if self._grid[each] < self.wanted_from]:
             self._open.pop(number, None)
 
@@ -91,8 +91,8 @@ class Probes:
         ]
         self.restart([*self.rows[: self._earlier], *own])
 
-    def _next_after(self, samples: int, row: Row) -> float:
-        gap, whole = self._target.gap(row), self._target.gap(self._initial())
+    def _next_after(self, samples: int) -> float:
+        gap, whole = min(map(self._target.gap, self.rows)), self._target.gap(self._initial())
         if gap <= 0 or whole <= 0:
             return math.inf
         return samples + max(1.0, samples * SKIPPED * (gap / whole if gap < whole else 1.0))
