@@ -23,6 +23,7 @@ if TYPE_CHECKING:  # for editors and type checkers
     from harness.api.comparison import Comparison, compare
     from harness.api.result import Result, load
     from harness.api.running import run
+    from harness.api.tuning import tune
     from harness.core.worker import Worker
     from harness.errors import Diverged, TwinclockError, Unfit, UserError, WorkerFailed, require
     from harness.problems.base import Problem
@@ -38,6 +39,7 @@ _NAMES = {
     "harness.api.comparison": ("Comparison", "compare"),
     "harness.api.result": ("Result", "load"),
     "harness.api.running": ("run",),
+    "harness.api.tuning": ("tune",),
     "harness.errors": ("Diverged", "TwinclockError", "Unfit", "UserError", "WorkerFailed", "require"),
     "harness.problems.base": ("Problem",),
     "harness.problems.layered": ("Layered",),

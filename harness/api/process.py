@@ -1,10 +1,11 @@
-"""The process of a `twinclock.run`. It writes the run's folder, or its error, into a file for the caller."""
+"""The process of a `twinclock.run` or `twinclock.tune`. It writes the answer, or the error, into a file for the caller."""
 
 import json
 import os
 import signal
 import sys
 import threading
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,26 @@ from harness.settings.mistakes import MISTAKES, sentence
 
 def main() -> None:
     """Do the run that the JSON of the first argument asks for."""
+
+    def run(arguments: list[str], answer: dict[str, Any]) -> None:
+        sys.argv[1:] = for_hydra(arguments)
+        hydra.main(str(CONF), "config", version_base="1.3")(lambda config: _run(config, answer))()
+
+    _serve(run, "before the run began: nothing is kept")
+
+
+def tuning() -> None:
+    """Do the tuning that the JSON of the first argument asks for."""
+
+    def run(arguments: list[str], answer: dict[str, Any]) -> None:
+        from harness.commands.tune.arguments import tuned_as_typed  # noqa: PLC0415 - a run needs nothing of it
+
+        answer["entries"] = tuned_as_typed(arguments)[0]
+
+    _serve(run, "the tuning")
+
+
+def _serve(run: Callable[[list[str], dict[str, Any]], None], interrupted: str) -> None:
     request = json.loads(sys.argv[1])
     sys.path += [folder for folder in request["path"] if folder not in sys.path]
     sys.argv[:] = ["twinclock", *request["arguments"]]
@@ -29,10 +50,9 @@ def main() -> None:
     threading.Thread(target=_end_with_caller, name="caller", daemon=True).start()
     answer: dict[str, Any] = {}
     try:
-        sys.argv[1:] = for_hydra(request["arguments"])
-        hydra.main(str(CONF), "config", version_base="1.3")(lambda config: _run(config, answer))()
+        run(request["arguments"], answer)
     except KeyboardInterrupt as interrupt:
-        print(f"interrupted {str(interrupt) or 'before the run began: nothing is kept'}")
+        print(f"interrupted {str(interrupt) or interrupted}")
         leave(130)
     except Exception as error:
         answer = _described(error)

@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
 from typing import Any
@@ -62,16 +62,22 @@ def run(
         temporary = _Temporary()
         arguments += ["tracking=files", f"runs_dir={temporary.name}"]
     given = dict(model=model, dataset=dataset, loss=loss, test_dataset=test_dataset, collate_fn=collate_fn)
-    if objects := {name: each for name, each in given.items() if each is not None}:
-        from harness.api.objects import as_settings  # noqa: PLC0415 - imports torch
-
-        rule = "must be left out with model= and dataset=, which are the problem"
-        require(_value(settings, "problem") in (None, "custom"), "problem", rule, _value(settings, "problem"))
-        folder = Path(_value(arguments, "runs_dir") or "runs").expanduser().absolute() / "objects"
-        arguments = [*as_settings(objects, folder), *arguments]
+    arguments = with_objects(arguments, given)
     if config_dir is not None:
         arguments.append(f"--config-dir={config_dir}")
-    return Result(_in_own_process(arguments, quiet), config_dir, temporary)
+    return Result(Path(in_own_process("main", arguments, quiet)["folder"]), config_dir, temporary)
+
+
+def with_objects(settings: Sequence[str], given: Mapping[str, Any], runs_dir: str | None = None) -> list[str]:
+    """Return settings with those of `problem=custom` before them, if a model or a dataset is given as an object."""
+    if not (objects := {name: each for name, each in given.items() if each is not None}):
+        return [*settings]
+    from harness.api.objects import as_settings  # noqa: PLC0415 - imports torch
+
+    rule = "must be left out with model= and dataset=, which are the problem"
+    require(_value(settings, "problem") in (None, "custom"), "problem", rule, _value(settings, "problem"))
+    folder = Path(runs_dir or _value(settings, "runs_dir") or "runs").expanduser().absolute() / "objects"
+    return [*as_settings(objects, folder), *settings]
 
 
 def _value(settings: Sequence[str], key: str) -> str | None:
@@ -80,18 +86,18 @@ def _value(settings: Sequence[str], key: str) -> str | None:
     return values[-1] if values else None
 
 
-def _in_own_process(arguments: Sequence[str], quiet: bool) -> Path:
-    """Run `harness.api.process`, and return the run's folder."""
+def in_own_process(function: str, arguments: Sequence[str], quiet: bool) -> dict[str, Any]:
+    """Run a function of `harness.api.process`, and return its answer, or raise its error."""
     with TemporaryDirectory(prefix="twinclock-") as folder:
         file = Path(folder, "answer.json")
         request = {"arguments": arguments, "path": [os.path.abspath(each) for each in sys.path], "answer": str(file)}
-        code = f"{BEGIN}; from harness.api.process import main; main()"
+        code = f"{BEGIN}; from harness.api.process import {function}; {function}()"
         status, output = _waited_for([sys.executable, "-u", "-c", code, json.dumps(request)], quiet)
         if not file.exists():
             raise WorkerFailed(f"the run's process ended with status {status}: {output.strip()[-2000:]}")
-        answer = json.loads(file.read_text("utf-8"))
+        answer: dict[str, Any] = json.loads(file.read_text("utf-8"))
     if "error" not in answer:
-        return Path(answer["folder"])
+        return answer
     error = getattr(errors, answer["kind"], UserError)(answer["error"])
     if answer["details"]:
         error.add_note(answer["details"])

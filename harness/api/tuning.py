@@ -1,0 +1,48 @@
+"""`twinclock.tune`. The tuning has a process of its own, as a run of `twinclock.run` has."""
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from harness.api.running import in_own_process, with_objects
+from harness.errors import require
+
+
+def tune(
+    *settings: str,
+    tune: Sequence[str] = (),
+    seeds: int = 5,
+    jobs: int | None = None,
+    model: Any = None,
+    dataset: Any = None,
+    loss: Callable | None = None,
+    test_dataset: Any = None,
+    collate_fn: Callable | None = None,
+    config_dir: str | Path | None = None,
+    quiet: bool = False,
+) -> list[dict[str, Any]]:
+    """Do what `twinclock tune` does with the same settings, and return the entries of its --json, best first.
+
+    Args:
+        settings: such as "algorithm=ddp,gossip", or "resume=last".
+        tune: further settings to tune, such as "algorithm.period".
+        seeds: the number of fresh seeds of each winner.
+        jobs: the processes for simulated trials; None for one on each core.
+        model, dataset, loss, test_dataset, collate_fn, config_dir, quiet: as for `twinclock.run`.
+
+    Raises:
+        UserError: for a setting or an object that cannot work.
+    """
+    for each in settings:
+        require(isinstance(each, str) and each[:1] != "-", "twinclock.tune", 'takes settings such as "seed=1"', each)
+    for name, count in (("seeds=", seeds), ("jobs=", 1 if jobs is None else jobs)):
+        require(isinstance(count, int), name, "must be an integer", count)
+    flags = [f"--tune={key}" for key in ([tune] if isinstance(tune, str) else tune)]
+    flags += [f"--seeds={seeds}"] * (seeds != 5) + [f"--jobs={jobs}"] * (jobs is not None)
+    flags += [f"--config-dir={config_dir}"] * (config_dir is not None)
+    given = dict(model=model, dataset=dataset, loss=loss, test_dataset=test_dataset, collate_fn=collate_fn)
+    with TemporaryDirectory(prefix="twinclock-") as temporary:
+        arguments = with_objects(settings, given, temporary if "tracking=none" in settings else None)
+        entries: list[dict[str, Any]] = in_own_process("tuning", [*arguments, *flags], quiet)["entries"]
+    return entries

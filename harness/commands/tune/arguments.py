@@ -1,0 +1,48 @@
+"""The command line of `twinclock tune`. It imports nothing heavy until the arguments are checked."""
+
+import argparse
+import os
+from pathlib import Path
+from typing import Any
+
+from harness.commands.tune.journal import continued
+from harness.environment.importing import import_without_collecting
+from harness.errors import require
+from harness.terminal.commands import typed
+
+MOST_SEEDS = 100
+_EPILOG = """Settings are those of `twinclock run`, and each combination of their comma-separated values is tuned.
+resume=FOLDER or resume=last continues a tuning that was interrupted. hydra/launcher=NAME runs the
+simulated trials through a launcher of Hydra. See docs/tune.md."""
+
+
+def parsed(arguments: list[str]) -> argparse.Namespace:
+    """Return the arguments, once all that can be checked without torch has been."""
+    about = (
+        "Tune the learning rate of each algorithm and of the sequential baseline, and compare them with fresh seeds."
+    )
+    parser = argparse.ArgumentParser(typed("tune"), description=about, epilog=_EPILOG, allow_abbrev=False)
+    add = parser.add_argument
+    add("settings", nargs="*", metavar="KEY=VALUES", help="such as algorithm=ddp,gossip hardware.num_workers=2,8")
+    add("--tune", action="append", default=[], metavar="KEY", help="a further number to tune, such as algorithm.period")
+    add("--seeds", type=int, default=5, metavar="N", help="fresh seeds of each winner (default: 5)")
+    add("--jobs", type=int, metavar="N", help="processes for simulated trials (default: one for each core)")
+    add("--json", type=Path, metavar="FILE", help="write the results, best first")
+    add("--html", type=Path, metavar="FILE", help="write the report here too")
+    add("--config-dir", type=Path, metavar="DIR", help="a folder with your own algorithms, problems or hardware")
+    given = parser.parse_intermixed_args(arguments)
+    require(1 <= given.seeds <= MOST_SEEDS, "--seeds", f"must lie between 1 and {MOST_SEEDS}", given.seeds)
+    require(given.jobs is None or given.jobs >= 1, "--jobs", "must be at least 1", given.jobs)
+    for flag, path in (("--json", given.json), ("--html", given.html)):
+        is_free = path is None or (not path.is_dir() and os.access(path if path.exists() else path.parent, os.W_OK))
+        require(is_free, flag, "must name a file in a folder that can be written", str(path))
+    return given
+
+
+def tuned_as_typed(typed_arguments: list[str]) -> tuple[list[dict[str, Any]], bool]:
+    """Do the tuning of a command line; see `command.tune`."""
+    arguments, folder = continued(typed_arguments)
+    given = parsed(arguments)
+    with import_without_collecting():
+        from harness.commands.tune.command import tune  # noqa: PLC0415 - `--help` does without torch
+    return tune(given, arguments, folder)
