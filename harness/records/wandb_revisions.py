@@ -56,7 +56,7 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
     _write(offline, done)
     if offline:
         folder = shlex.quote(os.path.relpath(Path(offline[0].settings.directory, "wandb")))
-        yield f"these jobs have a second offline part with the new summary; to upload all parts: wandb sync {folder}"
+        yield f"their new summaries are further offline parts; this uploads all offline runs with all parts: wandb sync {folder}"
 
 
 def _write(revisions: Sequence[Revision], done: set[str]) -> None:

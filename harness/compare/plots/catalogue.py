@@ -66,7 +66,8 @@ PLOTS = (
 
 MEANS = "Means over seeds after the same number of samples; bands reach from the lowest to the highest seed."
 OVER_SETTING = (
-    "A line joins runs that differ in this setting alone; if its best point is at an end, try further values."
+    "A line joins runs that differ in this setting alone; if its best point is at an end, try further values. "
+    "A cross shows how long a run lasted that missed the target."
 )
 AT_TARGET = (curves.loss_over_time, scaling.time_speedup, tradeoffs.efficiency_plane, tradeoffs.time_and_bytes)
 

@@ -23,7 +23,7 @@ from harness.compare.plots.style import (
 
 Numbers = Sequence[float] | np.ndarray
 Stroke = Literal["solid", "dash", "dot", "dashdot", ""]
-SYMBOLS = {"filled": "circle", "hollow": "circle-open", "ring": "circle-open"}
+SYMBOLS = {"filled": "circle", "hollow": "circle-open", "ring": "circle-open", "cross": "x-thin-open"}
 SHAPES = {"": "linear", "after": "hv", "middle": "hvh"}
 
 
@@ -52,7 +52,7 @@ class Line:
     name: str = ""
     colour: str = BLUE
     stroke: Stroke = "solid"
-    marks: Literal["filled", "hollow", "ring", ""] = ""
+    marks: Literal["filled", "hollow", "ring", "cross", ""] = ""
     steps: Literal["after", "middle", ""] = ""
     low: Numbers = ()
     high: Numbers = ()

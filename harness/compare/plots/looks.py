@@ -19,7 +19,7 @@ from harness.compare.plots.style import BLUE, GREEN, ORANGE, PURPLE, RED, Axis, 
 # Without sky blue, which looks like a pale blue.
 PALETTE = BLUE, ORANGE, GREEN, RED, PURPLE, "#442299", "#99992B", "#881144", "#00BBCC", "#664411"
 COMPUTING, COMMUNICATING, WAITING, OTHER = "#333333", "#8C8C8C", "#C4C4C4", "#E8E8E8"
-PALEST = 0.6  # fraction of white in the fourth row of an algorithm; later rows have at most a quarter more
+PALEST = 0.78  # the fraction of white that the shades of a colour approach
 
 
 @dataclass(frozen=True)
@@ -93,16 +93,12 @@ def paler(colours: Sequence[str], keys: Iterable[Hashable]) -> list[str]:
     """Return each colour paler by the number of other keys that have had it before.
 
     >>> paler(["#000000", "#000000", "#0072B2", "#000000"], "abca")
-    ['#000000', '#4c4c4c', '#0072B2', '#000000']
+    ['#000000', '#505050', '#0072B2', '#000000']
     """
     known: dict[str, dict[Hashable, int]] = {colour: {} for colour in colours}
     places = [known[colour].setdefault(key, len(known[colour])) for colour, key in zip(colours, keys, strict=True)]
-    found = []
-    for colour, place in zip(colours, places, strict=True):
-        steps = 2 if len(known[colour]) <= 3 else 3
-        white = PALEST * (place / steps if place <= 3 else 1.25 - 0.75 / place)
-        found.append(pale(colour, white) if place else colour)
-    return found
+    whites = (PALEST * (1 - 0.6**place) for place in places)
+    return [pale(colour, white) if white else colour for colour, white in zip(colours, whites, strict=True)]
 
 
 def _names(cell: Cell, cells: Sequence[Cell]) -> tuple[str, str, str]:

@@ -186,17 +186,21 @@ def _times(line: ranking.Line) -> list[float]:
 def _lines(points: Sequence[_Point], name: str, measure: Measure, size: float, look: dict[str, Any]) -> Iterator[Line]:
     """Yield the line of a series, and apart from it the cells that missed the target, at the time that they ran."""
     is_real = points[0].line.cell.kind == "real"
-    look = look | {"marks": "filled" if is_real else "hollow"}
     if known := [(point, [value / size for value in found]) for point in points if (found := measure(point.line))]:
         x, y = [point.settings[name] for point, _ in known], [values[0] for _, values in known]
         low, high = ([end(values) for _, values in known] for end in (min, max))
         labels = [point.line.reached for point, _ in known]
         more: dict[str, Any] = {"labels": labels if any(labels) else ()}
         more |= {"low": low, "high": high} if low != high else {}
-        yield Line(x, y, stroke="solid" if is_real else "dash", **look, **more)
+        yield Line(x, y, stroke="solid" if is_real else "dash", marks="filled" if is_real else "hollow", **look, **more)
     if measure is _times and (missed := [point for point in points if not point.line.time and point.line.missed_s]):
         x, y = [point.settings[name] for point in missed], [point.line.reach.time_s / size for point in missed]
         statuses = ({run.status for run in point.line.cell.runs} for point in missed)
         yield Line(
-            x, y, stroke="", labels=["diverged" if "diverged" in each else "missed" for each in statuses], **look
+            x,
+            y,
+            stroke="",
+            marks="cross",
+            labels=["diverged" if "diverged" in each else "missed" for each in statuses],
+            **look,
         )

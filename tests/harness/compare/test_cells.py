@@ -1,5 +1,6 @@
 """Seeds and repetitions are joined; real and simulated twins stand on one row."""
 
+import pytest
 from run_folders import write_run
 
 from harness.compare.cells import cells, twins
@@ -88,3 +89,27 @@ def test_runs_with_and_without_stragglers_are_told_apart(tmp_path):
         write_run(tmp_path / name, kind="simulated", config={"hardware": {"num_workers": 8, "stragglers": stragglers}})
     found = {cell.hardware for cell in cells(read_runs([tmp_path])[0])}
     assert found == {"sim_numa2(stragglers={})", "sim_numa2(stragglers={'3': 5.0})"}
+
+
+@pytest.mark.parametrize(
+    "configs",
+    [
+        [{"budget": {"observations": count}} for count in (2, 40)],
+        [{"budget": {}}, {"budget": {"seconds": 2.0}}],
+        [{"checkpoint": {"every_s": 1, "save_s": save_s}} for save_s in (0, 1)],
+    ],
+)
+def test_each_twin_is_paired_with_the_run_of_its_own_settings(tmp_path, configs):
+    for number, config in enumerate(configs):
+        for kind in ("real", "simulated"):
+            write_run(tmp_path / f"{kind} {number}", kind, config=config)
+    rows = [[cell.runs[0].directory.name for cell in pair.cells] for pair in twins(cells(read_runs([tmp_path])[0]))]
+    assert rows == [["real 0", "simulated 0"], ["real 1", "simulated 1"]]
+
+
+def test_a_simulated_run_is_judged_once(tmp_path):
+    for pinning in (True, False):
+        write_run(tmp_path / f"{pinning}", config={"hardware": {"pinning": pinning}})
+    write_run(tmp_path / "simulated", "simulated")
+    found = twins(cells(read_runs([tmp_path])[0]))
+    assert [len(pair.cells) for pair in found] == [2, 1] and "paired with other real ones" in next(alone(found))

@@ -8,10 +8,12 @@ from pathlib import Path
 import pytest
 from commands import command
 from run_folders import write_run
+from trained_runs import curve
 
 from hardware import timeline
 from hardware.timeline import WorkerTimeline
 from harness.commands.compare import compare, parser
+from harness.records.record import Record
 
 GUIDE = (Path(__file__).parents[3] / "docs/compare.md").read_text()
 SWEEP = re.findall(r"^python run.py ([^\n]+)", GUIDE, re.M)
@@ -24,6 +26,7 @@ def test_comparisons_run_in_the_order_in_which_they_stand(tmp_path, monkeypatch,
             found = {"target__value": 0.6, "target__reached": True, "target__time_s": 1.0, "eval__accuracy": 0.9}
             folder = tmp_path / f"runs/sweeps/one/{place}-{algorithm}-{kind}-s1"
             write_run(folder, kind, algorithm=algorithm, **found)
+            Record(folder).rewrite(curve(needs=1))
             timeline.write(folder / timeline.FILE, "wall", {0: WorkerTimeline("worker 0", [0.0, 1.0], [], [], [], 2.0)})
     for name in ("before", "after"):
         shutil.copytree(tmp_path / "runs/sweeps/one", tmp_path / name)

@@ -131,3 +131,33 @@ def test_a_twin_under_another_name_keeps_its_name(tmp_path):
     manifest.write_text(manifest.read_text().replace("hogwild", "preset"))
     (row,) = records(read_runs([tmp_path])[0])
     assert row["simulated_algorithm"] == "preset" and re.search("preset +2 sim_numa2", printed(tmp_path))
+
+
+def test_predictions_are_ranked_by_their_samples_a_second(tmp_path):
+    for name, workers, step_s, updates in (("a", 8, 1.0, 2), ("a", 32, 2.0, 2), ("async", 16, 1.6, 32)):
+        found = {"predicted__step_s": step_s, "predicted__steps": 1, "progress__update": updates}
+        found |= {"progress__sample": 2 * 4 * workers, "predicted__tokens_per_s_per_device": 400 / step_s}
+        write_run(tmp_path / f"{workers}", "simulated", name, workers, **found)
+    rows = records(read_runs([tmp_path])[0])
+    found = [(row["num_workers"], row["simulated_samples_per_s"], row["global_batch"]) for row in rows]
+    assert found == [(32, 64, 128), (16, 40, 4), (8, 32, 32)] and rows[0]["ranked_by"] == "samples_per_s"
+    assert "with 32 workers, at 6,400 tokens a virtual second: 1.60x as fast as async" in printed(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("scaling", "fastest"), [("weak", "real: a on numa2 with 4"), ("strong", "step: a on numa2 with 1")]
+)
+def test_a_script_that_adds_a_batch_with_each_rank_is_ranked_by_batches(tmp_path, scaling, fastest):
+    for workers, step_s in ((1, 1.0), (4, 2.0)):
+        config = {"script": {"scaling": scaling}}
+        write_run(tmp_path / f"{workers}", "real", "a", workers, config=config, perf__step_s=step_s)
+    assert fastest in printed(tmp_path)
+
+
+def test_the_global_batch_is_shown_where_it_differs(tmp_path):
+    found = {"config": {"algorithm": {"batch_size": 16}}, "progress__sample": 1000}  # the last batch is smaller
+    for name in ("a", "b"):
+        write_run(tmp_path / name, algorithm=name, workers=2, progress__update=32, **found)
+    assert "global" not in printed(tmp_path)
+    write_run(tmp_path / "c", algorithm="c", workers=8, progress__update=8, **found)
+    assert re.findall(r"(\d+) numa2", printed(tmp_path)) == ["32", "32", "128"]

@@ -1,0 +1,75 @@
+"""Figures of sweeps: the result over a varied number, one colour for an algorithm, and logarithmic time."""
+
+import pytest
+from trained_runs import curve, write_trained
+
+import twinclock
+from harness.compare.plots.looks import looks
+from harness.compare.ranking import tables
+from harness.compare.runs import read_runs
+from harness.records.record import Record
+from harness.records.target import Target
+
+
+def results(folder):
+    """Return the points of each line of the figures over settings."""
+    figures = twinclock.compare(folder).figures
+    return {
+        name.removeprefix("result_over_"): [(line.name, *zip(line.x, line.y, strict=True)) for line in figure.data]
+        for name, figure in figures.items()
+        if name.startswith("result_over_")
+    }
+
+
+def test_each_number_of_a_grid_has_a_figure_with_a_line_for_each_value_of_the_other(tmp_path):
+    for rate, period in ((0.1, 1), (0.1, 2), (1.0, 1), (1.0, 2)):
+        config = {"algorithm": {"learning_rate": rate}, "hardware": {"period": period, "copy": period}}
+        write_trained(tmp_path / f"{rate} {period}", "a", curve(period * (3 if rate < 1 else 1)), config=config)
+    found = results(tmp_path)
+    assert found["hardware_period"] == [
+        ("a(learning_rate=1.0)", (1, 1), (2, 2)),
+        ("a(learning_rate=0.1)", (1, 3), (2, 6)),
+    ]
+    assert [line[1:] for line in found["algorithm_learning_rate"]] == [((0.1, 3), (1, 1)), ((0.1, 6), (1, 2))]
+
+
+@pytest.mark.parametrize(("needs", "expected"), [(2, [((1, 2),), ((2, 10),)]), (30, [((1, 0.75), (2, 0.8))])])
+def test_missed_targets_stand_apart_and_without_any_time_the_metric_is_drawn(tmp_path, needs, expected):
+    for period, epochs in ((1, needs), (2, 40)):
+        write_trained(tmp_path / f"{period}", "a", curve(epochs), config={"algorithm": {"period": period}})
+    assert [line[1:] for line in results(tmp_path)["algorithm_period"]] == expected
+
+
+def test_numbers_that_divide_the_tables_are_drawn_once(tmp_path):
+    for loss in (0.5, 0.4):
+        write_trained(tmp_path / f"{loss}", "a", curve(2), target=Target(loss))
+    assert results(tmp_path) == {"target_loss": [("a", (0.4, 3), (0.5, 2))]}
+
+
+def test_trials_of_an_optimizer_are_points_and_unrelated_runs_are_none(tmp_path):
+    for number in (1, 2):
+        config = {"algorithm": {"learning_rate": number / 10, "period": number}}
+        write_trained(tmp_path / f"{number}", "a", curve(number), config=config)
+    assert not results(tmp_path)
+    Record(tmp_path / "1").amend({"varied": {"algorithm.period": 1}})
+    assert results(tmp_path) == {"algorithm_period": [("a", (1, 1)), ("a", (2, 2))]}
+
+
+def test_an_algorithm_keeps_its_colour_and_does_not_hide_the_others(tmp_path):
+    for name, needs in (*((f"a(period={period})", period) for period in range(1, 8)), ("b", 9)):
+        config = {"hardware": {"latency_s": needs}}
+        write_trained(tmp_path / name, name, curve(needs), config=config)
+    (table,) = tables(read_runs([tmp_path])[0])
+    assert len({look.colour for look in looks(table)}) == 2 and len({look.tint for look in looks(table)}) == 8
+    figure = twinclock.compare(tmp_path).figures["loss_over_time"]
+    assert any(line.name.startswith("b") and line.visible is True for line in figure.data)
+
+
+def test_on_a_logarithmic_axis_curves_and_bands_begin_at_their_first_evaluation(tmp_path):
+    for seed in (0, 1):
+        write_trained(tmp_path / f"slow {seed}", "slow", curve(2, epoch_s=100, rows=5), seed=seed)
+    write_trained(tmp_path / "fast", "fast", curve(2, rows=1))
+    figure = twinclock.compare(tmp_path).figures["loss_over_time"]
+    assert figure.layout.xaxis.type == "log"
+    assert [(line.x[0], line.y[0]) for line in figure.data if line.name == "slow"] == [(200, 0.5)] * 3
+    assert [line.mode for line in figure.data if line.name == "fast"] == ["lines+markers"]  # its only point

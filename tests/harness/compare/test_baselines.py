@@ -1,0 +1,106 @@
+"""All rows of a problem and clock have one baseline: the best sequential setting."""
+
+import shutil
+
+import pytest
+from trained_runs import curve, files, write_baseline, write_sweep, write_trained
+
+import twinclock
+from harness.compare.answer import answer
+from harness.compare.ranking import tables
+from harness.compare.runs import read_runs
+from harness.records.record import Record
+from harness.records.target import Target
+
+
+def table_of(folder):
+    (table,) = tables(read_runs([folder])[0])
+    return table
+
+
+def baseline_epochs(folder):
+    """Return the epochs of each run's baseline, as its efficiency implies them, by the name of its folder."""
+    runs = [run for line in table_of(folder).lines for run in line.cell.runs if "stat/efficiency_ratio" in run.summary]
+    epochs = (run.summary["stat/efficiency_ratio"] * run.summary["stat/epochs_to_target"] for run in runs)
+    return {run.directory.name: round(each, 6) for run, each in zip(runs, epochs, strict=True)}
+
+
+def test_a_rate_that_harms_its_baseline_gains_nothing_and_no_file_changes(tmp_path):
+    sweep = write_sweep(tmp_path, {0.1: [2], 0.2: [8], 0.4: [99]})  # the last baseline misses the target
+    before = files(tmp_path)
+    assert baseline_epochs(sweep) == {"0.1-0": 2, "0.2-0": 2, "0.4-0": 2}
+    comparison = twinclock.compare(sweep)
+    assert "sgd(learning_rate=0.1) on sim_numa2, in 2 virtual s: only the best of the 3" in repr(comparison)
+    assert set(comparison.to_dataframe()["simulated_baseline"]) == {"sgd(learning_rate=0.1) on sim_numa2"}
+    assert files(tmp_path) == before
+
+
+@pytest.mark.parametrize("lucky", [[1, 99], [1, 9], [1]], ids=["missed", "slower in the mean", "one seed"])
+def test_a_lucky_seed_does_not_choose_the_setting(tmp_path, lucky):
+    found = baseline_epochs(write_sweep(tmp_path, {0.1: [2, 3], 0.2: lucky}))
+    assert len(found) == 2 + len(lucky) and all(epochs == 2 + int(name[-1]) for name, epochs in found.items())
+
+
+def test_a_seed_that_the_best_setting_lacks_gets_its_median_run(tmp_path):
+    assert baseline_epochs(write_sweep(tmp_path, {0.1: [1, 3, 2], 0.2: [99, 99, 99, 1]}))["0.2-3"] == 2
+
+
+def test_a_baseline_whose_folder_is_gone_still_counts(tmp_path):
+    sweep = write_sweep(tmp_path, {0.1: [2], 0.2: [8]})
+    shutil.rmtree(tmp_path / "baselines")
+    assert baseline_epochs(sweep) == {"0.1-0": 2, "0.2-0": 2}
+
+
+def test_a_baseline_that_ran_for_another_target_is_measured_at_this_one(tmp_path):
+    sweep = write_sweep(tmp_path, {0.1: [2], 0.2: [8]})
+    for record in map(Record, (tmp_path / "baselines").iterdir()):
+        record.finish(record.summary() | Target(0.9).summary(record.rows()), "finished")
+    assert baseline_epochs(sweep) == {"0.1-0": 2, "0.2-0": 2}
+
+
+@pytest.mark.parametrize(
+    ("row", "counts"),
+    [
+        ({}, True),
+        ({"workers": 2}, False),
+        ({"comm__bytes_total": 8}, False),  # it has a server
+        ({"config": {"hardware": {"intra_op_threads": 2}}}, False),
+        ({"kind": "real"}, False),
+        ({"run__status": "diverged"}, False),
+        ({"search__trials": 4}, False),
+    ],
+    ids=str,
+)
+def test_a_row_is_a_baseline_if_it_is_sequential_training_on_the_same_clock(tmp_path, row, counts):
+    sweep = write_sweep(tmp_path, {0.1: [2]})
+    write_trained(sweep / "row", "mine", curve(1), **{"workers": 1} | row)
+    assert baseline_epochs(sweep)["0.1-0"] == (1 if counts else 2)
+
+
+def test_named_baselines_and_those_of_searches_stay(tmp_path):
+    sweep, slow = write_sweep(tmp_path, {0.1: [2]}), write_baseline(tmp_path, "sgd(batch_size=9)", curve(8))
+    write_trained(sweep / "named", "gossip", curve(4), slow, config={"baseline": slow.name})
+    write_trained(sweep / "search", "mine", curve(4), write_baseline(tmp_path, "mine", curve(1)))
+    assert baseline_epochs(sweep) == {"0.1-0": 2, "named": 8, "search": 1}
+    assert dict(answer(table_of(sweep)))["simulated baseline"].endswith("another baseline is kept for 2 rows")
+
+
+@pytest.mark.parametrize(("needs", "is_best"), [(1, True), (3, False)])
+def test_only_a_tuned_baseline_is_called_tuned(tmp_path, needs, is_best):
+    sweep = write_sweep(tmp_path, {0.1: [2]}, speedup__baseline_tuned=False, speedup__tune_command="tune")
+    tuned = write_baseline(tmp_path, "sgd(batch_size=9)", curve(needs))
+    write_trained(
+        sweep / "tuned", "gossip", curve(9), tuned, config={"baseline": "tuned"}, speedup__baseline_tuned=True
+    )
+    summaries = [line.cell.runs[0].summary for line in table_of(sweep).lines]
+    assert [each["speedup/baseline_tuned"] for each in summaries] == [is_best, is_best]
+    assert ("speedup/tune_command" in summaries[0]) != is_best
+
+
+def test_the_simulator_is_judged_by_baselines_that_are_twins(tmp_path):
+    for kind, needs in (("real", (2, 8)), ("simulated", (8, 2))):  # the clocks disagree on the best setting
+        for batch, epochs in zip((1, 2), needs, strict=True):
+            common = {"kind": kind, "config": {"algorithm": {"batch_size": batch}}}
+            baseline = write_baseline(tmp_path, "sgd", curve(epochs, epoch_s=batch), **common)
+            write_trained(tmp_path / f"{kind}{batch}", "ddp", curve(4), baseline, **common)
+    assert [row.errors["throughput_speedup"].signed for row in table_of(tmp_path).rows] == pytest.approx([0, 0])

@@ -1,0 +1,100 @@
+"""When a sweep ends, the records of its jobs get the speedups of its comparison."""
+
+import json
+import shlex
+import subprocess
+import sys
+
+import pytest
+from commands import ROOT, command
+from trained_runs import curve, files, write_sweep, write_trained
+from wandb_server import environment, serving, streamed
+
+from harness.commands.sweeps.ending import conclude
+from harness.compare.records import records
+from harness.compare.runs import read_runs
+from harness.records.record import Record
+
+STALE = {"speedup__cause": "slow", "speedup__command": "run", "speedup__advice": "wait"}
+TRACKED_SWEEP = """
+import sys
+from pathlib import Path
+from harness.commands.sweeps.ending import conclude
+from harness.commands.sweeps.rebasing import _info, _tracking
+from harness.compare.runs import read_runs
+
+for run in read_runs(["runs/sweeps/one/0.2-0"])[0]:
+    with _tracking(run).open(_info(run)) as tracker:
+        tracker.log(run.rows[:3])
+        tracker.finish(run.summary, exit_code=0)
+conclude(Path("runs/sweeps/one"))
+"""
+
+
+def test_summaries_agree_with_the_table_and_lose_what_was_said_of_the_old_baseline(tmp_path):
+    sweep = write_sweep(tmp_path, {0.1: [2], 0.2: [8]}, speedup__self=1.5, **STALE)
+    table, before = records(read_runs([sweep])[0]), [Record(job).summary() for job in sorted(sweep.iterdir())]
+    conclude(sweep)
+    best, other = (Record(job).summary() for job in sorted(sweep.iterdir()))
+    assert best == before[0] and other["speedup/baseline_id"] == best["speedup/baseline_id"]
+    assert (other["stat/efficiency_ratio"], other["speedup/baseline_s"]) == pytest.approx((0.5, 2))
+    assert before[1].keys() - other.keys() == {key.replace("__", "/") for key in STALE}
+    assert other["speedup/own_baseline_id"] == before[1]["speedup/baseline_id"]
+    assert records(read_runs([sweep])[0]) == table
+    once = files(tmp_path)
+    conclude(sweep)
+    assert files(tmp_path) == once
+
+
+def test_a_resumed_sweep_may_return_to_a_baseline_that_was_replaced(tmp_path):
+    sweep = write_sweep(tmp_path, {0.1: [2, 99], 0.2: [8, 8]})
+    own = Record(sweep / "0.2-0").summary()["speedup/baseline_id"]
+    later = [job.rename(tmp_path / job.name) for job in sorted(sweep.glob("*-1"))]
+    conclude(sweep)
+    for job in later:
+        job.rename(sweep / job.name)
+    conclude(sweep)
+    assert {Record(job).summary()["speedup/baseline_id"] for job in sweep.glob("*-0")} == {own}
+
+
+def test_jobs_with_a_named_baseline_or_none_stay_as_they_are(tmp_path):
+    sweep = write_sweep(tmp_path, {0.2: [8]}, config={"baseline": "abc"})
+    write_trained(sweep / "sequential", "sgd", curve(1), workers=1, config={"baseline": "none"})
+    before = files(tmp_path)
+    conclude(sweep)
+    assert files(tmp_path) == before
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["online", "offline"])
+def test_wandb_gets_the_new_summary_and_keeps_the_rows(tmp_path, mode):
+    tracking = {"_target_": "harness.records.tracking.WandB", "project": "p", "entity": None, "directory": "runs"}
+    sweep = write_sweep(tmp_path / "runs", {0.1: [2], 0.2: [8]}, {"tracking": tracking | {"mode": mode}}, **STALE)
+    job = Record(sweep / "0.2-0")
+    job.amend({"group": "one"})
+    with serving() as server:
+        settings = {"cwd": tmp_path, "env": environment(server, tmp_path) | {"PYTHONPATH": str(ROOT)}}
+        settings |= {"capture_output": True, "text": True, "timeout": 240}
+        done = subprocess.run([sys.executable, "-c", TRACKED_SWEEP], **settings)
+        assert done.returncode == 0, done.stderr
+        assert ("wandb sync" in done.stdout) == (mode == "offline") == (not server.calls)
+        if mode == "offline":
+            words = shlex.split(done.stdout.partition("wandb sync")[2].splitlines()[0])
+            done = subprocess.run([sys.executable, "-m", "wandb", "sync", *words], **settings)
+            assert done.returncode == 0, done.stderr
+    rows, summaries = (
+        streamed(server.calls, job.manifest()["id"], f"wandb-{f}") for f in ("history.jsonl", "summary.json")
+    )
+    assert len(rows) == 3 and summaries[-1]["stat/efficiency_ratio"] == pytest.approx(0.5)
+    assert "speedup/cause" not in summaries[-1]
+
+
+@pytest.mark.slow
+def test_a_real_sweep_over_the_learning_rate_has_one_baseline(tmp_path):
+    settings = ["algorithm=all_reduce", "algorithm.learning_rate=0.2,0.4", "problem=digits_mlp", "target.loss=1.5"]
+    settings += ["hardware=sim_ethernet", "hardware.num_workers=2", "budget.epochs=1.5", "tracking=files"]
+    done = command("-m", *settings, runs_dir=tmp_path)
+    assert done.returncode == 0, done.stderr
+    summaries = [json.loads(path.read_text()) for path in tmp_path.glob("sweeps/*/*/summary.json")]
+    first, second = (each["stat/epochs_to_target"] * each["stat/efficiency_ratio"] for each in summaries)
+    assert first == pytest.approx(second)
