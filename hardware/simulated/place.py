@@ -81,6 +81,11 @@ class SimulatedPlace(Place):
         memory, ranks = self._machine.memory, range(self.num_workers)
         return super().nodes if memory is None else tuple(memory.socket(rank) for rank in ranks)
 
+    @property
+    @override
+    def probes_from(self) -> float:
+        return self._machine.monitor.probes_from
+
     @override
     def add(self, counter: str, amount: int) -> int:
         self._machine.engine.sync()
@@ -361,9 +366,6 @@ class SimulatedPlace(Place):
         activity.measure = compute.meter()
         landing = nullcontext() if models is None else Landing(self._machine.engine, models, self.rank, spend)
         device, made = self.timelines, self.timelines.memory.seen if self._machine.fake else None
-        with (
-            self._machine.values.used(),
-            compute.watch(device.charge, device.read, lambda: activity.uncharged > 0, made),
-            landing,
-        ):
+        meter = compute.watch(device.charge, device.read, lambda: activity.uncharged > 0, made)
+        with self._machine.values.used(), self._machine.repeats.of(compute, meter), landing:
             yield
