@@ -24,6 +24,7 @@ LONG_S = {
     "test_every_parallel_program_and_collective": 25,
     "test_minibatch_sgd_reaches_the_target": 25,
     "test_commands_of_the_page_run": 20,
+    "test_the_printed_command_decides|test_a_real_sweep_over_the_learning_rate": 15,
     "test_jobs_in_other_processes": 20,
     r"\[(sgd|sgld|hogwild|svrg)-sim_pcie": 20,  # on GPUs autograd takes the thousands of steps of a native kernel
     "test_control_variates_remove_the_drift": 15,

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from harness.compare.cells import Cell, cells
+from harness.compare.cells import Cell, least_disturbed
+from harness.compare.labels import depends_on_length, in_brackets, training
 from harness.compare.quantities import quantity, value
 from harness.compare.references import ID, OWN_ID, own_id, references
 from harness.compare.runs import Run
@@ -77,7 +78,7 @@ def depends_on_baseline(key: str) -> bool:
 
 
 def _compared(run: Run, best: Baseline | None) -> Run:
-    if best is None or _is_named(run) or _is_its_own_measure(run):
+    if best is None or _is_named(run) or is_its_own_measure(run):
         return against(run, run.own_baseline)
     found = against(run, best.of_seed(run.seed))
     if found.baseline is None:
@@ -88,17 +89,30 @@ def _compared(run: Run, best: Baseline | None) -> Run:
 
 def _best(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline | None:
     """Return the best sequential setting among some runs and their baselines; None if there is none."""
-    runs = [run for run in runs if not _is_its_own_measure(run)]
+    runs = [run for run in runs if not is_its_own_measure(run)]
     ids = dict.fromkeys([*(run.id for run in runs), *map(own_id, runs), *(run.summary.get(ID) for run in runs)])
-    named: dict[tuple[str, str], list[Run]] = {}
+    found: dict[tuple, list[Run]] = {}
     for run in (known[each] for each in ids if each in known and _is_sequential(known[each])):
-        named.setdefault((run.algorithm, run.manifest["tags"][1]), []).append(run)
-    if not named:
+        found.setdefault(_setting(run), []).append(run)
+    if not found:
         return None
-    best = min((cell for each in named.values() for cell in cells(each)), key=_order)
+    best = min(map(_cell, found.values()), key=_order)
     tuned = {run.summary.get(ID) for run in runs if run.summary.get(TUNED)}
     tuned |= {own_id(run) for run in runs if run.manifest["config"].get("baseline") == "tuned"}
-    return Baseline(best, len(named), any(run.id in tuned for run in best.runs))
+    return Baseline(best, len({name for name, *_ in found}), any(run.id in tuned for run in best.runs))
+
+
+def _setting(run: Run) -> tuple:
+    """Return what the runs of one sequential setting share, its name first. Their budgets may depend on the seed."""
+    config, (option, machine, *_) = run.manifest["config"], run.manifest["tags"]
+    epochs = config.get("budget", {}).get("epochs") if depends_on_length(config) else None
+    return (option, in_brackets(run.name, option), machine, epochs), training(run.manifest)
+
+
+def _cell(runs: Sequence[Run]) -> Cell:
+    """Return the runs of a setting, without those that missed the target which another run of their seed reached."""
+    seeds = {run.seed for run in runs if _TIME in run.summary}
+    return least_disturbed([run for run in runs if _TIME in run.summary or run.seed not in seeds])
 
 
 def _order(cell: Cell) -> tuple[int, float, float]:
@@ -118,7 +132,7 @@ def _is_named(run: Run) -> bool:
     return run.manifest["config"].get("baseline", "auto") not in FOUND
 
 
-def _is_its_own_measure(run: Run) -> bool:
+def is_its_own_measure(run: Run) -> bool:
     """Return whether a run is compared with itself on one worker, as a search is, which trains many models."""
     if "search/trials" in run.summary or "ensemble/members" in run.summary:
         return True

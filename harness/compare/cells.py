@@ -79,10 +79,10 @@ def cells(runs: Sequence[Run]) -> list[Cell]:
     for run in runs:
         same = [frozenset(settings(run.manifest, column).items()) for column in COLUMNS]
         found.setdefault((run.kind, *run.manifest["tags"][:3], run.num_workers, *same), []).append(run)
-    return [_cell(each) for each in found.values()]
+    return [least_disturbed(each) for each in found.values()]
 
 
-def _cell(runs: Sequence[Run]) -> Cell:
+def least_disturbed(runs: Sequence[Run]) -> Cell:
     """Return a cell of the least disturbed repetitions of each seed."""
     marks = [(run.is_disturbed, run.has_disturbed_baseline) for run in runs]
     least: dict[int, tuple[bool, bool]] = {}

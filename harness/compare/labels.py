@@ -66,14 +66,32 @@ def goal(config: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def extent(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return how long a run trains and how often it is evaluated. Settings of `ADDED` at their default are `UNSET`."""
+    """Return how long a run trains and how often it is evaluated. Limits that are off, and defaults, are `UNSET`."""
     whole = completed(config)
     found = {("budget", key): value for key, value in whole["budget"].items()}
     found["target", "resolution"] = whole["target"]["resolution"]
     return {
-        f"{group}.{key}": UNSET if (key, value) in ADDED[group].items() else value
+        f"{group}.{key}": UNSET if (key, value) in [*ADDED[group].items(), ("epochs", None)] else value
         for (group, key), value in found.items()
     }
+
+
+def depends_on_length(config: Mapping[str, Any]) -> bool:
+    """Return whether the learning rate of a run may follow its budget, as that of a cosine schedule does."""
+    own = config.get("algorithm", {}).get("schedule")
+    return isinstance(own, Mapping) and not own.keys() <= {
+        "_target_",
+        "warmup_epochs",
+        "warmup_start",
+        "decay",
+        "every",
+    }
+
+
+def training(manifest: Mapping[str, Any]) -> frozenset:
+    """Return the settings of a run's algorithm and hardware, without how long it trains and how it is evaluated."""
+    own, budget = settings(manifest, "algorithm") | settings(manifest, "hardware"), extent(manifest["config"])
+    return frozenset(each for each in own.items() if each[0] not in budget)
 
 
 def schedule(config: Mapping[str, Any]) -> dict[str, Any]:

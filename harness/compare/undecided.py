@@ -4,12 +4,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from decimal import ROUND_CEILING, Context
 
-from harness.compare.labels import extent, settings
-from harness.compare.ranking import TARGET, Line
+from harness.compare.baselines import is_its_own_measure
+from harness.compare.labels import completed, depends_on_length, training
+from harness.compare.ranking import EPOCH, TARGET, Line
 from harness.compare.repeating import command
 from harness.compare.runs import Run
 
 MARGIN = 1.2  # the budget of the deciding run over the leader's time, since real times vary
+LIMITS = ("epochs", "steps", "tokens", "seconds")  # a run ends at the first of them
 
 
 @dataclass(frozen=True)
@@ -27,15 +29,16 @@ class Undecided:
     @property
     def settings(self) -> list[str]:
         """The settings with which its runs last until the target, or longer than any of the leader's."""
-        longest_s = max(*self.leader.cell.values(TARGET), *self.line.cell.values(TARGET), self.stopped_s)
-        budget_s = float(Context(2, ROUND_CEILING).create_decimal(f"{MARGIN * longest_s:.6g}"))
-        run = self.line.cell.runs[0]
-        budget = run.manifest["config"].get("budget", {})
-        found = [f"budget.{limit}=null" for limit in ("steps", "tokens") if budget.get(limit) is not None]
-        if run.is_retargeted:
-            target = run.manifest["config"]["target"]
-            found += [f"target.{key}={target[key]}" for key in ("metric", "value", "mode")]
-        return [*found, f"budget.seconds={budget_s:g}", "budget.until_target=true"]
+        cell, config = self.line.cell, self.line.cell.runs[0].manifest["config"]
+        budget_s = MARGIN * max(*self.leader.cell.values(TARGET), *cell.values(TARGET), self.stopped_s)
+        if _can_end_early(cell.runs[0]):
+            budget = {"seconds": _rounded_up(budget_s), "until_target": "true"}
+        else:
+            budget = {"epochs": _rounded_up(budget_s / min(cell.values(EPOCH)))}
+        lifted = (name for name in LIMITS if name not in budget and config.get("budget", {}).get(name) is not None)
+        target = ("metric", "value", "mode") if cell.runs[0].is_retargeted else ()
+        found = [f"target.{name}={config['target'][name]}" for name in target]
+        return found + [f"budget.{name}={value}" for name, value in (dict.fromkeys(lifted, "null") | budget).items()]
 
     @property
     def command(self) -> str:
@@ -68,7 +71,20 @@ def _is_short(run: Run, leader_s: float) -> bool:
 
 
 def _training(run: Run) -> tuple:
-    """Return what identifies a run, except for its budget."""
-    budget = extent(run.manifest["config"])
-    own = settings(run.manifest, "algorithm") | settings(run.manifest, "hardware")
-    return run.pair_id, run.manifest["tags"][1], frozenset(each for each in own.items() if each[0] not in budget)
+    return run.pair_id, run.manifest["tags"][1], training(run.manifest)
+
+
+def _can_end_early(run: Run) -> bool:
+    """Return False for the runs that are known to refuse an open budget (harness/runner/budget_check.py)."""
+    config = completed(run.manifest["config"])
+    return EPOCH not in run.summary or not (
+        depends_on_length(config)
+        or is_its_own_measure(run)
+        or config["target"]["resolution"] is None
+        or config.get("data", {}).get("order") == "permuted"
+        or config.get("hardware", {}).get("deaths")
+    )
+
+
+def _rounded_up(number: float) -> str:
+    return f"{float(Context(2, ROUND_CEILING).create_decimal(f'{number:.6g}')):g}"

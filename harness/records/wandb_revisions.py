@@ -56,7 +56,7 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
     _write(offline, done)
     if offline:
         folder = shlex.quote(os.path.relpath(Path(offline[0].settings.directory, "wandb")))
-        yield f"their new summaries are further offline parts; this uploads all offline runs with all parts: wandb sync {folder}"
+        yield f"the new summaries are further offline parts; to upload all offline runs: wandb sync {folder}"
 
 
 def _write(revisions: Sequence[Revision], done: set[str]) -> None:

@@ -45,6 +45,16 @@ def test_a_seed_that_the_best_setting_lacks_gets_its_median_run(tmp_path):
     assert baseline_epochs(write_sweep(tmp_path, {0.1: [1, 3, 2], 0.2: [99, 99, 99, 1]}))["0.2-3"] == 2
 
 
+def test_seeds_of_a_setting_count_together_whatever_their_budgets(tmp_path):
+    sweep = write_sweep(tmp_path, {0.1: [3, 3]})
+    for seed in (0, 1):
+        baseline = write_baseline(
+            tmp_path, "sgd(batch_size=9)", curve(2), seed=seed, config={"budget": {"epochs": 8 << seed}}
+        )
+        write_trained(sweep / f"open {seed}", "gossip", curve(4), baseline, seed=seed)
+    assert set(baseline_epochs(sweep).values()) == {2}
+
+
 def test_a_baseline_whose_folder_is_gone_still_counts(tmp_path):
     sweep = write_sweep(tmp_path, {0.1: [2], 0.2: [8]})
     shutil.rmtree(tmp_path / "baselines")

@@ -26,7 +26,7 @@ def race(tmp_path, monkeypatch):
 def test_every_output_says_undecided_and_has_the_command(race):
     keep_command(race, "algorithm=diloco", "sweep=seeds", "seed=0", "replay=a", "+budget.seconds=1", "x=[1, 2]")
     comparison = twinclock.compare(race.parent)
-    expected = f"twinclock run algorithm=diloco 'x=[1, 2]' seed=0 {DECIDING}"
+    expected = f"twinclock run algorithm=diloco 'x=[1, 2]' seed=0 budget.epochs=null {DECIDING}"
     assert comparison.undecided == [expected]
     assert all(expected in text for text in (repr(comparison), unescape(comparison.to_html())))
     assert "fastest simulated: undecided: ddp" in repr(comparison)
@@ -43,12 +43,21 @@ def test_the_command_has_all_seeds_the_new_target_and_the_runs_own_folders(tmp_p
         keep_command(short, "budget.steps=9", "target.value=0.5", cwd=tmp_path, config_dirs=["/mine"])
     (found,) = twinclock.compare(tmp_path, target="eval/accuracy>=0.5").undecided
     target = "target.metric=eval/accuracy target.value=0.5 target.mode=max"
-    words = f"-m --config-dir=/mine seed=0,3 budget.steps=null {target} {DECIDING}"
+    words = f"-m --config-dir=/mine seed=0,3 {target} budget.epochs=null budget.steps=null {DECIDING}"
     assert found == f"(cd {shlex.quote(str(tmp_path))} && twinclock run {words})"
 
 
 def test_without_a_recorded_command_the_settings_are_named(race):
-    assert f"repeat diloco on sim_numa2 with 2 workers with {DECIDING}" in repr(twinclock.compare(race.parent))
+    assert f"repeat diloco on sim_numa2 with 2 workers with budget.epochs=null {DECIDING}" in repr(
+        twinclock.compare(race.parent)
+    )
+
+
+@pytest.mark.parametrize("config", [{"algorithm": {"schedule": {"final": 0.0}}}, {"data": {"order": "permuted"}}])
+def test_a_run_that_needs_to_know_its_length_gets_epochs(tmp_path, config):
+    write_trained(tmp_path / "leader", "ddp", curve(4))
+    write_trained(tmp_path / "short", "diloco", curve(20, epoch_s=0.1), config=config)
+    assert twinclock.compare(tmp_path).undecided == ["budget.epochs=48"]
 
 
 @pytest.mark.parametrize(("needs", "fastest"), [(20, "diloco(seconds=4.8,until_target=True)"), (99, "ddp")])
@@ -75,10 +84,12 @@ def test_an_open_race_has_no_winner_for_the_simulator_to_pick(tmp_path):
 
 
 @pytest.mark.slow
-def test_the_printed_command_decides(tmp_path):
+@pytest.mark.parametrize("schedule", ["constant", "cosine"])
+def test_the_printed_command_decides(tmp_path, schedule):
     common = ["problem=digits_mlp", "hardware=sim_wan", "hardware.num_workers=2", "baseline=none", "tracking=files"]
-    for own in (["algorithm=all_reduce", "budget.epochs=2"], ["algorithm=local_sgd", "budget.epochs=0.5"]):
-        assert command(*own, *common, "budget.observations=4", "target.loss=1.2", runs_dir=tmp_path).returncode == 0
+    common.append(f"algorithm/schedule={schedule}")
+    for own in (["algorithm=all_reduce", "budget.epochs=3"], ["algorithm=local_sgd", "budget.epochs=0.5"]):
+        assert command(*own, *common, "budget.observations=4", "target.loss=1.6", runs_dir=tmp_path).returncode == 0
     (printed,) = twinclock.compare(tmp_path).undecided
     words = shlex.split(printed.strip("()"))
     done = command(*words[words.index("algorithm=local_sgd") :], runs_dir=tmp_path)
