@@ -1,4 +1,4 @@
-"""The process of a `twinclock.run` or `twinclock.tune`. It writes the answer, or the error, into a file for the caller."""
+"""The process of a `twinclock.run` or `twinclock.tune`. It writes its answer or its error into a file."""
 
 import json
 import os

@@ -22,7 +22,9 @@ ROUGH = 0.05  # a crossing is rough if the evaluations around it are further apa
 KEYS = ("target/value", "target/metric", "target/mode", "target/reached", "target/time_s", "target/samples_per_s")
 KEYS += ("target/advice", "target/uncertainty_frac", "stat/epochs_to_target", "stat/steps_to_target")
 
-_RISING = re.compile(r"(^|[/_])(acc|accuracy|auc|auroc|bleu|f1|iou|miou|precision|recall|r2|reward|rouge|top\d+)(_|$)")
+_RISING = re.compile(
+    r"(?!.*(loss|error)).*(^|[/_])(acc|accuracy|auc|auroc|bleu|f1|m?iou|precision|recall|r2|reward)(_|$)"
+)
 _AXES = ("time/run_s", "progress/sample", "progress/epoch", "progress/update")
 
 _Row = Mapping[str, Any]
@@ -74,7 +76,7 @@ class Target(Component):
     @property
     def rises(self) -> bool:
         """Whether larger values of the metric are better."""
-        return self.mode == "max" or (self.mode == "auto" and _RISING.search(self.metric) is not None)
+        return self.mode == "max" or (self.mode == "auto" and _RISING.match(self.metric) is not None)
 
     def __str__(self) -> str:
         return "none" if self.level is None else f"{self.metric} {'>=' if self.rises else '<='} {self.level:.4g}"

@@ -9,12 +9,14 @@ constants belong to one model, optimizer and target.
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from statistics import fmean, geometric_mean
+from statistics import geometric_mean
+
+import numpy as np
 
 FEWEST_BATCHES = 3  # two give both constants, and a third checks them
 TOLERANCE = 0.1  # the fit holds if it is this close to the mean steps of every batch, or within their standard error
 BEYOND = 64  # critical batch sizes are searched for up to this factor outside of the measured ones
-POINTS = 600
+POINTS = 2000
 
 
 @dataclass(frozen=True)
@@ -53,25 +55,16 @@ def fitted(steps: Mapping[int, Sequence[float]], quantile: Callable[[int], float
     """
     if len(steps) < FEWEST_BATCHES:
         return None
-    points = [(batch, math.log(each)) for batch, runs in steps.items() for each in runs]
-    first, span = min(steps) / BEYOND, BEYOND**2 * max(steps) / min(steps)
-    grid = [first * span ** (number / POINTS) for number in range(POINTS + 1)]
-    fits = {critical: _least_steps(points, critical) for critical in grid}
-    best = min(grid, key=lambda critical: fits[critical][1])
-    freedom = len(points) - 2
-    inside = [each for each in grid if fits[each][1] <= fits[best][1] * (1 + quantile(freedom) ** 2 / freedom)]
+    batches, logarithms = np.array([(batch, math.log(each)) for batch, runs in steps.items() for each in runs]).T
+    grid = np.geomspace(min(steps) / BEYOND, max(steps) * BEYOND, POINTS)
+    implied = logarithms - np.log1p(grid[:, None] / batches)  # log S_min, (critical batch sizes, runs)
+    variances, freedom = implied.var(axis=1), len(batches) - 2
+    best, least = float(grid[variances.argmin()]), math.exp(implied[variances.argmin()].mean())
+    inside = grid[variances <= variances.min() * (1 + quantile(freedom) ** 2 / freedom)].tolist()  # an F test
     low, high = inside[0] if inside[0] > grid[0] else 0.0, inside[-1] if inside[-1] < grid[-1] else math.inf
-    least = fits[best][0]
     errors = {batch: abs(least * (1 + best / batch) / geometric_mean(runs) - 1) for batch, runs in steps.items()}
     holds = all(error <= max(TOLERANCE, _standard_error(steps[batch])) for batch, error in errors.items())
     return CriticalBatch(least, best, low, high, max(errors.values()), holds)
-
-
-def _least_steps(points: Sequence[tuple[int, float]], critical: float) -> tuple[float, float]:
-    """Return the best S_min for a critical batch size, and the sum of its squared errors."""
-    logarithms = [steps - math.log1p(critical / batch) for batch, steps in points]
-    mean = fmean(logarithms)
-    return math.exp(mean), sum((each - mean) ** 2 for each in logarithms)
 
 
 def _standard_error(runs: Sequence[float]) -> float:

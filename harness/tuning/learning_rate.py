@@ -23,6 +23,7 @@ HOPELESS = 1.5  # times the epochs of the best, after which another rate is give
 CLOSE = 1.3  # times the epochs of the best, up to which another rate gets more seeds
 UNLUCKY = 3.0  # times the epochs of the best, after which a further seed is given up
 STAGNANT = 0.9  # longer trials that leave more than this fraction of the way have made no progress
+DEEPEST = 9  # rates of the approach below its best one, at most
 PATIENT_EPOCHS = 10.0  # shorter trials grow even without progress, since a loss may begin flat
 
 
@@ -90,7 +91,7 @@ class RateSearch:
     def _approach(self, epochs: float) -> Search[None]:
         centre, left_before, reach = self._best(), 1.0, 1
         while True:
-            points = self._around(centre, COARSE, reach)
+            points = [each for each in self._around(centre, COARSE, reach) if each <= centre + COARSE]
             yield from self._try(points, SEEDS[:1], epochs)
             results = [self._first(point) for point in points]
             if any(each.reached for each in results) or all(each.is_refused for each in results):
@@ -104,10 +105,11 @@ class RateSearch:
                 continue
             is_stagnant = left > STAGNANT * left_before
             is_spent = epochs >= self._most_epochs or self._first(best).spent_epochs == math.inf
-            if is_spent or (is_stagnant and reach > 1 and epochs >= PATIENT_EPOCHS):
+            if is_spent or (is_stagnant and reach >= DEEPEST and epochs >= PATIENT_EPOCHS):
                 return
             # Rates that are far too large end on a plateau, such as the loss of a constant, whose best point is noise.
-            centre, left_before, reach = best, left, 3 if is_stagnant else 1
+            # So without progress, ever smaller rates are tried as well.
+            centre, left_before, reach = best, left, min(3 * reach, DEEPEST) if is_stagnant else 1
             epochs = min(GROWTH * epochs, self._most_epochs)
 
     def _refine(self) -> Search[int]:

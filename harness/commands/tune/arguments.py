@@ -43,6 +43,7 @@ def tuned_as_typed(typed_arguments: list[str]) -> tuple[list[dict[str, Any]], bo
     """Do the tuning of a command line; see `command.tune`."""
     arguments, folder = continued(typed_arguments)
     given = parsed(arguments)
-    with import_without_collecting():
-        from harness.commands.tune.command import tune  # noqa: PLC0415 - `--help` does without torch
+    import_without_collecting("harness.commands.tune.command")
+    from harness.commands.tune.command import tune  # noqa: PLC0415 - `--help` does without torch
+
     return tune(given, arguments, folder)

@@ -1,0 +1,107 @@
+"""The searches of a tuning, on made-up responses whose optimum is known from a full grid."""
+
+import math
+import random
+from functools import partial
+
+import pytest
+
+from harness.compare.statistics import CONFIDENCE, student
+from harness.tuning.critical_batch import fitted
+from harness.tuning.learning_rate import rate_at
+from harness.tuning.settings import Question, tuned
+from harness.tuning.trials import BATCH, RATE, Result, driven, together
+
+SAMPLES = 1000
+
+
+def steps_of(rate, batch, limit):
+    """Fewer steps for a larger rate and batch, until the rate nears its limit; infinitely many beyond."""
+    return 30 / rate * limit * (1 + 20 / batch) / (1 - (rate / limit) ** 2) if rate < limit else math.inf
+
+
+def machine(limit=1.3, beyond="diverges", noise=0.0, log=None):
+    def run(trial):
+        settings = dict(trial.settings)
+        rate, batch = settings[RATE], settings.get(BATCH, 16)
+        luck = random.Random(repr((rate, batch, trial.seed)))
+        steps = steps_of(rate, batch, limit) * math.exp(luck.gauss(0, noise))
+        epochs, stop = steps * batch / SAMPLES, min(trial.stop_epochs, 200)
+        if log is not None:
+            log.append(min(epochs, stop))
+        if epochs <= stop:
+            return Result(epochs, steps * (1 + batch / 50), 0.0, epochs)
+        spent = stop if stop < 200 else math.inf
+        if epochs < math.inf:
+            return Result(left=1 - stop / epochs, spent_epochs=spent)
+        return Result(error="nan") if beyond == "diverges" else Result(left=luck.uniform(0.5, 0.51), spent_epochs=spent)
+
+    return lambda trials: [*map(run, trials)]
+
+
+def question(rate, *others):
+    return Question("case", "case", rate, others, 16 / SAMPLES)
+
+
+GRID_BEST = min(steps_of(rate_at(point), 16, 1.3) for point in range(-40, 10))
+
+
+@pytest.mark.parametrize("beyond", ["diverges", "ends on a plateau"])
+@pytest.mark.parametrize("start", [1e-5, 0.007, 0.7, 70, 7000])
+def test_the_best_rate_of_the_grid_is_found_from_far_away(start, beyond):
+    found = driven(tuned(question(start)), machine(beyond=beyond))
+    assert steps_of(found.best.rate, 16, 1.3) == GRID_BEST
+    assert min(found.best.tried) < found.best.rate < max(found.best.tried)
+
+
+def test_hopeless_trials_are_given_up():
+    log = []
+    found = driven(tuned(question(0.007)), machine(log=log))
+    assert max(log) <= 3 * found.best.epochs and sum(log) <= 30 * found.best.epochs
+
+
+def test_seeds_that_vary_by_a_tenth_cost_less_than_the_promised_15_percent():
+    for limit in (1 + number / 20 for number in range(20)):
+        rate = driven(tuned(question(0.01)), machine(limit, noise=0.1)).best.rate
+        assert steps_of(rate, 16, limit) <= 1.15 * min(steps_of(rate_at(point), 16, limit) for point in range(-9, 9))
+
+
+@pytest.mark.parametrize("start", [1, 512])
+def test_the_batch_size_with_the_least_time_is_found(start):
+    found = driven(tuned(question(0.1, (BATCH, start))), machine())
+    assert dict(found.others)[BATCH] == 32  # the minimum of (1 + 20 / B) (1 + B / 50)
+
+
+@pytest.mark.parametrize(
+    "result", [Result(error="a bug"), Result(error="no", is_refused=True), Result(left=0.7, spent_epochs=1e-9)]
+)
+def test_a_search_that_cannot_succeed_ends(result):
+    count = 0
+
+    def run(trials):
+        nonlocal count
+        count += len(trials)
+        assert count < 150
+        return [result] * len(trials)
+
+    assert driven(tuned(question(0.1)), run).time_s == math.inf
+
+
+def test_searches_side_by_side_find_what_each_finds_alone():
+    questions = [question(0.001), question(50, (BATCH, 4))]
+    alone = [driven(tuned(each), machine(noise=0.1)) for each in questions]
+    assert driven(together([tuned(each) for each in questions]), machine(noise=0.1)) == alone
+
+
+def test_the_interval_of_the_critical_batch_holds_the_true_one():
+    luck, inside = random.Random(0), 0
+    for _ in range(60):
+        steps = {size: [30 * (1 + 20 / size) * math.exp(luck.gauss(0, 0.1)) for _ in range(5)] for size in (8, 32, 128)}
+        fit = fitted(steps, partial(student, CONFIDENCE))
+        inside += fit.low <= 20 <= fit.high < 60
+    assert inside >= 52  # 57 are expected, with a standard deviation of 1.7
+
+
+def test_a_fit_needs_three_batches_and_does_not_hold_where_steps_rise():
+    assert fitted({8: [100, 101], 32: [50, 51]}, lambda freedom: 3) is None
+    assert not fitted({8: [100, 101], 32: [50, 51], 128: [90, 91]}, lambda freedom: 3).holds
