@@ -3,6 +3,7 @@
 from array import array
 from bisect import bisect_left
 from dataclasses import dataclass, fields
+from math import inf
 
 import numpy as np
 
@@ -105,14 +106,16 @@ class Intervals:
 
     def __init__(self) -> None:
         self._begin_s, self._end_s = array("d"), array("d")
+        self._last_begin_s, self._last_end_s = inf, -inf  # faster to read than the arrays
 
     def add(self, begin_s: float, end_s: float) -> None:
         """Add an interval."""
-        if self._end_s and self._begin_s[-1] <= begin_s <= self._end_s[-1]:
-            self._end_s[-1] = max(self._end_s[-1], end_s)
-        else:
+        if not self._last_begin_s <= begin_s <= self._last_end_s:
             self._begin_s.append(begin_s)
             self._end_s.append(end_s)
+            self._last_begin_s, self._last_end_s = begin_s, end_s
+        elif end_s > self._last_end_s:
+            self._end_s[-1] = self._last_end_s = end_s
 
     def within(self, begin_s: float, end_s: float) -> float:
         """Return the seconds between two times that are in an interval; intervals were added in the order of time."""

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from dataclasses import asdict, dataclass, field
-from functools import partial
+from functools import cache, partial
 from operator import itemgetter
 from typing import Any, ClassVar, Literal
 
@@ -192,7 +192,7 @@ class Simulated(Hardware):
                     place.spend(self.start_s, idle=True)
                 program.run(workers[-1])
 
-        named = partial(program.name_of, num_ranks=self.workers_offered, worker="rank")
+        named = cache(partial(program.name_of, num_ranks=self.workers_offered, worker="rank"))
         num_servers = program.algorithm.servers() + program.data.servers()
         symmetry, hardware = self._symmetry(program), since(self, program.attempt.spent.total_s)
         simulation = hardware.simulation(program.seed, named, symmetry, num_servers, replay.applies)

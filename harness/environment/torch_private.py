@@ -37,7 +37,7 @@ NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs 
         _C10D: "_World _world _backend _default_pg_init_method",
         _NATIVE: "_create_work_from_future _register_process_group _register_work _set_thread_isolation_mode "
         "_unregister_all_process_groups",
-        "torch._C": "_distributed_c10d",
+        "torch._C": "_distributed_c10d _DisableTorchDispatch",
         "torch.optim.optimizer": "_get_foreach_kernels_supported_devices",
         "torch.utils._python_dispatch": "is_traceable_wrapper_subclass_type",
     },

@@ -58,7 +58,7 @@ class MLP(Layered):
         """Return a model with torch's default initialisation, drawn on the CPU, so that it is equal on every device."""
         layers: list[nn.Module] = []
         with torch.random.fork_rng(devices=[]):
-            torch.manual_seed(seed)
+            torch.default_generator.manual_seed(seed)  # torch.manual_seed takes milliseconds to seed absent devices
             for fan_in, fan_out in pairwise([self.outer_sizes[0], *self.hidden_sizes, self.outer_sizes[1]]):
                 layers += [nn.Linear(fan_in, fan_out, dtype=getattr(torch, self.dtype), device="cpu"), nn.ReLU()]
         return nn.Sequential(*layers[:-1]).to(device)

@@ -27,8 +27,7 @@ from hardware.simulated.network.plans import Plan
 from hardware.simulated.network.protocol import Nccl, Protocol
 from hardware.simulated.prediction.replay.links import ReservedLinks
 from hardware.simulated.prediction.symmetry import HINT, Symmetry
-from hardware.simulated.torch_backend.values import Call, described, nbytes
-from harness.environment.torch_private import unset_fake_temporarily
+from hardware.simulated.torch_backend.values import Call, described, nbytes, unwatched
 from harness.errors import UserError, WorkerFailed
 
 _KEPT_BYTES = 32 * 2**20  # size of the cache of plans, which programs use again and again
@@ -347,9 +346,11 @@ class Channel:
         if self._fabric.symmetry is not None and any(call.inputs or call.outputs for call in meeting.calls.values()):
             what = f"{meeting.description} needs values of ranks that are not simulated"
             engine.refuse(UserError(f"collapse: {what}: {HINT}, or let its tensors be fake"))
-        with torch.no_grad(), engine.uncharged(), unset_fake_temporarily():
+        calls = [meeting.calls[i] for i in sorted(meeting.calls)]
+        tensors = [tensor for call in calls for tensor in (*call.inputs, *call.outputs)]
+        with torch.no_grad(), engine.uncharged(), unwatched(tensors):
             try:
-                combine([meeting.calls[i] for i in sorted(meeting.calls)])
+                combine(calls)
             except WorkerFailed as disagreement:
                 engine.fail(str(disagreement), placed=True)
             except Exception as error:
@@ -377,13 +378,14 @@ class Channel:
         other = "anyone" if device is None else engine.named(device)
         name = "send" if sends else "receive"
         words = f"{name} {described(tensor)} {'to' if sends else 'from'} {other}, tag {tag}"
+        size_bytes = tensor.nbytes
         if sends:
-            fabric.sent_bytes[self.ranks[rank]] += tensor.nbytes
-            fabric.host_bytes[self.ranks[rank]] += tensor.nbytes * (route == "host")
+            fabric.sent_bytes[self.ranks[rank]] += size_bytes
+            fabric.host_bytes[self.ranks[rank]] += size_bytes * (route == "host")
         lane = self if route == "group" else (self, peer) if route == "pair" else (self, sends, peer)
-        part = Part(name, tensor.nbytes, words, lane, self._mailbox.why, fabric.breaks, gives=sends, peer=device)
+        part = Part(name, size_bytes, words, lane, self._mailbox.why, fabric.breaks, gives=sends, peer=device)
         part.route, part.joins = route, joins
-        part.buffered = sends and route in OVER_NCCL and tensor.nbytes <= getattr(fabric.protocol, "buffer_bytes", 0)
+        part.buffered = sends and route in OVER_NCCL and size_bytes <= getattr(fabric.protocol, "buffer_bytes", 0)
         post = Post(sends, rank, peer, tag, tensor, part, engine.place())
         engine.at(engine.current.now(), self.ranks[rank], partial(self._mailbox.put, post))
         return post

@@ -1,16 +1,16 @@
 """Matches the sends and receives of one group, and explains why a message does not arrive."""
 
+from collections import defaultdict
 from collections.abc import Sequence
-from functools import partial
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING
 
 import numpy as np
 import torch
 
-from hardware.simulated.communication.exchange import OVER_NCCL, Exchange, Part, Post, Route
+from hardware.simulated.communication.exchange import OVER_NCCL, Carry, Exchange, Part, Post, Route
 from hardware.simulated.engine.activity import Signal
-from hardware.simulated.torch_backend.values import described, is_fake
-from harness.environment.torch_private import unset_fake_temporarily
+from hardware.simulated.torch_backend.values import described, is_fake, unwatched
 from harness.errors import WorkerFailed
 
 if TYPE_CHECKING:
@@ -30,8 +30,10 @@ class Mailbox:
 
     def __init__(self, fabric: "Fabric", ranks: Sequence[int]) -> None:
         self._fabric, self._ranks = fabric, ranks
-        self._posts: list[Post] = []
+        self._sends = defaultdict[int | None, list[Post]](list)  # by receiver, as are the receives
+        self._receives = defaultdict[int | None, list[Post]](list)
         self._joined, self._connected = set[int](), Signal()
+        self._carry = lru_cache(4096)(self._new_carry)  # programs send equal messages again and again
 
     def join(self, rank: int) -> None:
         """Note that a rank has used the group's communicator, which NCCL creates once all ranks have."""
@@ -61,24 +63,36 @@ class Mailbox:
     def _rule(self, part: Part, by_s: float) -> str:
         if part.exchange is not None:
             return QUEUED if part.missing(by_s) else ""
-        own = next((post for post in self._posts if post.part is part), None)
+        posts = [post for each in (*self._sends.values(), *self._receives.values()) for post in each]
+        own = next((post for post in posts if post.part is part), None)
         if own is None:
             return "" if self._connected.happened else UNCONNECTED
-        return MIXED if any(map(own.matches, self._posts)) else ""
+        return MIXED if any(map(own.matches, posts)) else ""
+
+    def _queues(self, post: Post) -> tuple[list[Post], list[Post]]:
+        """Return the waiting posts with the same receiver: those of the same side, and those of the other."""
+        if post.sends:
+            return self._sends[post.peer], self._receives[post.peer]
+        return self._receives[post.rank], self._sends[post.rank]
 
     def _fits(self, sent: torch.Tensor, buffer: torch.Tensor, route: Route) -> bool:
         """Return whether a buffer can receive a message: over gloo it may be larger than the message."""
+        if sent.dtype == buffer.dtype and sent.shape == buffer.shape:
+            return True
         shorter = sent.dtype == buffer.dtype and sent.numel() < buffer.numel() and buffer.is_contiguous()
-        over_gloo = route == "host" or self._fabric.protocol.library == "gloo"
-        return described(sent) == described(buffer) or (over_gloo and shorter)
+        return shorter and (route == "host" or self._fabric.protocol.library == "gloo")
+
+    def _new_carry(self, source: int, target: int, size_bytes: int, from_anyone: bool, through_host: bool) -> Carry:
+        begins = partial(self._fabric.message_begins_s, from_anyone=from_anyone)
+        return self._fabric.carry("message", size_bytes, 0, None, np.array([source, target]), begins, through_host)
 
     def _match(self, post: Post) -> None:
-        route = post.part.route
-        opposite = next((other for other in self._posts if post.matches(other) and other.part.route == route), None)
+        route, (own, others) = post.part.route, self._queues(post)
+        opposite = next((other for other in others if post.matches(other) and other.part.route == route), None)
         if opposite is None:
-            self._posts.append(post)
+            own.append(post)
             return
-        self._posts.remove(opposite)
+        others.remove(opposite)
         sender, receiver = (post, opposite) if post.sends else (opposite, post)
         source, target = self._ranks[sender.rank], self._ranks[receiver.rank]
         if not self._fits(sender.tensor, receiver.tensor, route):
@@ -88,17 +102,14 @@ class Mailbox:
                 f"receives {described(receiver.tensor)} ({one}{sender.place}; {other}{receiver.place})"
             )
         if has_values := not (is_fake(sender.tensor) or is_fake(receiver.tensor)):
-            with unset_fake_temporarily():  # the current thread may be in fake mode
+            with unwatched((sender.tensor, receiver.tensor)):
                 buffer = receiver.tensor.data  # autograd ignores changes to it
                 if buffer.shape != sender.tensor.shape:
                     buffer = buffer.view(-1)[: sender.tensor.numel()].view(sender.tensor.shape)
                 buffer.copy_(sender.tensor)
-        begins = partial(self._fabric.message_begins_s, from_anyone=receiver.peer is None)
+        key = source, target, sender.tensor.nbytes, receiver.peer is None, route == "host"
         receiver.peer = sender.rank
-        carry = self._fabric.carry(
-            "message", sender.tensor.nbytes, 0, None, np.array([source, target]), begins, route == "host"
-        )
-        exchange = Exchange((source, target), carry)
+        exchange = Exchange((source, target), self._carry(*key))
         exchange.has_values = has_values
         for index, part in enumerate((sender.part, receiver.part)):
             exchange.parts[index], part.exchange = part, exchange

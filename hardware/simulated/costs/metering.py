@@ -94,9 +94,10 @@ class Meter(Operators):
         """Return a context in which another mode may pass calls to this meter, which is not entered itself."""
         return nullcontext()
 
-    def skips(self) -> bool:
-        """Return whether an operator that is called now has no charge of its own."""
-        return self._free()
+    @property
+    def skips(self) -> Callable[[], bool]:
+        """A function that returns whether an operator that is called now has no charge of its own."""
+        return self._free
 
     def price(self, operator: Any, inputs: tuple, options: dict, output: Any) -> Price:
         """Return the price of a call of one of ATen's operators, without charging it."""

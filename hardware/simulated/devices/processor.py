@@ -45,10 +45,17 @@ class Processor(ABC, Generic[PartT]):
 
     def charge(self, launch_s: float, run_s: float) -> None:
         """Charge a computation to the current activity."""
-        if not self._timekeeper.current.uncharged:
-            self._occupy(launch_s + run_s)
-            self._since_exchange_s += launch_s + run_s
-            self._since_collective_s += launch_s + run_s
+        activity, seconds = self._timekeeper.current, launch_s + run_s
+        if activity.uncharged:
+            return
+        if self._pace.is_even and activity.beside is None:  # what `_occupy` then does, with fewer calls per operator
+            begin_s = activity.local_s
+            activity.local_s = end_s = begin_s + seconds
+            self._record(begin_s, end_s)
+        else:
+            self._occupy(seconds)
+        self._since_exchange_s += seconds
+        self._since_collective_s += seconds
 
     def read(self) -> None:
         """Do nothing: reading a CPU tensor needs no synchronization."""

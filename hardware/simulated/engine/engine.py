@@ -32,8 +32,8 @@ from hardware.simulated.engine.own_process import (
     old_objects_at_rest,
     silent_destructors,
     small_stacks,
+    take_turns_on,
 )
-from harness.environment.system import pin
 from harness.errors import TwinclockError, WorkerFailed
 from harness.tracebacks import shortened
 
@@ -325,7 +325,7 @@ class Engine:
     def _live(self, activity: Activity) -> None:
         """Run an activity in its thread, from its first turn to its end."""
         if self._core:
-            pin(self._core)  # a hand-off on one core takes a quarter of one between two
+            take_turns_on(self._core)
         try:
             activity.body()
         except Aborted:

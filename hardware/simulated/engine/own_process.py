@@ -2,12 +2,13 @@
 
 import ctypes
 import gc
+import os
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
-from harness.environment.system import is_linux
+from harness.environment.system import is_linux, pin
 
 STACK_BYTES = 4 * 2**20  # the stack of a rank's thread; only the part in use takes memory
 _AT_REST = threading.Lock()  # held in a block of `old_objects_at_rest`
@@ -49,6 +50,17 @@ def silent_destructors() -> Iterator[None]:
         yield
     finally:
         sys.unraisablehook = before
+
+
+def take_turns_on(core: set[int]) -> None:
+    """Let the calling thread share a core with threads that hand it over to each other.
+
+    A hand-off on one core takes a quarter of one between two. Under SCHED_BATCH a woken thread does not interrupt the
+    one that woke it, which still holds the GIL and would have to run once more.
+    """
+    if pin(core) and os.sched_getscheduler(0) == os.SCHED_OTHER:
+        with suppress(OSError):
+            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
 
 
 def core_of_this_thread() -> set[int]:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 
 from hardware.base import WorkerReport
 from hardware.simulated.account import Split
@@ -100,7 +100,11 @@ class Simulation:
         ]
 
     def splits(self) -> list[Split]:
-        """Return how each simulated rank spent its time, including hidden communication."""
+        """Return how each simulated rank spent its time, including hidden communication. Call it after the run."""
+        return self._splits
+
+    @cached_property
+    def _splits(self) -> list[Split]:
         return [place.timelines.account.split(place.finish_s) for place in self.places]
 
     def overlap_frac(self) -> float | None:

@@ -223,17 +223,18 @@ class Links:
         state, count = self._state, self._state.counts
         slots = state.over[: count[arrays.OVER]]
         count[arrays.OVER] = 0
-        owners = state.ranks["job"][slots]
-        for owner in np.unique(owners).tolist():
-            made, ended = self._jobs[owner]
-            job = state.jobs[owner]
-            ranks = np.sort(slots[owners == owner]) - job["first"]
-            job["busy"] -= len(ranks)
-            if job["busy"] == 0:
+        by_job = defaultdict[int, list[int]](list)
+        for owner, slot in sorted(zip(state.ranks["job"][slots].tolist(), slots.tolist(), strict=True)):
+            by_job[owner].append(slot)
+        firsts, busy = state.jobs["first"], state.jobs["busy"]
+        for owner, own_slots in by_job.items():
+            (made, ended), first = self._jobs[owner], firsts.item(owner)
+            busy[owner] = left = busy.item(owner) - len(own_slots)
+            if left == 0:
                 del self._jobs[owner]
                 heappush(self._free_jobs, owner)
-                self._slots[_size(made.plan.num_ranks)].append(int(job["first"]))
-            self._over.append((ended, ranks))
+                self._slots[_size(made.plan.num_ranks)].append(first)
+            self._over.append((ended, np.array([slot - first for slot in own_slots])))
 
     def _add(self, made: Program, ended: Ended, begin_s: float) -> None:
         offsets, expect, until = self._store(made)
@@ -246,9 +247,6 @@ class Links:
             self._state = arrays.wider_window(self._state)
         state = self._state
         state.jobs[number] = (num_ranks, first, made.plan.depth, made.num_steps, offsets, expect, until, num_ranks)
-        state.ranks[first : first + num_ranks] = 0
-        state.ranks["job"][first : first + num_ranks] = number
-        state.window[first : first + num_ranks] = 0
         self._jobs[number] = made, ended
         if state.counts[arrays.FREE] == 0:
             self._state = arrays.more_transfers(state)

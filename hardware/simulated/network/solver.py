@@ -21,6 +21,7 @@ from hardware.simulated.network.arrays import (
     MARK,
     OVER,
     PAUSED,
+    RANK,
     READY,
     SEQUENCE,
     STARTS,
@@ -31,6 +32,8 @@ from hardware.simulated.network.arrays import (
     up,
 )
 from harness.kernels.native import inlined
+
+_NEW_RANK = np.zeros(1, RANK)
 
 
 @njit(cache=True, nogil=True)
@@ -66,7 +69,12 @@ def run(s, until_s):
 
 @njit(cache=True, nogil=True)
 def start(s, job, at_s):
-    """Schedule the beginning of a job at a time; one transfer must be free."""
+    """Reset the ranks of a job, and schedule its beginning at a time; one transfer must be free."""
+    for slot in range(s.jobs[job].first, s.jobs[job].first + s.jobs[job].ranks):
+        s.ranks[slot] = _NEW_RANK[0]
+        s.ranks[slot].job = job
+        for step in range(s.window.shape[1]):
+            s.window[slot, step] = 0
     t = _take(s)
     transfer = s.transfers[t]
     transfer.kind, transfer.source = STARTS, job

@@ -33,7 +33,7 @@ class Landing(Operators):
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         kwargs = kwargs or {}
-        if self._engine.current.uncharged or not _touches_memory(func):
+        if self._engine.current.uncharged or self._models.is_empty or not _touches_memory(func):
             return func(*args, **kwargs)
         read, written = self._shared(func, args, kwargs)
         if read:

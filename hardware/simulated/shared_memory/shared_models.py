@@ -109,6 +109,11 @@ class SharedModels:
         model = self._models.get(tensor.data_ptr())
         return model is not None and model.size == tensor.numel()
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is no model so far."""
+        return not self._models
+
     def shares_storage(self, tensor: torch.Tensor) -> bool:
         """Return whether `tensor` is one of these models or a view into one."""
         return tensor.untyped_storage().data_ptr() in self._models

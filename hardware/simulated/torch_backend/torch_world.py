@@ -87,6 +87,11 @@ class _WorldByThread:
             )
         return world or self.outside
 
+    @property
+    def default_pg(self) -> Any:
+        """The default group. Torch reads it seven times for each message, and `__getattr__` is slow."""
+        return (getattr(_thread, "world", None) or self.world()).default_pg
+
     def __getattr__(self, name: str) -> Any:
         return getattr(getattr(_thread, "world", None) or self.world(), name)  # `world` would cost a call each time
 

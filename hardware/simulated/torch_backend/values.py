@@ -1,15 +1,19 @@
 """The values that collectives compute from the calls of all ranks; reductions fold from rank 0 upwards."""
 # mypy: disable-error-code="attr-defined"
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from functools import cache
 from typing import NamedTuple, cast
 
 import torch
 from torch.distributed import ReduceOp
 
-from harness.environment.torch_private import FakeTensor
+from harness.environment.torch_private import FakeTensor, _DisableTorchDispatch, unset_fake_temporarily
 from harness.errors import WorkerFailed
+
+_PLAIN = {torch.Tensor, torch.nn.Parameter}
 
 
 @dataclass(slots=True, eq=False)
@@ -66,7 +70,20 @@ class Call:
 
 def described(tensor: torch.Tensor) -> str:
     """Return a tensor's dtype and shape, such as "float32[2, 3]"."""
-    return f"{str(tensor.dtype).removeprefix('torch.')}{list(tensor.shape)}"
+    return f"{_name(tensor.dtype)}{[*tensor.shape]}"
+
+
+@cache
+def _name(dtype: torch.dtype) -> str:
+    return str(dtype).removeprefix("torch.")
+
+
+def unwatched(tensors: Iterable[torch.Tensor]) -> AbstractContextManager[object]:
+    """Return a context for moving the values of these tensors, whatever dispatch modes the calling thread has.
+
+    Fake mode is off in it. Other modes are off too unless a tensor is of a subclass, which may need Python's dispatch.
+    """
+    return _DisableTorchDispatch() if _PLAIN.issuperset(map(type, tensors)) else unset_fake_temporarily()
 
 
 def is_fake(tensor: torch.Tensor) -> bool:

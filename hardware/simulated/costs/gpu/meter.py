@@ -71,9 +71,10 @@ class GpuMeter(Meter):
     def prepared(self) -> AbstractContextManager[None]:
         return REPLACEMENTS.charged_to(self)
 
+    @property
     @override
-    def skips(self) -> bool:
-        return (self._has_prices and self._charges_node()) or self._free()
+    def skips(self) -> Callable[[], bool]:
+        return lambda: (self._has_prices and self._charges_node()) or self._free()
 
     def end_kernel(self, *needed: Tensor) -> None:
         """Charge the fused operators so far, and let them write these tensors to memory."""

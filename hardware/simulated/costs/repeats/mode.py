@@ -10,6 +10,8 @@ from contextlib import AbstractContextManager, contextmanager
 from functools import cache
 from typing import Any
 
+from torch import Tensor
+
 from hardware.simulated.costs.compute import Compute, Roofline
 from hardware.simulated.costs.metering import DETACH, Meter, Price
 from hardware.simulated.costs.repeats.native import UNNUMBERED, Native, native
@@ -56,26 +58,28 @@ class _Repeating(Operators):
     def __init__(self, library: Native, meter: Meter, prices: list[Prices]) -> None:
         super().__init__()
         self._native, self._meter, self._prices = library, meter, prices
-        self._sees_views = meter.sees_views
+        self._skips, self._steps = meter.skips, meter.steps
         self._left: int | BaseException | None = None  # the number of a call that has run, or why charging it failed
 
     @contextmanager
     def entered(self) -> Iterator[None]:
         """Charge the operators of the calling thread in a block."""
-        with self._meter.prepared(), self, self._native.watching(self, self._charge, self._fail, self._sees_views):
+        sees_views = self._meter.sees_views
+        with self._meter.prepared(), self, self._native.watching(self, self._charge, self._fail, sees_views):
             yield
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         left, self._left = self._left, None
         if left is None:
-            if func is DETACH and not (types or self._sees_views):  # autograd calls the mode itself for saved tensors
+            if func is DETACH and type(args[0]) is Tensor:  # autograd calls the mode itself, for each saved tensor
+                self._skips()  # it is free, but may be the first operator of a node that has a price
                 return args[0].detach()
             _intercept(self._native, func)
             return self._meter.__torch_dispatch__(func, types, args, kwargs)
         output = self._native.computed()
         if isinstance(left, BaseException):
             raise left
-        price, prices = self._meter.price(func, args, kwargs or {}, output), self._prices[self._meter.steps.is_stepping]
+        price, prices = self._meter.price(func, args, kwargs or {}, output), self._prices[self._steps.is_stepping]
         if len(prices) == KEPT_PRICES:
             prices.clear()
         if left != UNNUMBERED:
@@ -84,14 +88,13 @@ class _Repeating(Operators):
         return output
 
     def _charge(self, number: int) -> bool:
-        meter = self._meter
-        if meter.skips():
+        if self._skips():
             return True
-        price = self._prices[meter.steps.is_stepping].get(number)
+        price = self._prices[self._steps.is_stepping].get(number)
         if price is None or (price.holds is not None and not price.holds()):
             self._left = number
             return False
-        meter.charge(price)
+        self._meter.charge(price)
         return True
 
     def _fail(self, error: BaseException) -> None:
