@@ -1,0 +1,90 @@
+"""Measures the processor time of a simulated step of a small model, over that of a step of a plain PyTorch loop.
+
+    python -m experiments.benchmarks.simulated_steps [key=value ...] [--steps 960] [--repeats 9] [--cases gossip:8 ...]
+
+A step is one batch of one worker. The plain loop calls `zero_grad`, the problem's loss, `backward` and the `step` of
+`torch.optim.SGD` on as many batches of the same size, with one thread. Both take turns, and each figure is a median
+over the repeats. `simulated_over_plain` is the ratio for whole executions, which include building the machine, a model
+for each worker, and a final snapshot. `start_ms` is an execution of one step for each worker, and `further_over_plain`
+the ratio for the steps after these.
+"""
+
+import argparse
+import json
+import statistics
+import time
+from dataclasses import replace
+
+import torch
+
+from hardware.base import Hardware
+from harness.core.worker.program import Program
+from harness.settings.build import build
+from harness.settings.composing import composed
+
+RUN = "problem=digits_mlp hardware=sim_ethernet algorithm.batch_size=16 tracking=none"
+CASES = ["sgd:1", *(f"{name}:{workers}" for name in ("all_reduce", "local_sgd", "gossip") for workers in (2, 8, 32))]
+
+
+def plain_s(program: Program) -> float:
+    """Return the processor seconds of a plain loop over the program's number of batches."""
+    problem = program.problem
+    model = problem.build_model(torch.device("cpu"), program.seed)
+    optimizer = torch.optim.SGD(model.parameters(), program.algorithm.learning_rate)
+    batches = torch.randint(problem.num_samples, (program.budget_samples,)).split(program.algorithm.batch_size)
+    begin_s = time.process_time()
+    for batch in batches:
+        optimizer.zero_grad()
+        problem.loss(model, batch).backward()
+        optimizer.step()
+    return time.process_time() - begin_s
+
+
+def simulated_s(hardware: Hardware, program: Program) -> float:
+    """Return the processor seconds of an execution, in all threads."""
+    begin_s = time.process_time()
+    if failure := hardware.execute(program, lambda samples: None).failure:
+        raise failure
+    return time.process_time() - begin_s
+
+
+def measure(overrides: list[str], steps: int, repeats: int) -> dict[str, float]:
+    """Return the figures of one setup."""
+    config = composed(overrides)
+    algorithm, problem, data, hardware = (
+        build(config[key], key) for key in ("algorithm", "problem", "data", "hardware")
+    )
+    workers, samples = hardware.workers_offered, steps * algorithm.batch_size
+    preflight = algorithm.preflight(problem, workers, samples / problem.num_samples)
+    whole = Program(algorithm, problem, data, 0, samples, [samples], preflight=preflight)
+    first = replace(whole, budget_samples=workers * algorithm.batch_size, milestones=[workers * algorithm.batch_size])
+    rows = [(plain_s(whole), simulated_s(hardware, whole), simulated_s(hardware, first)) for _ in range(repeats + 1)]
+    del rows[0]  # it imports modules and loads compiled code
+    further = [(whole_s - first_s) / (steps - workers) / (loop_s / steps) for loop_s, whole_s, first_s in rows]
+    return {
+        "plain_step_us": round(statistics.median(loop_s for loop_s, _, _ in rows) / steps * 1e6),
+        "simulated_over_plain": round(statistics.median(whole_s / loop_s for loop_s, whole_s, _ in rows), 2),
+        "further_over_plain": round(statistics.median(further), 2),
+        "start_ms": round(statistics.median(first_s for _, _, first_s in rows) * 1e3),
+    }
+
+
+def main() -> None:
+    """Print one JSON line."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--steps", type=int, default=960, help="batches of all workers together")
+    parser.add_argument("--repeats", type=int, default=9)
+    parser.add_argument("--cases", nargs="+", default=CASES, metavar="algorithm:workers")
+    parser.add_argument("overrides", nargs="*")
+    given = parser.parse_args()
+    torch.set_num_threads(1)
+    figures = {}
+    for case in given.cases:
+        name, workers = case.split(":")
+        overrides = [f"algorithm={name}", *RUN.split(), f"hardware.num_workers={workers}", *given.overrides]
+        figures[case] = measure(overrides, given.steps, given.repeats)
+    print(json.dumps({"benchmark": "simulated_steps", **figures}))
+
+
+if __name__ == "__main__":
+    main()
