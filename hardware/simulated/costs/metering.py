@@ -90,6 +90,11 @@ class Meter(Operators):
         """Whether a view can lead to a charge."""
         return self._roofline.streams or self._roofline.view_s > 0
 
+    @property
+    def sees_waits(self) -> bool:
+        """Whether it reports the calls for which the host waits, which `price` and `charge` do not."""
+        return self._roofline.streams
+
     def prepared(self) -> AbstractContextManager[None]:
         """Return a context in which another mode may pass calls to this meter, which is not entered itself."""
         return nullcontext()

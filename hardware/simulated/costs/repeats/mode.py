@@ -2,7 +2,8 @@
 
 Every call is still seen and charged, in its order. Nothing is assumed about the next step, so models whose operators or
 shapes change get the same times as from the meter alone. Calls that the library does not take go to the meter: those
-under another dispatch mode, on sparse tensors or subclasses, and of operators that are not ATen's.
+under another dispatch mode, on sparse tensors or subclasses, of operators that are not ATen's, and those for which the
+host of a GPU may wait.
 """
 
 from collections.abc import Iterable, Iterator
@@ -64,8 +65,8 @@ class _Repeating(Operators):
     @contextmanager
     def entered(self) -> Iterator[None]:
         """Charge the operators of the calling thread in a block."""
-        sees_views = self._meter.sees_views
-        with self._meter.prepared(), self, self._native.watching(self, self._charge, self._fail, sees_views):
+        sees = self._meter.sees_views, self._meter.sees_waits
+        with self._meter.prepared(), self, self._native.watching(self, self._charge, self._fail, *sees):
             yield
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
@@ -103,5 +104,5 @@ class _Repeating(Operators):
 
 @cache
 def _intercept(library: Native, operator: Any) -> None:
-    if operator.namespace == "aten" and not may_wait(operator):
-        library.intercept(operator, operator.is_view or operator in ALIAS)
+    if operator.namespace == "aten":
+        library.intercept(operator, operator.is_view or operator in ALIAS, may_wait(operator))

@@ -22,19 +22,24 @@ class Native:
 
     def __init__(self, file: Path) -> None:
         self._library = ctypes.PyDLL(str(file))
-        self._library.twinclock_intercept.argtypes = c_char_p, c_char_p, c_bool
-        self._library.twinclock_watch.argtypes = py_object, py_object, py_object, c_bool
-        torch.library.define("twinclock_meter::computed", "() -> Any")
+        self._library.twinclock_intercept.argtypes = c_char_p, c_char_p, c_bool, c_bool
+        self._library.twinclock_watch.argtypes = py_object, py_object, py_object, c_bool, c_bool
+        torch.library.define("twinclock_meter::computed", "() -> Any[]")
         self._library.twinclock_load()
 
-    def intercept(self, operator: Any, is_view: bool) -> None:
+    def intercept(self, operator: Any, is_view: bool, may_wait: bool) -> None:
         """Let the library run an operator from now on, in threads that it watches."""
         schema = operator._schema
-        self._library.twinclock_intercept(schema.name.encode(), schema.overload_name.encode(), is_view)
+        self._library.twinclock_intercept(schema.name.encode(), schema.overload_name.encode(), is_view, may_wait)
 
     @contextmanager
     def watching(
-        self, mode: object, charge: Callable[[int], bool], fail: Callable[[BaseException], None], sees_views: bool
+        self,
+        mode: object,
+        charge: Callable[[int], bool],
+        fail: Callable[[BaseException], None],
+        sees_views: bool,
+        sees_waits: bool,
     ) -> Iterator[None]:
         """Watch the calling thread in a block, whenever `mode` is its only dispatch mode.
 
@@ -43,8 +48,9 @@ class Native:
                 goes to the mode too, which must take `computed()` in place of running it again.
             fail: called with an exception that `charge` has raised; the call then goes to the mode likewise.
             sees_views: whether `charge` is called for views.
+            sees_waits: whether operators for which a host may wait go to the mode alone.
         """
-        self._library.twinclock_watch(mode, charge, fail, sees_views)
+        self._library.twinclock_watch(mode, charge, fail, sees_views, sees_waits)
         try:
             yield
         finally:
@@ -52,7 +58,8 @@ class Native:
 
     def computed(self) -> Any:
         """Return the result of the call that has just gone to the mode."""
-        return torch.ops.twinclock_meter.computed.default()
+        results = torch.ops.twinclock_meter.computed.default()
+        return results[0] if len(results) == 1 else tuple(results) or None
 
 
 @cache

@@ -5,10 +5,11 @@
 // taken after every call, so a result whose shape depends on values has a signature for each shape.
 //
 // The kernel takes the place of torch's fallback for the dispatch key `Python`, and the meter stays on the stack of
-// dispatch modes. Torch therefore chooses the same operators as for any mode, and the kernel sees just what a mode sees.
+// dispatch modes. Torch therefore chooses the same operators as for any mode, and the kernel sees what a mode sees.
 #include <ATen/core/dispatch/Dispatcher.h>
 #include <c10/core/impl/TorchDispatchModeTLS.h>
 
+#include <algorithm>
 #include <mutex>
 #include <string>
 #include <unordered_map>
@@ -44,10 +45,11 @@ struct Watcher {
   PyObject* charge = nullptr;  // takes the number of a signature, and returns whether that was enough to charge the call
   PyObject* fail = nullptr;    // takes an exception of `charge`, which the mode raises
   bool sees_views = false;
+  bool sees_waits = false;  // whether operators for which a host may wait are left to the mode
 };
 
 thread_local Watcher watcher;
-thread_local const IValue* computed = nullptr;  // the result of the call that the mode is looking at
+thread_local c10::ArrayRef<IValue> computed;  // the results of the call that the mode is looking at
 
 // Whether a value has only dense tensors of the CPU without a subclass, and values that a signature can hold.
 bool is_plain(const IValue& value) {
@@ -147,11 +149,12 @@ bool charge(int64_t number) {
 }
 
 struct Kernel final : c10::OperatorKernel {
-  Kernel(c10::SafeKernelFunction to_mode, bool is_view) : to_mode(std::move(to_mode)), is_view(is_view) {}
+  Kernel(c10::SafeKernelFunction to_mode, bool is_view, bool may_wait)
+      : to_mode(std::move(to_mode)), is_view(is_view), may_wait(may_wait) {}
 
   void operator()(const c10::OperatorHandle& op, DispatchKeySet keys, Stack* stack) {
     const auto num_arguments = op.schema().arguments().size(), first = stack->size() - num_arguments;
-    if (!is_watched() || !std::all_of(stack->begin() + first, stack->end(), is_plain))
+    if (!is_watched() || (may_wait && watcher.sees_waits) || !std::all_of(stack->begin() + first, stack->end(), is_plain))
       return to_mode.callBoxed(op, keys, stack);
     if (is_view && !watcher.sees_views) return run(op, keys, stack);
     Stack arguments(stack->begin() + first, stack->end());
@@ -161,9 +164,7 @@ struct Kernel final : c10::OperatorKernel {
       const c10::impl::ExcludeDispatchKeyGuard unwatched(FROM_PYTHON_UP);
       if (charge(number(arguments, results))) return;
     }
-    IValue result;
-    if (!results.empty()) result = results.size() == 1 ? results[0] : c10::ivalue::Tuple::create(results.vec());
-    computed = &result;
+    computed = results;
     to_mode.callBoxed(op, keys, &arguments);
   }
 
@@ -184,12 +185,13 @@ struct Kernel final : c10::OperatorKernel {
   }
 
   const c10::SafeKernelFunction to_mode;
-  const bool is_view;
+  const bool is_view, may_wait;
 };
 
 void return_computed(const c10::OperatorHandle&, Stack* stack) {
-  TORCH_CHECK(computed != nullptr, "no operator has been computed");
-  stack->push_back(*std::exchange(computed, nullptr));
+  c10::impl::GenericList results(c10::AnyType::get());  // torch cannot convert a tuple with an undefined tensor
+  for (const auto& each : std::exchange(computed, {})) results.push_back(each);
+  stack->emplace_back(std::move(results));
 }
 
 void keep_registered(c10::OperatorName name, DispatchKey key, c10::KernelFunction kernel) {
@@ -206,15 +208,15 @@ void twinclock_load() {
   keep_registered({"twinclock_meter::computed", ""}, DispatchKey::CompositeImplicitAutograd, kernel);
 }
 
-void twinclock_intercept(const char* name, const char* overload, bool is_view) {
+void twinclock_intercept(const char* name, const char* overload, bool is_view, bool may_wait) {
   const auto op = c10::Dispatcher::singleton().findSchema({name, overload});
   if (!op || op->hasKernelForDispatchKey(DispatchKey::Python)) return;
-  auto kernel = std::make_unique<Kernel>(op->getComputedKernelForDispatchKey(DispatchKey::Python), is_view);
-  keep_registered(op->operator_name(), DispatchKey::Python, c10::KernelFunction::makeFromBoxedFunctor(std::move(kernel)));
+  auto kernel = std::make_unique<Kernel>(op->getComputedKernelForDispatchKey(DispatchKey::Python), is_view, may_wait);
+  keep_registered({name, overload}, DispatchKey::Python, c10::KernelFunction::makeFromBoxedFunctor(std::move(kernel)));
 }
 
-void twinclock_watch(PyObject* mode, PyObject* charge, PyObject* fail, bool sees_views) {
-  watcher = {mode, charge, fail, sees_views};
+void twinclock_watch(PyObject* mode, PyObject* charge, PyObject* fail, bool sees_views, bool sees_waits) {
+  watcher = {mode, charge, fail, sees_views, sees_waits};
 }
 
 void twinclock_unwatch() { watcher = {}; }
