@@ -90,13 +90,19 @@ class Meter(Operators):
         """Whether a view can lead to a charge."""
         return self._roofline.streams or self._roofline.view_s > 0
 
+    @property
+    def sees_waits(self) -> bool:
+        """Whether it reports the calls for which the host waits, which `price` and `charge` do not."""
+        return self._roofline.streams
+
     def prepared(self) -> AbstractContextManager[None]:
         """Return a context in which another mode may pass calls to this meter, which is not entered itself."""
         return nullcontext()
 
-    def skips(self) -> bool:
-        """Return whether an operator that is called now has no charge of its own."""
-        return self._free()
+    @property
+    def skips(self) -> Callable[[], bool]:
+        """A function that returns whether an operator that is called now has no charge of its own."""
+        return self._free
 
     def price(self, operator: Any, inputs: tuple, options: dict, output: Any) -> Price:
         """Return the price of a call of one of ATen's operators, without charging it."""
