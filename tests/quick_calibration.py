@@ -1,10 +1,12 @@
 """Lets calibrations take seconds, whatever comes of them."""
 
 import os
+from collections.abc import Iterator
 
 import pytest
 
 from harness.calibration import bandwidth, core, everything, loops, memory, messages, sharing
+from harness.calibration.deadlines import Deadlines
 
 needs_two_cores = pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs 2 cores")
 QUICK = {
@@ -19,8 +21,30 @@ QUICK = {
 CONTENDED = {"contention": (2e-8, 3e-8, 4e-8), "mutex": (2e-6, 5e-6, 4e-7, 2e-7)}  # seconds, as on a usual server
 
 
-def measure_quickly(monkeypatch):
+def measure_here(monkeypatch):
+    """Measure in the test's process, without deadlines."""
+
+    def call(deadlines, name, measure, first_s=None):
+        return list(result) if isinstance(result := measure(), Iterator) else result
+
+    monkeypatch.setattr(Deadlines, "call", call)
+
+
+def measure_quickly_apart(monkeypatch):
+    """Do what `measure_quickly` does, also in the process that measures."""
+
+    def start(deadlines):
+        start_slow(deadlines)
+        deadlines.call("becoming quick", measure_quickly)
+
+    start_slow = Deadlines._start
+    monkeypatch.setattr(Deadlines, "_start", start)
+    measure_quickly(monkeypatch)
+
+
+def measure_quickly(monkeypatch=None):
     """Take few and small measurements, and leave out those that need two quiet cores, which have their own test."""
+    monkeypatch = monkeypatch or pytest.MonkeyPatch()
     for name, seconds in CONTENDED.items():
         monkeypatch.setattr(memory, name, lambda cpus, seconds=seconds: seconds)
     for module, constants in QUICK.items():

@@ -2,6 +2,7 @@
 
 everything.py      all constants that hardware=sim_here needs, in about three minutes
 rounds.py          one round of all measurements that are repeated, and the order of the fits
+deadlines.py       gives each measurement a deadline, in the process of measuring_process.py
 memory.py          caches, sockets and locks, on two cores at a time, with the compiled loops of probes.py
 core.py            matmuls, memory and native kernels, on one core
 bandwidth.py       the bandwidth of caches, and of all cores together

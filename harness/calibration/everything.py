@@ -4,11 +4,13 @@ import datetime
 import fcntl
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from functools import partial
 
 from hardware.real.machine import RealMachine
 from harness.calibration import files, memory, twins
 from harness.calibration.constant import Constant, warning
+from harness.calibration.deadlines import Deadlines
 from harness.calibration.rounds import Rounds
 from harness.records import stored_calibration
 from harness.terminal.progress import Progress
@@ -22,18 +24,24 @@ FITTING_S = 30.0  # the approximate time of the fits
 class Calibration:
     """A calibration in progress. It begins with the sizes of the machine, in some seconds.
 
+    Args:
+        deadlines: runs the measurements; None for one that prints its notes to standard error.
+
     Attributes:
         rounds: measures all else, a round at a time.
     """
 
-    def __init__(self) -> None:
-        machine = twins.real(None)
-        self._sizes = [*memory.layout(machine.topology), *seats(machine)]
-        self.rounds = Rounds(machine.topology, machine.workers_offered)
+    def __init__(self, deadlines: Deadlines | None = None) -> None:
+        memory.check_system()
+        machine, self._deadlines = twins.real(None), deadlines or Deadlines()
+        layout = self._deadlines.call("measuring main memory", partial(memory.layout, machine.topology))
+        self._sizes = [*layout, *seats(machine)]
+        self.rounds = Rounds(machine.topology, machine.workers_offered, self._deadlines)
 
     def write(self) -> list[Constant]:
         """Fit the constants, write them to the file that `hardware=sim_here` reads, and return them."""
-        found = self.rounds.constants(self._sizes)
+        with closing(self._deadlines):
+            found = self.rounds.constants(self._sizes)
         files.write_all(
             stored_calibration.path(), f"{stored_calibration.processor()}, measured {datetime.date.today()}", found
         )
@@ -49,16 +57,21 @@ def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda cons
 
     Raises:
         UserError: if that file cannot be written or this system cannot be measured, before anything is measured.
+        Overdue: if a measurement of the first round, or a fit, does not end.
     """
     memory.check_system()
     files.check_folder(stored_calibration.path().parent, stored_calibration.VARIABLE)
     begin_s = time.monotonic()
-    with progress.phase("calibrating this machine", 100, of="%", rate="") as update:
+    with (
+        closing(Deadlines(progress.say)) as deadlines,
+        progress.phase("calibrating this machine", 100, of="%", rate="") as update,
+    ):
         update(0)
-        calibration = Calibration()
-        while len(calibration.rounds.times) < LEAST_ROUNDS or time.monotonic() < begin_s + MEASURING_S:
+        calibration = Calibration(deadlines)
+        rounds = calibration.rounds
+        while not rounds.is_over and (len(rounds.times) < LEAST_ROUNDS or time.monotonic() < begin_s + MEASURING_S):
             update(min(99, int(100 * (time.monotonic() - begin_s) / (MEASURING_S + FITTING_S))))
-            calibration.rounds.measure()
+            rounds.measure()
         found = calibration.write()
         update(100)
     for constant in found:
@@ -74,17 +87,21 @@ def calibrate_once(progress: Progress) -> None:
         return
     memory.check_system()
     files.check_folder(stored_calibration.path().parent, stored_calibration.VARIABLE)
-    with _alone():
+    with _alone(progress):
         if not stored_calibration.path().is_file():
             progress.say("note: the simulator calibrates this machine first, once, in about three minutes")
             calibrate(progress)
 
 
 @contextmanager
-def _alone() -> Iterator[None]:
+def _alone(progress: Progress) -> Iterator[None]:
     """Let only one process at a time into this block, since two that measure at once would disturb each other."""
     with stored_calibration.path().with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            progress.say(f"note: waiting for another process, which calibrates this machine and holds {lock.name}")
+            fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 
 

@@ -8,6 +8,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Sequence
+from queue import SimpleQueue
 from typing import Any
 
 import numpy as np
@@ -26,25 +27,31 @@ _read_clock = types.ExternalFunction("clock_gettime", types.int32(types.int32, t
 def on_cores(cpus: Sequence[int], bodies: Sequence[Callable[[], Any]]) -> None:
     """Run each body in a thread of its own, bound to a CPU, and wait for all of them.
 
+    No body begins before all threads are bound.
+
     Raises:
-        BaseException: the first that a body raised.
+        BaseException: the first that a body raised, at once. Its partner may spin for it until this process ends.
     """
-    failures: list[BaseException] = []
+    ends, bound = SimpleQueue[BaseException | None](), threading.Barrier(len(cpus))
 
     def run(cpu: int, body: Callable[[], Any]) -> None:
         try:
             os.sched_setaffinity(0, {cpu})
+            bound.wait()
             body()
+            ends.put(None)
         except BaseException as error:
-            failures.append(error)
+            ends.put(error)
+            bound.abort()
 
-    threads = [threading.Thread(target=run, args=pair) for pair in zip(cpus, bodies, strict=True)]
+    threads = [threading.Thread(target=run, args=pair, daemon=True) for pair in zip(cpus, bodies, strict=True)]
     for thread in threads:
         thread.start()
+    for _ in threads:
+        if failure := ends.get():
+            raise failure
     for thread in threads:
         thread.join()
-    if failures:
-        raise failures[0]
 
 
 def ring(num_lines: int, seed: int = 0) -> tuple[np.ndarray, np.ndarray]:

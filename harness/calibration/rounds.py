@@ -4,12 +4,13 @@ A shared machine changes its speed from second to second. Constants that are dif
 these times were taken in the same seconds.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from hardware.real.cores.topology import Topology
+from hardware.real.workers.fork_server import start_fork_server
 from hardware.simulated.costs.compute import Roofline
 from hardware.simulated.shared_memory.memory import SharedMemory
 from harness.calibration import (
@@ -27,6 +28,8 @@ from harness.calibration import (
     waking,
 )
 from harness.calibration.constant import Constant, Repetitions
+from harness.calibration.deadlines import FIT_S, Deadlines, Overdue
+from harness.calibration.fit import Seconds
 
 
 class Rounds:
@@ -34,36 +37,44 @@ class Rounds:
 
     Args:
         num_workers: how many cores to use, such as those of a CPU quota; None for all.
+        deadlines: runs the measurements and the fits.
 
     Attributes:
         times: for each round, the seconds of operators and loops by case.
+        is_over: whether no more rounds are measured, because a measurement does not end.
     """
 
-    def __init__(self, topology: Topology, num_workers: int | None = None) -> None:
+    def __init__(self, topology: Topology, num_workers: int | None = None, deadlines: Deadlines | None = None) -> None:
         self.times: list[dict[str, float]] = []
+        self.is_over = False
         cpus = [seat.cpus[0] for seat in topology.seats(num_workers or topology.num_cores)]
-        self._cores = len(cpus)
-        self._crews, self._passes = messages.crews(len(cpus)), operator_calls.recorded()
-        self._unfitted = [
-            Repetitions(partial(memory.between_cores, topology)),
-            Repetitions(partial(core.peaks, cpus[0])),
-            Repetitions(partial(bandwidth.constants, cpus)),
-            Repetitions(partial(waking.found, twins.real(min(len(cpus), messages.MOST_WORKERS)))),
-            Repetitions(waking.answers),
-            Repetitions(partial(memory.mutexes, topology)),
-            Repetitions(core.kernels(cpus[0])),
-        ]
+        self._cores, self._crews, self._deadlines = len(cpus), messages.crews(len(cpus)), deadlines or Deadlines()
+        unfitted: dict[str, Callable[[], Iterable[Constant]]] = {
+            "caches and spin locks": partial(memory.between_cores, topology),
+            "matmuls": partial(core.peaks, cpus[0]),
+            "bandwidth": partial(bandwidth.constants, cpus),
+            "the start of workers": partial(waking.found, twins.real(min(len(cpus), messages.MOST_WORKERS))),
+            "background activities": waking.answers,
+            "mutexes": partial(memory.mutexes, topology),
+            "native kernels": partial(_kernels, cpus[0]),
+        }
+        self._unfitted = [Repetitions(partial(self._measured, *each)) for each in unfitted.items()]
 
     def measure(self) -> None:
-        """Add a round, in a few seconds."""
-        times = operator_calls.seconds(self._passes)
-        for crew in self._crews:
-            of_steps = steps.cases({**steps.PLAIN, **steps.LIBRARIES}) if crew == 2 else {}
-            times |= loops.seconds(twins.real(crew), of_steps | messages.cases(crew))
-        # directly before `between_cores`, as the host of a virtual machine moves its cores apart now and then
-        self.times.append(times | (sharing.seconds(twins.real(2)) if self._cores > 1 else _on_one_core()))
-        for repetitions in self._unfitted:
-            repetitions.add()
+        """Add a round, in a few seconds. If a measurement does not end, warn and keep the earlier rounds.
+
+        Raises:
+            Overdue: if that happens in the first round.
+        """
+        if self.is_over:
+            return
+        try:
+            self.times.append(self._round())
+        except Overdue as error:
+            if not self.times:
+                raise
+            self.is_over, done = True, len(self.times)
+            self._deadlines.say(f"warning: the calibration has only {done} round{'s' * (done > 1)}, because {error}")
 
     def constants(self, sizes: Sequence[Constant]) -> list[Constant]:
         """Fit the constants in stages, each on a simulated machine that has those of the stages before, and return all.
@@ -75,21 +86,62 @@ class Rounds:
         found = {each.name: each for each in (*sizes, *unfitted)}  # of two with the same name, the later one counts
         compute = _roofline(found)
         twin = replace(twins.simulated(2, compute), cores=self._cores)
-        stages: list[Callable[[], Iterator[Constant]]] = [
-            lambda: operators.fitted(self.times, self._passes, compute),
-            lambda: steps.plain(self.times, twin),
-            lambda: messages.fitted(self.times, self._crews, self._cores),
-            lambda: steps.phases(self.times, twin),
+        stages: list[Callable[[], dict[str, Constant]]] = [
+            lambda: self._fitted("operators", _operator_costs, compute),
+            lambda: self._fitted("steps", steps.plain, twin),
+            lambda: self._fitted("messages", messages.fitted, self._crews, self._cores),
+            lambda: self._fitted("torch's libraries", steps.phases, twin),
         ]
         for stage in stages:
-            fitted = {each.name: each for each in stage()}
+            fitted = stage()
             twin = twins.changed(twin, {name: each.value for name, each in fitted.items()})
             found |= fitted
-        if self._cores == 1:
-            return [*found.values()]
-        waits: dict[str, Any] = {name: found[name].value for name in files.MACHINE}
-        shared = sharing.fitted(self.times, replace(twin, memory=_memory(found), **waits))
-        return [*(found | {each.name: each for each in shared}).values()]
+        if self._cores > 1:
+            waits: dict[str, Any] = {name: found[name].value for name in files.MACHINE}
+            found |= self._fitted("shared models", sharing.fitted, replace(twin, memory=_memory(found), **waits))
+        return [*found.values()]
+
+    def _round(self) -> dict[str, float]:
+        times = self._measured("operators", _operator_times)
+        for crew in self._crews:
+            times |= self._measured(f"steps and messages of {crew} workers", partial(_loop_times, crew))
+        # directly before `between_cores`, as the host of a virtual machine moves its cores apart now and then
+        if self._cores > 1:
+            times |= self._measured("shared models", partial(sharing.seconds, twins.real(2)))
+        else:
+            times |= self._measured("steps of one worker", _on_one_core)
+        for repetitions in self._unfitted:
+            repetitions.add()
+        return times
+
+    def _measured(self, what: str, measure: Callable[[], Any]) -> Any:
+        return self._deadlines.call(f"measuring {what}", measure)
+
+    def _fitted(self, what: str, fit: Callable[..., Iterable[Constant]], *arguments: Any) -> dict[str, Constant]:
+        found = self._deadlines.call(f"fitting the costs of {what}", partial(fit, self.times, *arguments), FIT_S)
+        return {each.name: each for each in found}
+
+
+_passes = cache(operator_calls.recorded)
+_kernel_passes = cache(core.kernels)  # it makes rows
+
+
+def _kernels(cpu: int) -> list[Constant]:
+    return _kernel_passes(cpu)()
+
+
+def _operator_times() -> dict[str, float]:
+    start_fork_server([__name__])  # otherwise every worker of every round would import the measurements
+    return operator_calls.seconds(_passes())
+
+
+def _operator_costs(rounds: Sequence[Seconds], compute: Roofline) -> Iterator[Constant]:
+    return operators.fitted(rounds, _passes(), compute)
+
+
+def _loop_times(crew: int) -> dict[str, float]:
+    of_steps = steps.cases({**steps.PLAIN, **steps.LIBRARIES}) if crew == 2 else {}
+    return loops.seconds(twins.real(crew), of_steps | messages.cases(crew))
 
 
 def _on_one_core() -> dict[str, float]:

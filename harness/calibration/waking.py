@@ -1,5 +1,6 @@
 """Measures how long workers take to start, to warm up, to leave a barrier, and to answer in the background."""
 
+import os
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -49,6 +50,8 @@ class Answers(Algorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
+        if os.sched_getscheduler(0) in (os.SCHED_FIFO, os.SCHED_RR):  # under `chrt` it would never give up its core
+            os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
         number, answered = torch.zeros(1), threading.Event()
         compute = partial(step_kinds.whole(worker, problem), torch.arange(loops.BATCH))
 

@@ -5,6 +5,8 @@ import datetime
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 from harness.calibration.constant import Constant, warning
@@ -57,14 +59,20 @@ def _memory(output: Path, name: str) -> int:
     require(name.isidentifier(), "--name", "must be a name of letters, digits and underscores", name)
     from hardware.real.cores.topology import read_topology  # noqa: PLC0415 - imports torch, which --help must not wait for
     from harness.calibration import core, memory  # noqa: PLC0415
+    from harness.calibration.deadlines import Deadlines  # noqa: PLC0415
     from harness.calibration.files import check_folder, write  # noqa: PLC0415
 
     check_folder(output)  # before anything is measured
     topology, found = read_topology(), list[Constant]()
-    for part in (memory.constants(topology), core.constants(topology.cores[0].cpus[0])):
-        for constant in part:
-            found.append(constant)
-            _show(constant)
+    memory.pairs(topology)
+    memory.check_system()
+    parts = {"caches and locks": partial(memory.constants, topology)}
+    parts["one core"] = partial(core.constants, topology.cores[0].cpus[0])
+    with closing(Deadlines()) as deadlines:
+        for what, measure in parts.items():
+            for constant in deadlines.call(f"measuring {what}", measure):
+                found.append(constant)
+                _show(constant)
     paths = write(output, name, f"{stored_calibration.processor()}, measured {datetime.date.today()}", found)
     if notice := warning(found):
         print(f"\n{notice}", file=sys.stderr)

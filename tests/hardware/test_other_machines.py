@@ -3,6 +3,7 @@
 import os
 import resource
 import shlex
+from types import SimpleNamespace
 
 import pytest
 from commands import command
@@ -11,7 +12,7 @@ from pages import shown
 
 from hardware.real.cores.topology import read_topology
 from hardware.real.world import card
-from harness.calibration import bandwidth, everything, memory, rounds, waking
+from harness.calibration import bandwidth, everything, waking
 from harness.environment import limits, system
 from harness.errors import UserError
 
@@ -73,14 +74,10 @@ def test_global_batches_of_the_readme_do_not_grow_with_the_machine(machine):
 
 
 @pytest.mark.parametrize(("quota", "threads", "processes"), [(None, 64, 8), (2.0, 2, 2), (0.5, 1, 1)])
-def test_calibration_keeps_to_the_quota_and_starts_few_processes(machine, monkeypatch, quota, threads, processes):
+def test_calibration_keeps_to_the_quota_and_starts_few_processes(machine, quota, threads, processes):
     machine(64, 8, 2, quota)
     planned = []
-    monkeypatch.setattr(memory, "layout", lambda topology: [])
-    monkeypatch.setattr(rounds.operator_calls, "recorded", list)
-    monkeypatch.setattr(rounds.core, "kernels", lambda cpu: list)
-    monkeypatch.setattr(rounds, "Repetitions", planned.append)
-    everything.Calibration()
+    everything.Calibration(SimpleNamespace(call=lambda name, measure: planned.append(measure) or {})).rounds.measure()
     given = {each.func: each.args[0] for each in planned if hasattr(each, "func")}
     assert (len(given[bandwidth.constants]), given[waking.found].num_workers) == (threads, processes)
 

@@ -5,7 +5,7 @@ import os
 import numpy as np
 import pytest
 from composed import execution
-from quick_calibration import measure_quickly, needs_two_cores
+from quick_calibration import measure_here, measure_quickly, needs_two_cores
 
 from hardware.real.cores.topology import Core, Topology, read_topology
 from harness.calibration import core, files, memory
@@ -19,6 +19,7 @@ from harness.settings.composing import composed
 @pytest.fixture
 def quick(monkeypatch):
     measure_quickly(monkeypatch)
+    measure_here(monkeypatch)
 
 
 @needs_two_cores

@@ -9,7 +9,7 @@ import pytest
 from commands import command
 from composed import setup
 from omegaconf import OmegaConf
-from quick_calibration import measure_quickly, needs_two_cores
+from quick_calibration import measure_here, measure_quickly_apart, needs_two_cores
 
 from hardware.real.cores.topology import Core, Topology
 from harness.calibration import everything, files, twins
@@ -37,7 +37,7 @@ def uncalibrated(tmp_path, monkeypatch):
     file, measured = tmp_path / "cache" / "mine.yaml", []
 
     class Calibration:
-        rounds = SimpleNamespace(times=range(everything.LEAST_ROUNDS))
+        rounds = SimpleNamespace(times=range(everything.LEAST_ROUNDS), is_over=False)
 
         def write(self):
             measured.append(1)
@@ -46,7 +46,7 @@ def uncalibrated(tmp_path, monkeypatch):
             return found
 
     monkeypatch.setenv(stored_calibration.VARIABLE, str(file))
-    monkeypatch.setattr(everything, "Calibration", Calibration)
+    monkeypatch.setattr(everything, "Calibration", lambda deadlines: Calibration())
     monkeypatch.setattr(everything, "MEASURING_S", 0.0)
     return file, measured
 
@@ -102,10 +102,14 @@ def test_sim_here_is_the_twin_of_this_machine(tmp_path):
     assert "cpu" in outcome.stdout and "sim_here" in outcome.stdout
 
 
-@pytest.mark.ci
 @needs_two_cores
-def test_everything_is_measured_and_used(tmp_path, monkeypatch, capsys):
-    measure_quickly(monkeypatch)
+@pytest.mark.parametrize(
+    "where", [pytest.param("here", marks=pytest.mark.ci), pytest.param("apart", marks=pytest.mark.slow)]
+)
+def test_everything_is_measured_and_used(where, tmp_path, monkeypatch, capsys):
+    measure_quickly_apart(monkeypatch)
+    if where == "here":
+        measure_here(monkeypatch)
     file = tmp_path / "mine.yaml"
     assert main(["--output", str(file)]) == 0, capsys.readouterr().err
     printed = capsys.readouterr().out

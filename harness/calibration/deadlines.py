@@ -1,0 +1,135 @@
+"""Gives each measurement a deadline. One that misses it is killed and repeated, once.
+
+A measurement may take `FIRST_S` the first time, when it compiles, and after that `MARGIN` times as long as it has ever
+taken. On a slow or busy machine, seconds count less.
+"""
+
+import math
+import os
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+from importlib import import_module
+from typing import Any
+
+from harness.calibration.measuring_process import MeasuringProcess, temporary_folder
+from harness.errors import UserError, WorkerFailed, require
+
+VARIABLE = "TWINCLOCK_CALIBRATION_PATIENCE"  # a factor of all deadlines
+FIRST_S = 90.0  # the longest measurement takes about 10 s
+FIT_S = 600.0  # the longest fit takes about 30 s with two cores; it simulates more workers if there are more
+START_S, USUAL_START_S = 300.0, 8.0  # to import torch, which shows how slow this machine is
+LEAST_S, MARGIN = 20.0, 5.0
+LOOK_S = 0.25
+MODULE = "harness.calibration.rounds"  # imports all measurements
+
+
+class Overdue(WorkerFailed):
+    """A measurement has not ended, twice."""
+
+
+class Deadlines:
+    """Calls measurements in a `MeasuringProcess`, which starts with the first of them.
+
+    Attributes:
+        say: prints a line for the user.
+
+    Raises:
+        UserError: if the environment variable is not a positive number.
+    """
+
+    def __init__(self, say: Callable[[str], None] | None = None) -> None:
+        self.say = say or partial(print, file=sys.stderr)
+        self._patience, self._slowness = _patience(), 1.0
+        self._process: MeasuringProcess | None = None
+        self._longest_s: dict[str, float] = {}  # of each measurement in the present process
+        self._missed: set[str] = set()
+
+    def call(self, name: str, measure: Callable[[], Any], first_s: float | None = None) -> Any:
+        """Return the result of a measurement; of one that yields, a list.
+
+        Args:
+            name: what is done, such as "measuring mutexes".
+            measure: is pickled.
+            first_s: its deadline the first time; None for `FIRST_S`.
+
+        Raises:
+            Overdue: if it misses its deadline, or its process dies, for the second time.
+            TwinclockError: what the measurement has raised.
+        """
+        try:
+            if self._process is None:
+                self._start()
+            return self._timed(name, measure, first_s or FIRST_S)
+        except _NoAnswer as reason:
+            self.close()
+            if name in self._missed:
+                fix = (
+                    f"calibrate again when nothing else runs, or allow more time with {VARIABLE}={4 * self._patience:g}"
+                )
+                raise Overdue(f"{name} {reason}, for the second time: {fix}") from None
+            self._missed.add(name)
+            self.say(f"note: {name} {reason}, and is repeated")
+        except BaseException as error:
+            if not isinstance(error, UserError):  # a thread may still spin
+                self.close()
+            raise
+        return self.call(name, measure, first_s)
+
+    def close(self) -> None:
+        """End the process. A later measurement starts a new one."""
+        if self._process is not None:
+            self._process.kill()
+        self._process, self._longest_s = None, {}
+
+    def _start(self) -> None:
+        self._process, self._slowness = MeasuringProcess(), 1.0
+        self._process.folders.append(self._answer(temporary_folder, START_S)[0])
+        self._slowness = max(1.0, self._answer(partial(_import, MODULE), START_S)[1] / USUAL_START_S)
+
+    def _timed(self, name: str, measure: Callable[[], Any], first_s: float) -> Any:
+        longest_s = self._longest_s.get(name)
+        result, took_s = self._answer(measure, first_s if longest_s is None else max(LEAST_S, MARGIN * longest_s))
+        self._longest_s[name] = max(took_s / self._slowness, longest_s or 0.0)
+        return result
+
+    def _answer(self, function: Callable[[], Any], limit_s: float) -> tuple[Any, float]:
+        """Return a function's result and the seconds that have counted. Those after Ctrl-Z do not."""
+        assert self._process is not None
+        connection, begin_s, counted_s = self._process.connection, time.monotonic(), 0.0
+        try:
+            connection.send(function)
+            while not connection.poll(LOOK_S):
+                counted_s += LOOK_S / _crowding()
+                if counted_s > limit_s * self._slowness * self._patience:
+                    raise _NoAnswer(f"had not ended after {time.monotonic() - begin_s:.0f} s")
+            result, error = connection.recv()
+        except (EOFError, ConnectionError):
+            raise _NoAnswer("lost its process, which has crashed or was killed") from None
+        if error is not None:
+            raise error
+        return result, counted_s
+
+
+class _NoAnswer(Exception):
+    """The process has not answered. The message says why, after the name of a measurement."""
+
+
+def _import(module: str) -> None:
+    import_module(module)
+
+
+def _crowding() -> float:
+    """Return the number of threads that want each CPU, and at least 1."""
+    return max(1.0, os.getloadavg()[0] / (os.cpu_count() or 1))
+
+
+def _patience() -> float:
+    text = os.environ.get(VARIABLE, "1")
+    try:
+        factor = float(text)
+    except ValueError:
+        factor = math.nan
+    require(factor > 0, VARIABLE, "must be a factor above 0, such as 4", text)
+    return factor

@@ -1,0 +1,81 @@
+"""Runs measurements in a process of their own, which can be killed even in native code, together with its workers.
+
+The process does not import the caller's main script, and so neither do its workers. It stays for all measurements,
+since it takes seconds to import torch and to compile the probes.
+"""
+
+import ctypes
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from multiprocessing import Pipe, util
+from multiprocessing.connection import Connection
+from typing import Any
+
+from harness.errors import TwinclockError, Unexpected
+from twinclock_imports.shared_names import BEGIN
+
+PR_SET_PDEATHSIG = 1  # prctl(2)
+
+
+class MeasuringProcess:
+    """A process that calls the functions that it is sent, one at a time. It ends with the thread that has made it.
+
+    Attributes:
+        connection: takes a function without arguments, and answers with its result and its error, one of them None.
+    """
+
+    def __init__(self) -> None:
+        self.connection, theirs = Pipe()
+        path = [os.path.abspath(each) for each in sys.path]
+        code = f"{BEGIN}; sys.path += {path!r}; from {__name__} import serve; serve({theirs.fileno()}, {os.getpid()})"
+        with theirs:
+            self._process = subprocess.Popen(
+                [sys.executable, "-P", "-c", code],
+                stdin=subprocess.DEVNULL,
+                pass_fds=[theirs.fileno()],
+                process_group=0,  # Ctrl-C reaches only the caller, and one signal ends all that this process starts
+            )
+        self.folders: list[str] = []  # temporary folders that a killed process cannot remove
+        self.kill = weakref.finalize(self, _kill, self._process, self.connection, self.folders)
+
+
+def _kill(process: subprocess.Popen, connection: Connection, folders: list[str]) -> None:
+    """Kill the process and its group. Workers that have left the group die with their parent."""
+    with suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
+    connection.close()
+    for folder in folders:
+        shutil.rmtree(folder, ignore_errors=True)
+
+
+def temporary_folder() -> str:
+    """Return the folder in which this process's fork server has its socket."""
+    return util.get_temp_dir()
+
+
+def serve(descriptor: int, parent: int) -> None:
+    """Answer the calls that come through a socket, until the parent closes it or ends."""
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    if os.getppid() != parent:
+        return
+    if (priority := os.sched_getparam(0).sched_priority) > 1:  # under `chrt`, spinning threads would starve the parent
+        os.sched_setparam(0, os.sched_param(priority - 1))
+    os.set_inheritable(descriptor, False)
+    with Connection(descriptor) as connection, suppress(EOFError, ConnectionError):
+        while True:
+            connection.send(_answer(connection.recv()))
+
+
+def _answer(function: Callable[[], Any]) -> tuple[Any, TwinclockError | None]:
+    try:
+        result = function()
+        return list(result) if isinstance(result, Iterator) else result, None
+    except Exception as error:
+        return None, error if isinstance(error, TwinclockError) else Unexpected.of(error)
