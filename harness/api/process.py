@@ -12,6 +12,7 @@ import hydra
 from omegaconf import DictConfig
 
 from harness.commands.run.hydra_main import beginning, for_hydra, leave
+from harness.environment.ending import end_quickly
 from harness.errors import REMEDIES, TwinclockError, Unexpected, UserError, unwritable
 from harness.settings.folders import CONF
 from harness.settings.invocation import Invocation
@@ -20,6 +21,7 @@ from harness.settings.mistakes import MISTAKES, sentence
 
 def main() -> None:
     """Do the run that the JSON of the first argument asks for."""
+    end_quickly()
     request = json.loads(sys.argv[1])
     sys.path += [folder for folder in request["path"] if folder not in sys.path]
     sys.argv[:] = ["twinclock", *request["arguments"]]

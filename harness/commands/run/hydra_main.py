@@ -17,6 +17,7 @@ from harness.commands.run.agent import from_agent
 from harness.commands.run.callbacks import Report
 from harness.commands.run.help_page import asks_for_help, help_page
 from harness.commands.run.resume import continued
+from harness.environment.ending import end_quickly
 from harness.environment.importing import import_without_collecting
 from harness.errors import REMEDIES, UserError, unwritable
 from harness.runner.run_folder import leave_nothing
@@ -32,6 +33,7 @@ def command_line(main: Callable[[], None]) -> None:
     If a launcher such as torchrun has started several ranks, rank 0 runs `main` and the others work for it and exit
     with its status. With HYDRA_FULL_ERROR=1 in the environment every error is raised with its traceback.
     """
+    end_quickly()
     world = joined_world(os.environ, sys.argv[1:])
     if world is None:
         status = _status(main)
