@@ -19,6 +19,7 @@ from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
 import twinclock
+from harness.api import forking
 from harness.records.record import Record
 
 SMALL = ("algorithm=all_reduce", "hardware=sim_ethernet", "hardware.num_workers=2", "baseline=none", "tracking=none")
@@ -126,6 +127,71 @@ def test_a_run_ends_with_its_caller_and_keeps_its_files(tmp_path, ending):
         caller.send_signal(ending)
     (summary,) = tmp_path.glob("runs/*/*/summary.json")
     until(lambda: twinclock.load(summary.parent).summary["run/status"] == "interrupted")
+
+
+def test_surroundings_change_with_the_environment_and_with_code_that_the_server_imports(tmp_path, monkeypatch):
+    def stamp():
+        return forking.surroundings([str(tmp_path)])
+
+    stamps = [stamp()]
+    (tmp_path / "my_model.py").write_text("")  # only a run's own process imports it
+    assert stamp() == stamps[0]
+    (tmp_path / "algorithms").mkdir()
+    for change in (
+        lambda: (tmp_path / "algorithms/ddp.py").write_text("a = 1"),
+        lambda: (tmp_path / "algorithms/ddp.py").write_text("a = 2"),
+        lambda: monkeypatch.setenv("OMP_NUM_THREADS", "7"),
+        lambda: monkeypatch.chdir(tmp_path),
+    ):
+        change()
+        stamps.append(stamp())
+    assert len(set(stamps)) == len(stamps)
+
+
+OWN_PROBLEM = """
+import os
+from dataclasses import dataclass
+from harness.problems.mlp import DigitsMLP
+
+LOG = open(__file__ + ".log", "a")
+LOG.write("{version} ")
+
+@dataclass(frozen=True)
+class Mine(DigitsMLP):
+    def evaluate(self, model):
+        return super().evaluate(model) | {{"eval/version": {version}, "eval/parent": os.getppid()}}
+"""
+
+
+@pytest.mark.slow
+def test_later_runs_are_forked_with_equal_results_and_the_users_present_files(tmp_path, request):
+    def run(version, *more):
+        (tmp_path / "mine.py").write_text(OWN_PROBLEM.format(version=version))
+        (tmp_path / "problem/mine.yaml").write_text("defaults: [digits_mlp, _self_]\n_target_: mine.Mine")
+        own = "problem=mine", "budget.epochs=0.1", f"runs_dir={tmp_path / 'runs'}"
+        return twinclock.run(*SMALL[:-1], "tracking=files", *own, *more, config_dir=tmp_path).summary
+
+    request.addfinalizer(forking.stop)
+    (tmp_path / "problem").mkdir()
+    first, second, third = map(run, (1, 20, 300))
+    assert [each["eval/version"] for each in (first, second, third)] == [1, 20, 300]
+    assert (tmp_path / "mine.py.log").read_text() == "1 20 300 "
+    assert first["eval/parent"] == os.getpid() != second["eval/parent"] == third["eval/parent"]
+    assert first["train/loss"] == third["train/loss"] and first["time/run_s"] == third["time/run_s"]
+    with pytest.raises(twinclock.UserError, match="did you mean ddp"):
+        run(1, "algorithm=dpp")
+
+    def interrupt():
+        until(lambda: len([*tmp_path.glob("runs/*/*/summary.json")]) > 3)
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+
+    threading.Thread(target=interrupt).start()
+    with pytest.raises(KeyboardInterrupt):
+        run(1, "budget.epochs=1e5")
+    assert twinclock.load(max(tmp_path.glob("runs/*/*/summary.json")).parent).summary["run/status"] == "interrupted"
+    assert run(1)["eval/parent"] == third["eval/parent"]
+    os.kill(int(third["eval/parent"]), signal.SIGKILL)
+    assert run(1)["eval/parent"] == os.getpid()
 
 
 def until(condition):

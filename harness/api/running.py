@@ -8,17 +8,20 @@ import signal
 import subprocess
 import sys
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
 from typing import Any
 
 from harness import errors
+from harness.api import forking
 from harness.api.result import Result
 from harness.errors import UserError, WorkerFailed, require
 from twinclock_imports.shared_names import BEGIN
 
 STOP_S = 60.0  # the time in which an interrupted run writes its files
+Process = subprocess.Popen | forking.Forked
 
 
 class _Temporary:
@@ -83,14 +86,15 @@ def _value(settings: Sequence[str], key: str) -> str | None:
 def _in_own_process(arguments: Sequence[str], quiet: bool) -> Path:
     """Run `harness.api.process`, and return the run's folder."""
     with TemporaryDirectory(prefix="twinclock-") as folder:
-        file = Path(folder, "answer.json")
-        request = {"arguments": arguments, "path": [os.path.abspath(each) for each in sys.path], "answer": str(file)}
-        code = f"{BEGIN}; from harness.api.process import main; main()"
-        status, output = _waited_for([sys.executable, "-u", "-c", code, json.dumps(request)], quiet)
+        file, path = Path(folder, "answer.json"), [os.path.abspath(each) for each in sys.path]
+        stamp = forking.surroundings(path)
+        with _started(json.dumps({"arguments": arguments, "path": path, "answer": str(file)}), stamp) as process:
+            status, output = _waited_for(process, quiet)
         if not file.exists():
             raise WorkerFailed(f"the run's process ended with status {status}: {output.strip()[-2000:]}")
         answer = json.loads(file.read_text("utf-8"))
     if "error" not in answer:
+        forking.note_finished(stamp)
         return Path(answer["folder"])
     error = getattr(errors, answer["kind"], UserError)(answer["error"])
     if answer["details"]:
@@ -98,28 +102,36 @@ def _in_own_process(arguments: Sequence[str], quiet: bool) -> Path:
     raise error
 
 
-def _waited_for(command: Sequence[str], quiet: bool) -> tuple[int, str]:
-    """Return the exit status of a command and the end of its output, which goes to `sys.stdout` meanwhile.
-
-    The process has a session of its own, so that it gets exactly one interrupt, also from a notebook.
-    """
-    pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+@contextmanager
+def _started(request: str, stamp: str) -> Iterator[Process]:
+    """Yield a run's process. It has its own session, so that it gets exactly one interrupt, also from a notebook."""
     environment = os.environ | {"PYTHONIOENCODING": "utf-8"}
+    with forking.forked(stamp, request, environment) as forked:
+        if forked:
+            yield forked
+            return
+    command = [sys.executable, "-u", "-c", f"{BEGIN}; from harness.api.process import main; main()", request]
+    pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     with subprocess.Popen(command, env=environment, start_new_session=True, **pipes) as process:
+        yield process
+
+
+def _waited_for(process: Process, quiet: bool) -> tuple[int, str]:
+    """Return the exit status of a process and the end of its output, which goes to `sys.stdout` meanwhile."""
+    try:
+        output = _relayed(process, quiet)
+    except BaseException:
+        process.send_signal(signal.SIGINT)
         try:
-            output = _relayed(process, quiet)
-        except BaseException:
-            process.send_signal(signal.SIGINT)
-            try:
-                process.wait(STOP_S)
-                _relayed(process, quiet)
-            except (KeyboardInterrupt, subprocess.TimeoutExpired):
-                os.killpg(process.pid, signal.SIGKILL)
-            raise
-        return process.wait(), output
+            process.wait(STOP_S)
+            _relayed(process, quiet)
+        except (KeyboardInterrupt, subprocess.TimeoutExpired):
+            os.killpg(process.pid, signal.SIGKILL)
+        raise
+    return process.wait(), output
 
 
-def _relayed(process: subprocess.Popen, quiet: bool) -> str:
+def _relayed(process: Process, quiet: bool) -> str:
     """Print a process's output until it has ended; return the end of that."""
     assert process.stdout is not None
     decoder, end = codecs.getincrementaldecoder("utf-8")("replace"), ""

@@ -1,0 +1,140 @@
+"""Forks the processes of repeated runs from one that has imported torch, and nothing of the user's.
+
+That server starts when a run follows one that has finished in the same `surroundings`, so a single run leaves no
+process behind. It ends when they change, when its caller ends, or after `server.IDLE_S` without a run.
+"""
+
+import atexit
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from multiprocessing import Pipe
+from multiprocessing.connection import Connection
+from typing import IO, Any
+
+from harness.api.server import as_socket
+from harness.data_files.reads import INSTALLED, OWN
+from harness.data_files.stamps import joined, tree_stamp
+from harness.environment.system import is_linux
+from harness.records.manifest import folder_stamps
+from twinclock_imports import ROOT
+from twinclock_imports.shared_names import BEGIN
+
+_idle: dict[str, "_Server | None"] = {}  # by the surroundings of the last finished run; a busy server is taken out
+
+
+def surroundings(path: list[str]) -> str:
+    """Return a stamp of what a new process would inherit and import; "" if this system cannot fork torch safely."""
+    if not is_linux():
+        return ""
+    inherited = [os.getpid(), os.getcwd(), path, dict(os.environ), sorted(os.sched_getaffinity(0)), os.nice(0)]
+    packages = [os.path.join(folder, name) for folder in dict.fromkeys([ROOT, *path]) for name in OWN]  # or the user's
+    code = [tree_stamp(package, skipped=os.devnull) for package in packages]
+    return joined([json.dumps(inherited), *code, folder_stamps(INSTALLED)])
+
+
+def note_finished(stamp: str) -> None:
+    """Let the next run in these surroundings be forked."""
+    if stamp:
+        _idle.setdefault(stamp, None)
+
+
+@atexit.register
+def stop() -> None:
+    """End the server, unless a run uses it."""
+    for stamp in [*_idle]:
+        if server := _idle.pop(stamp, None):
+            server.end()
+
+
+@contextmanager
+def forked(stamp: str, request: str, environment: dict[str, str]) -> Iterator["Forked | None"]:
+    """Yield the process of a run, with `request` as its argument; None if the caller has to start a new one."""
+    try:
+        server = _idle.pop(stamp) or _Server(request, environment)
+    except KeyError:
+        server = None
+    stop()
+    if server is None:
+        yield None
+        return
+    process = None
+    try:
+        with suppress(EOFError, ConnectionError):  # the server has ended
+            process = Forked(server.connection, request)
+        yield process
+    finally:
+        if process:
+            process.close()
+        if not (process and process.returncode is not None and _idle.setdefault(stamp, server) is server):
+            server.end()
+
+
+class _Server:
+    """The caller's handle of a process that runs `server.serve`."""
+
+    def __init__(self, request: str, environment: dict[str, str]) -> None:
+        self.connection, theirs = Pipe()
+        code = f"{BEGIN}; from harness.api.server import serve; serve({theirs.fileno()})"
+        silent: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
+        with theirs:
+            command, kept = [sys.executable, "-u", "-c", code, request], [theirs.fileno()]
+            self._process = subprocess.Popen(command, env=environment, pass_fds=kept, start_new_session=True, **silent)
+
+    def end(self) -> None:
+        self.connection.close()
+        self._process.kill()
+        self._process.wait()
+
+
+class Forked:
+    """A process that the server has forked, with those attributes of `subprocess.Popen` that a run needs."""
+
+    def __init__(self, connection: Connection, request: str) -> None:
+        self._connection = connection
+        self.returncode: int | None = None
+        (their_input, our_input), (our_output, their_output) = os.pipe(), os.pipe()
+        self.stdin: IO[bytes] = os.fdopen(our_input, "wb")
+        self.stdout: IO[bytes] = os.fdopen(our_output, "rb")
+        try:
+            connection.send(request)
+            with as_socket(connection) as line:
+                socket.send_fds(line, [b"!"], [their_input, their_output])
+            self.pid: int = connection.recv()
+        except BaseException:
+            self.close()
+            raise
+        finally:
+            os.close(their_input)
+            os.close(their_output)
+
+    def send_signal(self, number: int) -> None:
+        """Send a signal, unless the process has ended."""
+        if self.returncode is None and not self._connection.poll():
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
+    def wait(self, timeout: float | None = None) -> int:
+        """Return the exit status.
+
+        Raises:
+            subprocess.TimeoutExpired: if the process has not ended after this many seconds.
+        """
+        if self.returncode is None:
+            if not self._connection.poll(timeout):
+                raise subprocess.TimeoutExpired("twinclock.run", timeout or 0.0)
+            try:
+                self.returncode = int(self._connection.recv())
+            except (EOFError, ConnectionError):  # the server was killed
+                return -signal.SIGKILL
+        return self.returncode
+
+    def close(self) -> None:
+        """Close the pipes, which interrupts a process that still runs."""
+        self.stdin.close()
+        self.stdout.close()

@@ -1,0 +1,54 @@
+"""The process that has imported torch and forks the processes of runs. `forking.py` is its caller's side."""
+
+import json
+import os
+import socket
+import sys
+import warnings
+from contextlib import suppress
+from importlib import invalidate_caches
+from multiprocessing.connection import Connection
+from typing import NoReturn
+
+from harness.environment.importing import import_without_collecting
+
+IDLE_S = 600.0
+IMPORTED = ("harness.commands.run.start", "hardware.simulated.machine", "harness.records.wandb_runs")
+
+
+def serve(descriptor: int) -> NoReturn:
+    """Fork a process for each request, and answer with its id and then its exit status."""
+    sys.path += [folder for folder in json.loads(sys.argv[1])["path"] if folder not in sys.path]
+    for module in ("harness.api.process", *IMPORTED):
+        import_without_collecting(module)
+    with Connection(descriptor) as connection, suppress(EOFError, ConnectionError):
+        while connection.poll(IDLE_S):
+            sys.argv[1] = connection.recv()
+            with as_socket(connection) as line, warnings.catch_warnings(action="ignore"):  # of numpy's idle threads
+                streams, pid = socket.recv_fds(line, 1, 2)[1], os.fork()
+            if pid == 0:
+                connection.close()
+                _run(*streams)
+            for each in streams:
+                os.close(each)
+            connection.send(pid)
+            connection.send(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+    os._exit(0)
+
+
+def _run(input_: int, output: int) -> NoReturn:
+    """Do a run as a new process would."""
+    os.setsid()
+    for source, number in ((input_, 0), (output, 1), (output, 2)):
+        os.dup2(source, number)
+    os.close(input_)
+    os.close(output)
+    invalidate_caches()
+    sys.modules["numpy"].random.seed()
+    sys.modules["harness.api.process"].main()
+    sys.exit()
+
+
+def as_socket(connection: Connection) -> socket.socket:
+    """Return a second handle of a connection, which can pass file descriptors."""
+    return socket.socket(fileno=os.dup(connection.fileno()))
