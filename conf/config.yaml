@@ -14,8 +14,8 @@ defaults:
   - override hydra/sweeper: twinclock
 
 seed: 0  # seed of the initial model and the order of samples; problem.seed is the seed of the data
-budget:  # the run ends at the first of its limits
-  epochs: ${unless_limited:10.0}  # epochs, counting the samples of all workers together; 10 unless another limit is set
+budget:
+  epochs: ${unless_limited:10.0}  # epochs of all workers together; the run ends at its first limit
   steps: null  # batches of each worker; of all workers together if the algorithm is asynchronous
   tokens: null  # tokens of all workers together
   seconds: null  # time on the run's own clock, wall or virtual

@@ -50,7 +50,7 @@ def test_own_metrics_are_recorded(tmp_path):
     file.write_text(
         file.read_text().replace("            gradient.zero_()\n", f"{measure}            gradient.zero_()\n")
     )
-    (line,) = shown(METRICS)
+    line, *_ = shown(METRICS)
     own = [*arguments(line, tmp_path), "algorithm=my_local_sgd"]
     outcome = command(*own, *QUICK, "budget.epochs=0.2", runs_dir=tmp_path / "runs")
     assert outcome.returncode == 0, outcome.stderr

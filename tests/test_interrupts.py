@@ -191,7 +191,12 @@ def test_an_interrupt_before_anything_was_observed_says_that_the_initial_model_i
 def test_an_interrupt_during_evaluation_keeps_the_finished_rows(tmp_path):
     (tmp_path / "evaluates.py").write_text(EVALUATES)
     chosen = ["algorithm=sgd", "problem=digits_mlp", "hardware=sim_ethernet", "tracking=files", "baseline=none"]
-    chosen += ["problem._target_=evaluates.Evaluates", "budget.epochs=1", "budget.observations=9"]
+    chosen += [
+        "problem._target_=evaluates.Evaluates",
+        "budget.epochs=1",
+        "budget.observations=9",
+        "target.resolution=null",
+    ]
     done = command("--config-dir", str(tmp_path), *chosen, runs_dir=tmp_path / "runs")
     where = directory(tmp_path)
     seen, summary = rows(where), json.loads((where / "summary.json").read_text())

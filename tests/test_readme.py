@@ -40,6 +40,7 @@ def executed(line):
 
 
 COMMANDS = shown("README.md", "docs/first_steps.md", "docs/options.md", "docs/clusters.md", "docs/calibrate.md")
+COMMANDS += [line for line in shown("docs/metrics.md") if "budget." in line]
 
 
 @pytest.mark.parametrize("line", [executed(line) for line in COMMANDS if not re.search(NOT_HERE, line)])

@@ -6,7 +6,7 @@ from run_folders import write_run
 
 from harness.records.metrics import compare, rates
 from harness.records.record import Record
-from harness.records.target import Target
+from harness.target import Target
 
 SAMPLES = 1000  # of an epoch
 

@@ -5,7 +5,6 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +12,7 @@ import hydra
 from omegaconf import DictConfig
 
 from harness.commands.run.hydra_main import beginning, for_hydra, leave
+from harness.environment.ending import end_quickly
 from harness.errors import REMEDIES, TwinclockError, Unexpected, UserError, unwritable
 from harness.settings.folders import CONF
 from harness.settings.invocation import Invocation
@@ -20,27 +20,8 @@ from harness.settings.mistakes import MISTAKES, sentence
 
 
 def main() -> None:
-    """Do the run that the JSON of the first argument asks for."""
-
-    def run(arguments: list[str], answer: dict[str, Any]) -> None:
-        sys.argv[1:] = for_hydra(arguments)
-        hydra.main(str(CONF), "config", version_base="1.3")(lambda config: _run(config, answer))()
-
-    _serve(run, "before the run began: nothing is kept")
-
-
-def tuning() -> None:
-    """Do the tuning that the JSON of the first argument asks for."""
-
-    def run(arguments: list[str], answer: dict[str, Any]) -> None:
-        from harness.commands.tune.arguments import tuned_as_typed  # noqa: PLC0415 - a run needs nothing of it
-
-        answer["entries"] = tuned_as_typed(arguments)[0]
-
-    _serve(run, "the tuning")
-
-
-def _serve(run: Callable[[list[str], dict[str, Any]], None], interrupted: str) -> None:
+    """Do the run or the tuning that the JSON of the first argument asks for."""
+    end_quickly()
     request = json.loads(sys.argv[1])
     sys.path += [folder for folder in request["path"] if folder not in sys.path]
     sys.argv[:] = ["twinclock", *request["arguments"]]
@@ -50,9 +31,15 @@ def _serve(run: Callable[[list[str], dict[str, Any]], None], interrupted: str) -
     threading.Thread(target=_end_with_caller, name="caller", daemon=True).start()
     answer: dict[str, Any] = {}
     try:
-        run(request["arguments"], answer)
+        if is_tuning := request.get("task") == "tuning":
+            from harness.commands.tune.arguments import tuned_as_typed  # noqa: PLC0415 - a run needs nothing of it
+
+            answer["entries"] = tuned_as_typed(request["arguments"])[0]
+        else:
+            sys.argv[1:] = for_hydra(request["arguments"])
+            hydra.main(str(CONF), "config", version_base="1.3")(lambda config: _run(config, answer))()
     except KeyboardInterrupt as interrupt:
-        print(f"interrupted {str(interrupt) or interrupted}")
+        print(f"interrupted {str(interrupt) or 'before the run began: nothing is kept' * (not is_tuning)}")
         leave(130)
     except Exception as error:
         answer = _described(error)

@@ -14,7 +14,7 @@ from harness.compare.references import ID
 from harness.compare.sentences import counted, deciding_sentence, factor, lead_phrase, rough_sentence
 from harness.compare.undecided import Undecided, undecided
 from harness.records.accuracy import signed
-from harness.records.target import LOSS
+from harness.target import LOSS
 from harness.terminal.summary import seconds, written
 
 KINDS = ("real", "simulated")

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from harness.records.target import LOSS, Target
+from harness.target import LOSS, Target
 
 COLUMNS = {  # column of the table -> groups of the configuration whose settings it shows
     "problem": ("problem", "target"),

@@ -20,7 +20,7 @@ from harness.compare.quantities import QUANTITIES, period, quantity, shares, ste
 from harness.compare.runs import Run
 from harness.compare.statistics import Interval, Reach
 from harness.compare.targets import with_uncertainty
-from harness.records.target import Target, is_rough
+from harness.target import Target, is_rough
 
 TARGET, EPOCH, STEP = "target/time_s", "perf/time_per_epoch_s", "predicted/step_s"
 SCRIPT_STEP, RUN = "perf/step_s", "time/run_s"  # of scripts with and without optimizer steps

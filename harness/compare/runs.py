@@ -16,7 +16,7 @@ from typing import Any
 from harness.compare.labels import COLUMNS, differing, in_brackets, labelled, settings
 from harness.errors import UserError
 from harness.records.record import Record
-from harness.records.target import Target, in_order
+from harness.target import Target, in_order
 from harness.terminal.commands import typed
 from harness.terminal.summary import is_disturbed
 

@@ -11,7 +11,7 @@ from typing import Literal
 from harness.compare.runs import Run, Skipped, distinguished, with_readable_rows
 from harness.errors import UserError
 from harness.records.metrics import retarget
-from harness.records.target import Target
+from harness.target import Target
 
 Wanted = Target | str | float  # a target, a text such as "eval/accuracy>=0.9", or a value of each run's own metric
 

@@ -16,7 +16,7 @@ from numbers import Real
 from typing import TYPE_CHECKING, Any
 
 from harness.errors import require
-from harness.records.target import KEYS, Target
+from harness.target import KEYS, Target
 
 if TYPE_CHECKING:
     from hardware.base import Execution, WorkerReport

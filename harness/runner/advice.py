@@ -13,7 +13,7 @@ from statistics import correlation, linear_regression
 from algorithms.base import Algorithm
 from algorithms.parts.advice.loss import smallest_batch, steadier
 from harness.records.metrics import Row, Summary
-from harness.records.target import LOSS, Target
+from harness.target import LOSS, Target
 
 FEWEST = 4  # rows that a law is fitted to
 RESERVE = 1.5  # times the epochs that a fit says: enough for 97% of the recorded curves that were cut off to try it

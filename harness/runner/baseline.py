@@ -23,7 +23,6 @@ from harness.records.index import RunIndex, code_digest, key
 from harness.records.manifest import host, manifest, versions
 from harness.records.metrics import Row, Summary, compare, retarget, time_to_best
 from harness.records.record import Record
-from harness.records.target import Target, in_order
 from harness.runner.advice import baseline_advice
 from harness.runner.budget import Budget
 from harness.runner.budget_check import why_length_matters
@@ -31,6 +30,7 @@ from harness.runner.faults import Faults
 from harness.runner.setup import Setup, run_info
 from harness.runner.trial import Outcome, execute
 from harness.settings.build import class_path, setting_names
+from harness.target import Target, in_order
 from harness.terminal.progress import Progress
 from harness.terminal.summary import is_disturbed
 

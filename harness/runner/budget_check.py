@@ -1,9 +1,9 @@
 """Refuses budgets and targets that a run cannot keep."""
 
 from harness.errors import UserError, require
-from harness.records.target import LOSS
 from harness.runner.evaluation import Evaluator
 from harness.runner.setup import Setup
+from harness.target import LOSS
 
 
 def check_budget(setup: Setup) -> None:

@@ -11,8 +11,8 @@ from dataclasses import replace
 
 from harness.core.contract.place import Observation
 from harness.records.metrics import Row
-from harness.records.target import Target
 from harness.runner.evaluation import Point, joined, stamp_of
+from harness.target import Target
 
 # After n samples, a convex curve with the fraction f of its way left needs at least f * n more. An eighth of that is
 # skipped, which leaves room for noise and for curves that begin flat. The best probe so far decides, not a spike.

@@ -14,10 +14,10 @@ from harness.errors import UserError, require
 from harness.records.canonical import differences, first_difference, plain
 from harness.records.manifest import RunInfo
 from harness.records.record import Record
-from harness.records.target import Target
 from harness.runner.budget import Budget
 from harness.runner.setup import Setup
 from harness.settings.folders import shown
+from harness.target import Target
 from harness.terminal.commands import typed
 
 FIXED = ("algorithm", "problem", "data", "seed", "budget")  # the settings that a resumed run cannot change

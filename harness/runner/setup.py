@@ -27,7 +27,6 @@ from harness.problems.base import Problem
 from harness.records.canonical import digest
 from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
 from harness.records.stored_calibration import REFERENCE
-from harness.records.target import Target
 from harness.records.tracking import Tracking
 from harness.rules import Component, Natural, given_settings
 from harness.runner.budget import Budget, growing
@@ -39,6 +38,7 @@ from harness.settings.invocation import Invocation
 from harness.settings.options import option_files, plain, with_parts
 from harness.settings.varied import for_name
 from harness.state.weights import FILE as WEIGHTS
+from harness.target import Target
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 

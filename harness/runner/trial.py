@@ -13,7 +13,6 @@ from harness.kernels.compiling import announced
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary, rates, retarget, summarise
 from harness.records.outcome import Outcome
-from harness.records.target import Target
 from harness.runner.advice import advised
 from harness.runner.attempts import Attempts
 from harness.runner.curves import Curves
@@ -23,6 +22,7 @@ from harness.runner.setup import Setup
 from harness.runner.warning import warning
 from harness.state.weights import FILE as WEIGHTS
 from harness.state.weights import save_weights
+from harness.target import Target
 from harness.terminal.progress import Progress
 
 __all__ = ["Outcome", "averaged", "evaluate", "execute", "failed", "missing"]

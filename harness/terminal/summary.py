@@ -7,7 +7,7 @@ from typing import Any
 from rich.console import Console
 from rich.text import Text
 
-from harness.records.target import Target, is_rough
+from harness.target import Target, is_rough
 from harness.terminal.goodput import goodput
 
 KEY = (  # explains the table of primitives; the last line is for virtual time only

@@ -72,7 +72,7 @@ def test_every_setting_that_affects_the_result_is_in_the_key(change):
 @pytest.mark.parametrize(("baseline", "runs"), [("auto", 0), ("fresh", 2)])
 def test_fresh_runs_again_what_auto_finds(monkeypatch, tmp_path, baseline, runs):
     ran = []
-    monkeypatch.setattr("harness.runner.baseline._run", lambda wanted, index, progress: ran.append(wanted.num_workers))
+    monkeypatch.setattr("harness.runner.baseline._run", lambda wanted, *_: ran.append(wanted.num_workers))
     monkeypatch.setattr("harness.runner.baseline._unspoilt", lambda record, target_loss: Reference([], {}))
     found = SimpleNamespace(find=lambda key: Record(tmp_path))
     find_references(setup("algorithm=hogwild", *SMALL, f"baseline={baseline}"), found, None)
@@ -82,7 +82,7 @@ def test_fresh_runs_again_what_auto_finds(monkeypatch, tmp_path, baseline, runs)
 @pytest.mark.parametrize("rate", [0, "fast", None])
 def test_a_baseline_whose_files_were_edited_runs_again(monkeypatch, tmp_path, rate):
     ran, rates = [], {"perf__samples_per_s": 5.0, "time__run_s": 2.0}
-    monkeypatch.setattr("harness.runner.baseline._run", lambda wanted, index, progress: ran.append(wanted.num_workers))
+    monkeypatch.setattr("harness.runner.baseline._run", lambda wanted, *_: ran.append(wanted.num_workers))
     record = Record(write_run(tmp_path / "run", **rates))
     run = setup("algorithm=hogwild", *SMALL)
     find_references(run, SimpleNamespace(find=lambda key: record), None)
@@ -95,7 +95,7 @@ def test_a_baseline_whose_files_were_edited_runs_again(monkeypatch, tmp_path, ra
 @pytest.mark.parametrize(("loss", "runs"), [(2.0, 0), (2.01, 2)])
 def test_a_baseline_that_began_with_another_loss_runs_again(monkeypatch, loss, runs):
     ran, earlier = [], References(Reference([{"train/loss": 2.0}], {}, is_reused=True), None)
-    monkeypatch.setattr("harness.runner.baseline._run", lambda wanted, index, progress: ran.append(wanted))
+    monkeypatch.setattr("harness.runner.baseline._run", lambda wanted, *_: ran.append(wanted))
     outcome = SimpleNamespace(rows=[{"train/loss": loss}], failure=None)
     confirmed(earlier, outcome, setup("algorithm=hogwild", *SMALL), None, SimpleNamespace(say=print))
     assert len(ran) == runs
@@ -105,15 +105,15 @@ def test_a_baseline_that_began_with_another_loss_runs_again(monkeypatch, loss, r
 def test_a_disturbed_baseline_of_an_earlier_command_runs_again(monkeypatch, tmp_path, lost, is_own, runs):
     ran, rates = [], {"perf__samples_per_s": 5.0, "time__run_s": 2.0, "perf__disturbed_frac": lost}
     record = Record(write_run(tmp_path / "run", **rates))
-    monkeypatch.setattr("harness.runner.baseline._run", lambda wanted, index, progress: ran.append(wanted))
+    monkeypatch.setattr("harness.runner.baseline._run", lambda wanted, *_: ran.append(wanted))
     monkeypatch.setattr("harness.runner.baseline._measured_here", {record.summary()["run/id"]} if is_own else set())
     index = SimpleNamespace(find=lambda key: record)
     find_references(setup("algorithm=hogwild", *SMALL), index, SimpleNamespace(say=print))
     assert len(ran) == runs
 
 
-def test_the_target_is_not_part_of_the_key():
-    assert run_key(setup("algorithm=sgd", *SMALL)) == run_key(setup("algorithm=sgd", *SMALL, "target.loss=0.5"))
+def test_the_target_is_part_of_the_key_since_probes_locate_it():
+    assert run_key(setup("algorithm=sgd", *SMALL)) != run_key(setup("algorithm=sgd", *SMALL, "target.loss=0.5"))
 
 
 def test_a_changed_data_file_changes_the_key(tmp_path):

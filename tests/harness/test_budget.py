@@ -8,9 +8,9 @@ from composed import setup
 from rich.console import Console
 
 from harness.errors import UserError
-from harness.records.target import Target, is_rough
 from harness.runner.setup import run_info
 from harness.runner.trial import execute
+from harness.target import Target, is_rough
 from harness.terminal.progress import Progress
 
 DIGITS = ("problem=digits_mlp", "hardware=sim_ethernet", "hardware.num_workers=2", "tracking=none")

@@ -45,7 +45,7 @@ def test_the_first_screen_fits_and_lists_all_options():
 
 def test_commands_on_the_first_screen_give_other_pages():
     asked = re.findall(r"^  python run.py (.*--help)", help_page(["--help"]), re.M)
-    assert len({help_page(each.split()) for each in asked}) == len(asked) == 4
+    assert len({help_page(each.split()) for each in asked}) == len(asked) == 5
 
 
 def test_every_option_has_a_description():

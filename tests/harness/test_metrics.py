@@ -122,9 +122,14 @@ def test_time_fractions_are_in_range_and_sum_to_one(times, run_s):
     assert sum(fractions) == pytest.approx(1, rel=1e-12)  # rounding of four quotients
 
 
+LOSS = {"target/metric": "train/loss", "target/mode": "min"}
+
+
 def test_the_target_is_interpolated_with_one_fraction_on_all_axes():
     found = to_target(rows_of([(0, 0, 4.0), (1, 100, 3.0), (5, 300, 1.0), (6, 400, 0.5)]), 1.5)
-    assert found == {
+    assert found == LOSS | {
+        "stat/steps_to_target": 250.0,
+        "target/uncertainty_frac": 0.8,
         "target/value": 1.5,
         "target/reached": True,
         "target/time_s": 4.0,
@@ -139,11 +144,15 @@ def test_the_first_crossing_counts_even_if_the_loss_rises_again():
 
 
 def test_a_missed_target_is_reported_without_times():
-    assert to_target(rows_of([(0, 0, 4.0), (1, 100, 3.0)]), 1.0) == {"target/value": 1.0, "target/reached": False}
+    assert to_target(rows_of([(0, 0, 4.0), (1, 100, 3.0)]), 1.0) == LOSS | {
+        "target/value": 1.0,
+        "target/reached": False,
+    }
 
 
 def test_a_target_met_by_the_initial_model_has_time_zero_and_no_rate():
-    assert to_target(rows_of([(0, 0, 1.0), (1, 100, 0.5)]), 1.0) == {
+    assert to_target(rows_of([(0, 0, 1.0), (1, 100, 0.5)]), 1.0) == LOSS | {
+        "stat/steps_to_target": 0.0,
         "target/value": 1.0,
         "target/reached": True,
         "target/time_s": 0.0,

@@ -20,6 +20,8 @@ from harness.settings.folders import CONF, CONFIG_DIR, GROUPS, found
 from harness.terminal.commands import typed
 
 LASTING = ("weights", "checkpoint", "faults")  # sections of config.yaml that have a page of their own
+LIMITS = ("budget", "target")  # so have these, but for the settings in USUAL
+USUAL = ("budget.epochs", "target.loss")
 FIRST = """\
 twinclock: parallel and distributed training, for real and in virtual time.
 
@@ -27,6 +29,7 @@ twinclock: parallel and distributed training, for real and in virtual time.
   {run} algorithm=hogwild hardware=sim_numa2            the same code in virtual time
   {run} -m algorithm=sgd,hogwild hardware=cpu,sim_cpu   every combination
   {compare:<62}which is faster, and why
+  {tune:<62}which is fastest, if tuned
 
 One option of each group; the first is the default, and sim_... is simulated:
 {groups}
@@ -37,6 +40,7 @@ Settings of every run, with their defaults:
 More help:
   {run} algorithm --help       what each algorithm is; likewise for every group
   {run} algorithm=ddp --help   the settings of ddp; likewise for any options
+  {run} budget --help          steps, tokens, seconds, until the target; other metrics
   {run} checkpoint --help      saving and loading weights, checkpoints, resume=, faults
   {run} all --help             every option of every group, as in docs/options.md
 --config-dir DIR adds options of your own, to these pages too."""
@@ -59,8 +63,7 @@ def help_page(arguments: Sequence[str]) -> str:
     words = [word for before, word in pairwise(["", *arguments]) if before not in CONFIG_DIR]
     groups = GROUPS if "all" in words else [word for word in words if word in GROUPS]
     sections = [_group(group) for group in groups]
-    if not {*LASTING}.isdisjoint(words):
-        sections.append(_table(_own(lasting=True)))
+    sections += [_table(_own(page)) for page in (LIMITS, LASTING) if not {*page}.isdisjoint(words)]
     for word in words:
         group, _, names = word.lstrip("+").partition("=")
         if names and group.partition("@")[0] in GROUPS:
@@ -73,13 +76,15 @@ def _first_screen() -> str:
     chosen = {group: name or "null" for group, name in _defaults(text) if group in GROUPS}
     groups: Rows = {group: (None, " ".join(dict.fromkeys([name, *_files(group)]))) for group, name in chosen.items()}
     commands = {"run": typed("run"), "compare": f"{typed('compare')} runs"}
-    return FIRST.format(groups=_table(groups), settings=_table(_own(lasting=False)), **commands)
+    commands["tune"] = f"{typed('tune')} algorithm=ddp,gossip"
+    usual = {name: row for name, row in _own(("",)).items() if name in USUAL or not name.startswith(LIMITS + LASTING)}
+    return FIRST.format(groups=_table(groups), settings=_table(usual), **commands)
 
 
-def _own(lasting: bool) -> Rows:
-    """Return the settings of config.yaml: those of the sections `LASTING`, or the others."""
+def _own(sections: tuple[str, ...]) -> Rows:
+    """Return the settings of some sections of config.yaml."""
     found = [each for each in settings((CONF / "config.yaml").read_text("utf-8")) if not each.name.startswith("hydra")]
-    return {each.name: (each.value, each.comment) for each in found if each.name.startswith(LASTING) == lasting}
+    return {each.name: (each.value, each.comment) for each in found if each.name.startswith(sections)}
 
 
 def _group(group: str) -> str:

@@ -17,12 +17,12 @@ from harness.compare.quantities import step_samples
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.records.metrics import Summary
 from harness.records.record import Record
-from harness.records.target import Target, is_rough
 from harness.runner.objective import DEFAULT, objective, worst
 from harness.runner.run import run
 from harness.settings.invocation import Invocation
 from harness.settings.mistakes import MISTAKES, say, sentence
 from harness.settings.varied import label, parsed
+from harness.target import Target, is_rough
 from harness.terminal.console import Terminal
 from harness.terminal.summary import seconds, written
 

@@ -13,10 +13,10 @@ from harness.commands.tune.study import Winner
 from harness.compare.statistics import Interval, geometric_mean, ratio, unpaired_ratio
 from harness.records.metrics import Summary, compare
 from harness.records.record import Record
-from harness.records.target import is_rough
 from harness.runner.remedies import overrides
 from harness.runner.tuned import until_target, why_missed
 from harness.settings.folders import shown
+from harness.target import is_rough
 from harness.terminal.commands import typed
 from harness.terminal.summary import is_disturbed
 from harness.tuning.trials import BATCH, RATE

@@ -14,7 +14,7 @@ from harness.compare.plots.selection import Selection
 from harness.compare.plots.style import GREY, Axis, unit
 from harness.compare.ranking import Table
 from harness.compare.runs import Run
-from harness.records.target import LOSS
+from harness.target import LOSS
 
 POINTS = 250  # of a curve at most, which is enough for a column of a paper
 SHOWN = 6  # rows of the table that are visible at first; a click on a name shows another one

@@ -10,7 +10,7 @@ from harness.compare.answer import answer
 from harness.compare.ranking import tables
 from harness.compare.runs import read_runs
 from harness.records.record import Record
-from harness.records.target import Target
+from harness.target import Target
 
 
 def table_of(folder):

@@ -16,8 +16,8 @@ from harness.compare.ranking import tables
 from harness.compare.runs import read_runs
 from harness.errors import UserError
 from harness.records.record import PROBES, Record
-from harness.records.target import Target
 from harness.settings.folders import CONF
+from harness.target import Target
 
 ACCURATE = Target(0.5, "eval/accuracy", 0.9)
 

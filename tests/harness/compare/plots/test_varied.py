@@ -8,7 +8,7 @@ from harness.compare.plots.looks import looks
 from harness.compare.ranking import tables
 from harness.compare.runs import read_runs
 from harness.records.record import Record
-from harness.records.target import Target
+from harness.target import Target
 
 
 def results(folder):
