@@ -22,6 +22,7 @@ TUNED = "speedup/baseline_tuned"
 FOUND = ("auto", "fresh", "tuned", "none")  # values of `baseline`; any other one is the id of a run
 
 _TIME = "target/time_s"
+_RESULT = ("speedup/baseline_name", "speedup/baseline_s", "speedup/throughput", "stat/efficiency_ratio")
 _OF_ANY_BASELINE = ("speedup/self", "speedup/self_over", "speedup/tune_command", OWN_ID)
 
 
@@ -67,9 +68,13 @@ def against(run: Run, baseline: Run | None) -> Run:
     if baseline is None or not _is_comparable(run, baseline):
         return run
     summary = dict(run.summary)
+    found = compare(summary, dict(baseline.summary))
     if summary.get(ID, baseline.id) != baseline.id:
-        summary = {key: each for key, each in summary.items() if not depends_on_baseline(key)} | {OWN_ID: own_id(run)}
-    return run.changed(summary=summary | compare(summary, dict(baseline.summary)), baseline=baseline)
+        summary[OWN_ID] = own_id(run)
+        # The same baseline on another network changes no number, so that what was said of it still holds.
+        if any(summary.get(key) != found.get(key) for key in _RESULT):
+            summary = {key: each for key, each in summary.items() if not depends_on_baseline(key)}
+    return run.changed(summary=summary | found, baseline=baseline)
 
 
 def depends_on_baseline(key: str) -> bool:
@@ -92,7 +97,7 @@ def _best(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline | None:
     runs = [run for run in runs if not is_its_own_measure(run)]
     ids = dict.fromkeys([*(run.id for run in runs), *map(own_id, runs), *(run.summary.get(ID) for run in runs)])
     found: dict[tuple, list[Run]] = {}
-    for run in (known[each] for each in ids if each in known and _is_sequential(known[each])):
+    for run in (known[each] for each in filter(None, ids) if each in known and _is_sequential(known[each])):
         found.setdefault(_setting(run), []).append(run)
     if not found:
         return None

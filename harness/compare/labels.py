@@ -14,7 +14,9 @@ COLUMNS = {  # column of the table -> groups of the configuration whose settings
 SCHEDULE = ("checkpoint.every_epochs", "checkpoint.every_s", "faults.times_s", "faults.mtbf_s")
 SHORT = 24  # letters of a label that a figure shows in full
 HOST = ("cpu", "cores_usable")  # keys of the manifest that distinguish real machines
-ADDED = {  # settings that runs of earlier versions lack, with their defaults in conf/config.yaml
+ADDED: dict[
+    str, dict[str, Any]
+] = {  # settings that runs of earlier versions lack, with their defaults in conf/config.yaml
     "budget": {"seconds": None, "steps": None, "tokens": None, "until_target": False},
     "target": {"metric": LOSS, "value": None, "mode": "auto", "resolution": 0.02},
 }

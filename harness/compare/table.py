@@ -231,6 +231,8 @@ def _speedup(line: Line) -> str:
 
 
 def _factor(value: float) -> str:
+    if value < 0.0995:
+        return f"{value:.2g}"
     return f"{value:4.2f}" if value < 10 else f"{value:4.3g}"
 
 

@@ -17,9 +17,9 @@ Wanted = Target | str | float  # a target, a text such as "eval/accuracy>=0.9", 
 
 _TYPED = re.compile(r"(?:([^<>=]+?)\s*(<=|>=|<|>|=)\s*)?([^<>=]+)")
 _MODES: dict[str, Literal["auto", "min", "max"]] = {"<": "min", ">": "max", "=": "auto"}
-_AT_TARGET = ("speedup/time_to_target", "stat/efficiency_ratio", "speedup/parallel_efficiency", "speedup/baseline_s")
-_AT_TARGET += ("speedup/throughput", "speedup/throughput_over", "speedup/self", "speedup/self_over")
-_AT_TARGET += ("speedup/cause", "speedup/command", "speedup/advice")
+_AT_TARGET = {"speedup/time_to_target", "stat/efficiency_ratio", "speedup/parallel_efficiency", "speedup/baseline_s"}
+_AT_TARGET |= {"speedup/throughput", "speedup/throughput_over", "speedup/self", "speedup/self_over"}
+_AT_TARGET |= {"speedup/cause", "speedup/command", "speedup/advice"}
 
 
 def with_target(runs: Sequence[Run], wanted: Wanted, option: str) -> tuple[list[Run], list[Skipped]]:

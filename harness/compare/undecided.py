@@ -51,15 +51,17 @@ def undecided(lines: Sequence[Line]) -> list[Undecided]:
 
     A run that diverged has lost. A short run does not count if the same training also ran with a budget that decides.
     """
-    leader, *others = sorted(lines, key=lambda line: line.rank) or [None]
-    if leader is None or leader.key != TARGET or leader.time is None:
+    if not lines:
+        return []
+    leader, *others = sorted(lines, key=lambda line: line.rank)
+    if leader.key != TARGET or leader.time is None:
         return []
     leader_s, runs = leader.time.value, [run for line in lines for run in line.cell.runs]
     if not (short := {run.directory for run in runs if _is_short(run, leader_s)}):
         return []
     decided = {_training(run) for run in runs if run.directory not in short}
     found = []
-    for line in filter(None, others):
+    for line in others:
         if open_runs := [run for run in line.cell.runs if run.directory in short and _training(run) not in decided]:
             found.append(Undecided(line, leader, min(run.summary["time/run_s"] for run in open_runs)))
     return found

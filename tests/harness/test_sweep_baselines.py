@@ -7,7 +7,7 @@ import sys
 
 import pytest
 from commands import ROOT, command
-from trained_runs import curve, files, write_sweep, write_trained
+from trained_runs import curve, files, write_baseline, write_sweep, write_trained
 from wandb_server import environment, serving, streamed
 
 from harness.commands.sweeps.ending import conclude
@@ -44,6 +44,16 @@ def test_summaries_agree_with_the_table_and_lose_what_was_said_of_the_old_baseli
     once = files(tmp_path)
     conclude(sweep)
     assert files(tmp_path) == once
+
+
+def test_an_equal_baseline_leaves_the_cause_of_a_slow_job(tmp_path):
+    for latency_s in (1, 2):
+        config = {"hardware": {"latency_s": latency_s}}
+        baseline = write_baseline(tmp_path, "sgd", curve(2), config=config)
+        write_trained(tmp_path / f"sweep/{latency_s}", "ddp", curve(4), baseline, config=config, **STALE)
+    conclude(tmp_path / "sweep")
+    summaries = [Record(job).summary() for job in (tmp_path / "sweep").iterdir()]
+    assert len({(each["speedup/baseline_id"], each["speedup/cause"]) for each in summaries}) == 1
 
 
 def test_a_resumed_sweep_may_return_to_a_baseline_that_was_replaced(tmp_path):

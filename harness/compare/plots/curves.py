@@ -60,7 +60,8 @@ def curve(cell: Cell, over: str, key: str = LOSS) -> Curve | None:
     """Average the runs of a cell, as far as all of them got; None if one of them has fewer than two values.
 
     Runs are compared after the same number of epochs, so that a slow seed moves the mean to the right without bending
-    it. Between observations values are interpolated linearly.
+    it. Runs that all ended at their target are compared after the same fraction of their epochs, so that the mean gets
+    there too. Between observations values are interpolated linearly.
 
     Args:
         over, key: columns of `history.jsonl`.
@@ -69,6 +70,8 @@ def curve(cell: Cell, over: str, key: str = LOSS) -> Curve | None:
     runs = [np.array([row for row in _columns(run, names) if None not in row], float) for run in cell.runs]
     if min(map(len, runs)) < 2:
         return None
+    if all(map(_ended_at_target, cell.runs)):
+        runs = [run / [run[-1, 0] or 1, 1, 1] for run in runs]
     epochs = min(runs, key=lambda run: run[-1, 0])[:, 0]
     epochs = epochs[epochs >= max(run[0, 0] for run in runs)]  # a script may log its first value late
     if len(epochs) < 2:
@@ -76,6 +79,11 @@ def curve(cell: Cell, over: str, key: str = LOSS) -> Curve | None:
     epochs = epochs[np.linspace(0, len(epochs) - 1, min(POINTS, len(epochs))).round().astype(int)]
     x, y = (np.stack([np.interp(epochs, run[:, 0], run[:, column]) for run in runs]) for column in (1, 2))
     return _with_band(np.maximum.accumulate(x, axis=1), y)  # rows of asynchronous runs may be out of order
+
+
+def _ended_at_target(run: Run) -> bool:
+    budget = run.manifest["config"].get("budget", {})
+    return bool(budget.get("until_target") and run.summary.get("target/reached") and not run.is_retargeted)
 
 
 def _with_band(x: np.ndarray, y: np.ndarray) -> Curve:

@@ -58,7 +58,7 @@ def result_over(table: Table, name: str) -> go.Figure | None:
     names = _names(groups, name)
     shades = paler([group[0].colour for group in groups], (re.sub(", (real|simulated)$", "", each) for each in names))
     first = _foremost(groups, names)
-    drawn = []
+    drawn: list[Line] = []
     for group, label, shade in zip(groups, names, shades, strict=True):
         own = sorted(group, key=lambda point: point.settings[name])
         look = {"name": label, "colour": shade, "group": label, "shown": label in first}

@@ -73,3 +73,11 @@ def test_on_a_logarithmic_axis_curves_and_bands_begin_at_their_first_evaluation(
     assert figure.layout.xaxis.type == "log"
     assert [(line.x[0], line.y[0]) for line in figure.data if line.name == "slow"] == [(200, 0.5)] * 3
     assert [line.mode for line in figure.data if line.name == "fast"] == ["lines+markers"]  # its only point
+
+
+def test_the_mean_of_seeds_that_ended_at_the_target_reaches_it(tmp_path):
+    for needs in (2, 4):
+        rows, config = curve(needs, epochs=needs), {"budget": {"until_target": True}}
+        write_trained(tmp_path / f"{needs}", "a", rows, seed=needs, config=config)
+    *_, mean, target = twinclock.compare(tmp_path).figures["loss_over_time"].data
+    assert (mean.x[-1], mean.y[-1]) == (3, target.y[0])
