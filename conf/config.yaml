@@ -15,7 +15,7 @@ defaults:
 
 seed: 0  # seed of the initial model and the order of samples; problem.seed is the seed of the data
 budget:
-  epochs: ${unless_limited:10.0}  # epochs of all workers together; the run ends at its first limit
+  epochs: ${unless_limited:10.0}  # epochs of all workers together
   steps: null  # batches of each worker; of all workers together if the algorithm is asynchronous
   tokens: null  # tokens of all workers together
   seconds: null  # time on the run's own clock, wall or virtual

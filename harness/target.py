@@ -19,7 +19,8 @@ from harness.rules import Component
 
 LOSS = "train/loss"
 ROUGH = 0.05  # a crossing is rough if the evaluations around it are further apart than this fraction of its samples
-KEYS = ("target/value", "target/metric", "target/mode", "target/reached", "target/time_s", "target/samples_per_s")
+KEYS: tuple[str, ...] = ("target/value", "target/metric", "target/mode", "target/reached", "target/time_s")
+KEYS += ("target/samples_per_s",)
 KEYS += ("target/advice", "target/uncertainty_frac", "stat/epochs_to_target", "stat/steps_to_target")
 
 _RISING = re.compile(

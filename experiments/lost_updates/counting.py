@@ -84,7 +84,7 @@ def expected(setup: Setup) -> torch.Tensor:
     Raises:
         UserError: if it cannot be derived from the settings, or if the dtype cannot count so far.
     """
-    algorithm, kernel, epochs = setup.algorithm, setup.problem.kernel, setup.settings.budget.epochs
+    algorithm, kernel, epochs = setup.algorithm, setup.problem.kernel, setup.epochs
     if not isinstance(algorithm, SharedModelAlgorithm) or kernel is None or algorithm.batch_size > 1:
         raise UserError("counting needs workers that run a native kernel on a shared model, such as algorithm=hogwild")
     rule, name = "must be hogwild to count: others run kernels of their own", setup.choices["algorithm"]

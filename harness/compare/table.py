@@ -7,6 +7,7 @@ from rich.console import Console
 from rich.table import Table as Grid
 from rich.text import Text
 
+from harness import target
 from harness.compare.answer import COMMANDS, KINDS, answer
 from harness.compare.decisions import choices
 from harness.compare.errors import Error
@@ -17,7 +18,6 @@ from harness.compare.runs import Run, Skipped
 from harness.compare.sentences import choice_sentence, coverage_sentence, deciding_sentence
 from harness.compare.statistics import Interval
 from harness.compare.undecided import undecided
-from harness.records import target
 from harness.records.accuracy import signed
 from harness.terminal.commands import typed
 from harness.terminal.summary import written

@@ -187,7 +187,8 @@ class Live(Monitor):
         """
         observations = [seen if seen.parameters is _NOTHING else self.keep(seen) for seen in observations]
         if self._probing is not None:
-            self._probing, _ = None, self._probing.shutdown(wait=False)
+            self._probing.shutdown(wait=False)
+            self._probing = None
         self._waiting.sort(key=_key)
         failure = self._evaluate_rest(label) if self.trains and (self._waiting or self.probes.are_waiting) else None
         self.probes.conclude([seen for seen in observations if seen.is_probe])

@@ -3,8 +3,8 @@
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from functools import reduce
 from pathlib import Path
+from typing import Any
 
 from omegaconf import DictConfig
 
@@ -124,10 +124,9 @@ def rows_of(
         else:
             rows.setdefault(digest([row.series, row.setup.num_workers]), row)
     if not rows:
-        own, reason = next(
-            ((own, each) for own, each in refused.items() if "did you mean" in each), next(iter(refused.items()))
-        )
-        raise UserError(reason if len({*refused.values()}) == 1 else f"nothing can be tuned: with {own}, {reason}")
+        first = min(refused, key=lambda label: "did you mean" not in refused[label])
+        is_alike = len({*refused.values()}) == 1
+        raise UserError(refused[first] if is_alike else f"no combination can run: with {first}, {refused[first]}")
     for key in {*keys} - {key for row in rows.values() for key, _ in row.question.others}:
         raise UserError(f"--tune {key} is no setting of these algorithms: name a number, such as algorithm.batch_size")
     return [*rows.values()], [f"{own} is left out: {reason}" for own, reason in refused.items()]
@@ -198,12 +197,14 @@ def _starts(setup: Setup, keys: Sequence[str]) -> Settings:
     for key in keys:
         rule = "must name a setting of the algorithm: sweep others with commas"
         require(key.startswith("algorithm."), "--tune", rule, key)
-        value = reduce(_setting, key.split(".")[1:], setup.algorithm)
+        value: Any = setup.algorithm
+        for name in key.split(".")[1:]:
+            value = _setting(value, name)
         if value is not _MISSING:
             is_number = isinstance(value, int | float) and not isinstance(value, bool) and value > 0
             require(is_number, key, "must be a number above 0, from which --tune starts", value)
             found.append((key, value))
-    return tuple(found)  # type: ignore[arg-type]
+    return tuple(found)
 
 
 _MISSING = object()

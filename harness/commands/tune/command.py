@@ -93,7 +93,7 @@ def _results(trials: list[Trial], journal: Journal, parallel: pool.Pool, update:
         for trial, result in run(own) if own else ():
             journal.add(trial, result)
             update(len(journal))
-    return [result for trial in trials if (result := journal.get(trial)) is not None]
+    return [each for each in map(journal.get, trials) if each is not None]
 
 
 def _show(console: Terminal, contest: Contest, found: Sequence[Scaling]) -> None:
@@ -140,7 +140,7 @@ def _upload(tracking: WandB, answers: Sequence[Answered], settings: Sequence[str
     from harness.commands.tune.page import figures  # noqa: PLC0415
     from harness.records.wandb_runs import upload_comparison  # noqa: PLC0415 - wandb takes 0.5 s to import
 
-    drawn, summary = {}, dict[str, Any]()
+    drawn, summary = dict[str, Any](), dict[str, Any]()
     for contest, found in answers:
         problem = _key(lines.title(contest))
         drawn |= {f"{problem}/{name}": figure for name, figure in figures(contest, found).items()}

@@ -56,8 +56,8 @@ def run_trial(trial: Trial) -> Result:
         return _baseline(
             final_baseline(replace(setup, tracking=Files()), trial.settings, trial.seed, trial.stop_epochs)
         )
-    plain = {key: value for key, value in config.items_ex(resolve=False) if key != "hydra"}
-    settings = cast(dict[str, Any], OmegaConf.to_container(OmegaConf.masked_copy(config, [*plain]), resolve=True))
+    own_part = OmegaConf.masked_copy(config, [str(key) for key in config if key != "hydra"])
+    settings = cast(dict[str, Any], OmegaConf.to_container(own_part, resolve=True))
     return _recorded(until_target(setup, trial.seed, trial.stop_epochs), settings, notices, Path(case.folder))
 
 

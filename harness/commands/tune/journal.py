@@ -4,6 +4,7 @@ A search depends only on the results that it is sent. So a resumed one begins an
 """
 
 import json
+import math
 import os
 from collections.abc import Sequence
 from dataclasses import asdict
@@ -26,8 +27,8 @@ class Journal:
         for line in self._path.read_text(encoding="utf-8").splitlines() if self._path.exists() else ():
             try:
                 entry = json.loads(line)
-                values = {key: float(value) if value == "inf" else value for key, value in entry["result"].items()}
-                self._results[entry["key"]] = Result(**values)
+                infinite = {key: math.inf for key, value in entry["result"].items() if value == "inf"}
+                self._results[entry["key"]] = Result(**entry["result"] | infinite)
             except (ValueError, KeyError, TypeError):  # cut short by a kill: that trial runs again
                 continue
 
