@@ -212,7 +212,7 @@ _MISSING = object()
 
 def _setting(owner: object, name: str) -> object:
     settings = owner if isinstance(owner, dict) else getattr(owner, "__dict__", {})
-    return settings.get(name, settings.get("arguments", {}).get(name, _MISSING))
+    return settings.get(name, settings.get("options", {}).get(name, _MISSING))
 
 
 def _without(overrides: Sequence[str], *keys: str) -> tuple[str, ...]:
