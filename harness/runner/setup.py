@@ -45,6 +45,8 @@ from harness.terminal.progress import Progress
 FAKE_STEPS = 3  # steps to simulate with fake tensors; the first is not measured, and DDP rebuilds buckets in the second
 FAKE_STEPS_IF_SPLIT = 2  # the same for a sharded or split model, whose later steps all equal the second
 USUAL_EPOCHS, USUAL_OBSERVATIONS = 10, 40  # the default budget
+PIECE = 1 / 8  # of the samples so far, the most between two probes of a native kernel: each costs some 300 updates
+FIRST_PIECES = 64  # its first probes are an epoch / this apart
 
 
 @dataclass(frozen=True)
@@ -193,10 +195,20 @@ class Setup:
             return replace(program, savings=partial(savings, self.algorithm, self.problem))
         if limits.may_end_early:
             program = replace(program, ending=Ending(limits.seconds or math.inf, limits.until_target, self.stop_epochs))
-        if probes and target.level is not None and target.resolution is not None:
-            chunk = _halved(unit, min(milestones[0], budget // self.num_workers // 8)) if self.usual_chunk() else None
-            program = replace(program, probes=growing(unit, target.resolution, budget), chunk=chunk)
-        return program
+        if not probes or target.level is None or target.resolution is None:
+            return program
+        program = replace(program, probes=growing(unit, target.resolution, budget))
+        return self._with_chunks(program, unit) if self.usual_chunk() else program
+
+    def _with_chunks(self, program: Program, chunk: int) -> Program:
+        """Return a program of a native kernel with chunks that do not depend on its budget, and probes in the first."""
+        workers, fraction = self.num_workers, max(PIECE, self.settings.target.resolution or 0.0)
+        least = max(1, self.problem.num_samples // (FIRST_PIECES * workers))
+        cuts = growing(least, fraction, round(chunk / fraction)) if least < chunk else []
+        early = [workers * each for each in cuts]
+        later = [each for each in program.probes if each > max(early, default=0)]
+        most = min(program.milestones[0], program.budget_samples // workers // 8)
+        return replace(program, probes=[*early, *later], chunk=_halved(chunk, most), cuts=cuts)
 
     def usual_chunk(self) -> int | None:
         """Return the chunk of a native kernel in a run of the default budget, or None if the run has no such kernel.

@@ -55,6 +55,13 @@ def test_the_crossing_depends_on_neither_the_budget_nor_the_rows(run):
     assert others == [pytest.approx(first, rel=0.01)] * 2
 
 
+def test_a_native_kernel_is_probed_within_its_first_chunk():
+    run = "algorithm=sgd", *ROWS, "target.loss=0.6", "budget.epochs=0.5"
+    exact = outcome_of(*run, "budget.observations=500", "target.resolution=null")
+    assert crossing(exact)[0] < 0.25
+    assert crossing(outcome_of(*run, "budget.epochs=10")) == pytest.approx(crossing(exact), rel=0.05)
+
+
 def test_without_probes_a_crossing_between_distant_rows_is_rough():
     found = outcome_of(*FAST, "budget.epochs=4", "budget.observations=2", "target.resolution=null")
     assert is_rough(found.summary) and not found.probes and len(found.rows) == 3

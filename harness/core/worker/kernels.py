@@ -24,6 +24,9 @@ class Kernels(Stateful):
         self._place, self._sampler, self._barrier = place, sampler, synchronization.barrier
         self._salt = int(np.random.SeedSequence((program.seed, place.rank)).generate_state(1, np.uint64)[0]) >> 1
         self._program = program
+        start = program.attempt.start
+        self._done = start.samples // program.workers(place.num_workers) if start else 0  # this worker's samples
+        self._cuts = [each for each in reversed(program.cuts) if each > self._done]
 
     @property
     def chunk_size(self) -> int:
@@ -45,8 +48,18 @@ class Kernels(Stateful):
         for epoch, start, stop in indices.within_epochs(self._sampler._positions(num_samples, batch_size), num_samples):
             if rows.turn(epoch):
                 self._barrier()
-            if start < stop:
-                yield rows.kernel, rows.samples(epoch, start, stop)
+            while start < stop:
+                end = self._piece_end(start, stop) if self._cuts else stop
+                yield rows.kernel, rows.samples(epoch, start, end)
+                start = end
+
+    def _piece_end(self, start: int, stop: int) -> int:
+        """Return the position of the next cut in a chunk, or its end."""
+        size = min(stop - start, self._cuts[-1] - self._done)
+        self._done += size
+        if self._done == self._cuts[-1]:
+            self._cuts.pop()
+        return start + size
 
     def run(
         self,

@@ -76,6 +76,7 @@ class Program:
             the target.
         ending: what may end the run before its samples are spent.
         chunk: the samples that a worker claims at once for a native kernel; None to choose them by the budget.
+        cuts: increasing counts of a worker's own samples at which a chunk is cut, so that a probe can be taken there.
     """
 
     algorithm: "Algorithm"
@@ -91,6 +92,7 @@ class Program:
     probes: Sequence[int] = ()
     ending: Ending | None = None
     chunk: int | None = None
+    cuts: Sequence[int] = ()
 
     def servers(self) -> int:
         """Return the number of ranks beyond the workers: the algorithm's servers, then the data servers."""
