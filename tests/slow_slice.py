@@ -18,7 +18,7 @@ LONG_S = {
     r"\[(locks|goodput)\]$": 250,  # two of the lectures
     "test_whole_lectures": 80,
     "--fake experiments": 80,
-    r"test_everything_is_measured_and_used\[apart": 55,
+    "test_everything_is_measured_and_used": 55,
     "test_workers_of_a_measurement_do_not_run": 30,
     "test_a_background_activity_answers_under_chrt": 15,
     "test_later_runs_are_forked": 30,
