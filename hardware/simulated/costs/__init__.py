@@ -1,6 +1,7 @@
 """The cost of torch's operators in virtual time.
 
 metering.py         sees each operator of a rank, and charges it
+repeats/            prices equal calls once, which compiled code recognises
 counts/             counts its flops, bytes and rows
 compute.py          turns these counts into seconds, for a device of conf/hardware/compute/
 gpu/                what a GPU charges beyond that: rates that depend on shapes, and fused kernels

@@ -8,6 +8,7 @@
 // dispatch modes. Torch therefore chooses the same operators as for any mode, and the kernel sees what a mode sees.
 #include <ATen/core/dispatch/Dispatcher.h>
 #include <c10/core/impl/TorchDispatchModeTLS.h>
+#include <c10/util/ScopeExit.h>
 
 #include <algorithm>
 #include <mutex>
@@ -42,14 +43,14 @@ constexpr DispatchKeySet PLAIN(
 
 struct Watcher {
   PyObject* mode = nullptr;
-  PyObject* charge = nullptr;  // takes the number of a signature, and returns whether that was enough to charge the call
+  PyObject* charge = nullptr;  // takes the number of a signature, and returns whether it has charged the call
   PyObject* fail = nullptr;    // takes an exception of `charge`, which the mode raises
   bool sees_views = false;
   bool sees_waits = false;  // whether operators for which a host may wait are left to the mode
 };
 
 thread_local Watcher watcher;
-thread_local c10::ArrayRef<IValue> computed;  // the results of the call that the mode is looking at
+thread_local std::optional<c10::ArrayRef<IValue>> computed;  // the results of the call that the mode is looking at
 
 // Whether a value has only dense tensors of the CPU without a subclass, and values that a signature can hold.
 bool is_plain(const IValue& value) {
@@ -154,7 +155,8 @@ struct Kernel final : c10::OperatorKernel {
 
   void operator()(const c10::OperatorHandle& op, DispatchKeySet keys, Stack* stack) {
     const auto num_arguments = op.schema().arguments().size(), first = stack->size() - num_arguments;
-    if (!is_watched() || (may_wait && watcher.sees_waits) || !std::all_of(stack->begin() + first, stack->end(), is_plain))
+    const bool is_taken = is_watched() && !(may_wait && watcher.sees_waits);
+    if (!is_taken || !std::all_of(stack->begin() + first, stack->end(), is_plain))
       return to_mode.callBoxed(op, keys, stack);
     if (is_view && !watcher.sees_views) return run(op, keys, stack);
     Stack arguments(stack->begin() + first, stack->end());
@@ -165,6 +167,7 @@ struct Kernel final : c10::OperatorKernel {
       if (charge(number(arguments, results))) return;
     }
     computed = results;
+    const auto forget = c10::make_scope_exit([] { computed.reset(); });  // the mode may be interrupted before it asks
     to_mode.callBoxed(op, keys, &arguments);
   }
 
@@ -189,8 +192,9 @@ struct Kernel final : c10::OperatorKernel {
 };
 
 void return_computed(const c10::OperatorHandle&, Stack* stack) {
+  TORCH_CHECK(computed, "no operator has been computed");
   c10::impl::GenericList results(c10::AnyType::get());  // torch cannot convert a tuple with an undefined tensor
-  for (const auto& each : std::exchange(computed, {})) results.push_back(each);
+  for (const auto& each : *computed) results.push_back(each);
   stack->emplace_back(std::move(results));
 }
 
