@@ -1,7 +1,7 @@
 """The links of a run and the transfers in flight on them."""
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from heapq import heappop, heappush
@@ -15,6 +15,7 @@ from hardware.simulated.network.plans import Plan
 from hardware.simulated.network.program import Program, lockstep_s, program
 
 Ended = Callable[[np.ndarray], None]
+Carried = tuple[str, np.ndarray, np.ndarray]  # a field of `Traffic`, some links, and the amounts to add to them
 
 _KEPT_BYTES = 32 * 2**20  # the memory for programs that are kept for reuse
 
@@ -75,6 +76,7 @@ class Links:
         self._slots: dict[int, list[int]] = defaultdict(list)  # free blocks of ranks by their size, a power of two
         self._ranks_used = 0
         self._alone: _Alone | None = None
+        self._last_alone: tuple[tuple[Program, int], list[Carried]] | None = None  # by the changes of links so far
         self._over: list[tuple[Ended, np.ndarray]] = []
         self._turn = 0
         self._due_s = 0.0
@@ -148,6 +150,8 @@ class Links:
     def _apply_past_changes(self) -> int:
         """Apply the changes that are due to links that carry nothing, and return the number of changes so far."""
         state = self._state
+        if not len(state.change_s):
+            return 0
         before, passed = int(state.counts[arrays.CHANGE]), int(np.searchsorted(state.change_s, self._env.now, "right"))
         for change in range(before, passed):
             state.links["capacity"][state.change_link[change]] = state.change_capacity[change]
@@ -155,8 +159,8 @@ class Links:
         return passed
 
     def _next_change_s(self) -> float:
-        left = self._state.change_s[self._state.counts[arrays.CHANGE] :]
-        return float(left[0]) if len(left) else float("inf")
+        passed, change_s = self._state.counts.item(arrays.CHANGE), self._state.change_s
+        return change_s.item(passed) if passed < len(change_s) else float("inf")
 
     def _solve_alone(self) -> None:
         """Pass the program that was alone on the links to the solver."""
@@ -168,15 +172,11 @@ class Links:
     def _finish_alone(self, alone: _Alone) -> None:
         self._alone = None
         made, links = alone.made, self._state.links
-        for index, (_, times) in enumerate(made.plan.rounds):
-            sends = made.sends[made.offsets[index, 0] : made.offsets[index, -1]]
-            used = np.repeat(np.arange(len(sends)), sends["hops"])
-            begin = sends["route"][0]
-            over = made.routes[begin : begin + len(used)]
-            links["payload_bytes"][over] += times * sends["payload_bytes"][used]
-            links["wire_bytes"][over] += times * sends["wire_bytes"][used]
-            links["busy_s"][over] += times * sends["wire_bytes"][used] / _rate(links, sends, used, over)
-            links["load_s"][over] += times * sends["wire_bytes"][used] / links["capacity"][over]
+        key = made, self._state.counts.item(arrays.CHANGE)
+        if self._last_alone is None or self._last_alone[0] != key:  # most programs repeat one collective
+            self._last_alone = key, [*_traffic_alone(made, links)]
+        for field, over, amounts in self._last_alone[1]:
+            links[field][over] += amounts
         alone.ended(np.arange(made.plan.num_ranks))
 
     def _wake_at(self, time_s: float) -> None:
@@ -304,6 +304,19 @@ class Links:
 
 def _size(num_ranks: int) -> int:
     return 1 << (num_ranks - 1).bit_length()
+
+
+def _traffic_alone(made: Program, links: np.ndarray) -> Iterator[Carried]:
+    """Yield the traffic of each round of a program that has the links to itself."""
+    for index, (_, times) in enumerate(made.plan.rounds):
+        sends = made.sends[made.offsets[index, 0] : made.offsets[index, -1]]
+        used = np.repeat(np.arange(len(sends)), sends["hops"])
+        begin = sends["route"][0]
+        over, wire_bytes = made.routes[begin : begin + len(used)], times * sends["wire_bytes"][used]
+        yield "payload_bytes", over, times * sends["payload_bytes"][used]
+        yield "wire_bytes", over, wire_bytes
+        yield "busy_s", over, wire_bytes / _rate(links, sends, used, over)
+        yield "load_s", over, wire_bytes / links["capacity"][over]
 
 
 def _rate(links: np.ndarray, sends: np.ndarray, used: np.ndarray, over: np.ndarray) -> np.ndarray:
