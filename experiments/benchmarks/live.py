@@ -1,9 +1,10 @@
-"""Measures what evaluation during a run costs real workers: time per epoch with 40 evaluation points, over that with 2.
+"""What measuring costs real workers: time per epoch with 40 evaluation points and probes, over that with 2 and none.
 
-    python -m experiments.benchmarks.live [PAIRS]
+    python -m experiments.benchmarks.live [PAIRS [CASE ...]]
 
-The runs alternate, each trains for some five seconds, and the result is the median of the pairs' ratios. `live_rows` is
-the median number of rows that a run of 40 points had written before it ended.
+The runs alternate, and the result is the median of the pairs' ratios. Long ones train for some five seconds; short ones
+take a snapshot at nearly every step. `live_rows` is the median number of rows that a run of 40 points had written
+before it ended.
 """
 
 import io
@@ -29,6 +30,9 @@ CASES = {
     "fsdp": ["algorithm=fsdp", *LAYERS, "budget.epochs=30"],
     "parameter_server": ["algorithm=parameter_server", *LAYERS, "hardware.num_workers=1", "budget.epochs=60"],
     "hogwild": ["algorithm=hogwild", "budget.epochs=250"],
+    "short_all_reduce": ["algorithm=all_reduce", "problem=digits_mlp", "budget.epochs=4"],
+    "short_local_sgd": ["algorithm=local_sgd", "problem=digits_mlp", "budget.epochs=4"],
+    "short_hogwild": ["algorithm=hogwild"],
 }
 
 
@@ -41,7 +45,8 @@ class _Counted(Curves):
 
 def measured(overrides: Sequence[str], points: int) -> tuple[float, int]:
     """Return the seconds of an epoch, and the rows that came during the run."""
-    setup = check(compose(composed([*COMMON, *overrides, f"budget.observations={points}"], as_hydra=True)))[0]
+    own = [f"budget.observations={points}", *["target.resolution=null"] * (points == 2)]
+    setup = check(compose(composed([*COMMON, *overrides, *own], as_hydra=True)))[0]
     curves = _Counted()
     outcome = execute(setup, run_info(setup, {}, None), "", Progress(Console(file=io.StringIO())), curves)
     if outcome.failure is not None:
@@ -49,10 +54,11 @@ def measured(overrides: Sequence[str], points: int) -> tuple[float, int]:
     return outcome.summary["perf/time_per_epoch_s"], curves.rows
 
 
-def main(pairs: int) -> None:
+def main(pairs: int, names: Sequence[str]) -> None:
     """Print one JSON line."""
     found = {}
-    for name, overrides in CASES.items():
+    for name in names:
+        overrides = CASES[name]
         runs = [{points: measured(overrides, points) for points in (40, 2)[:: (-1) ** pair]} for pair in range(pairs)]
         ratios = sorted(each[40][0] / each[2][0] for each in runs)
         found[name] = {"ratio": round(statistics.median(ratios), 4), "range": [round(ratios[at], 3) for at in (0, -1)]}
@@ -61,4 +67,4 @@ def main(pairs: int) -> None:
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]) if sys.argv[1:] else 7)
+    main(int(sys.argv[1]) if sys.argv[1:] else 7, sys.argv[2:] or [*CASES])

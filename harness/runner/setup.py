@@ -13,7 +13,6 @@ from omegaconf.errors import OmegaConfBaseException
 
 from algorithms.base import Algorithm, Preflight
 from algorithms.earlier import ask
-from algorithms.parts.advice.memory import savings
 from algorithms.parts.optimizers.torch_optimizers import settings_of
 from algorithms.parts.step.gradient import GradientAlgorithm
 from hardware.base import Hardware
@@ -192,6 +191,8 @@ class Setup:
         parts = self.algorithm, self.problem, self.data
         program = Program(*parts, self.settings.seed, budget, milestones, replay, self.preflight)
         if self.problem.is_fake:  # real workers would import all algorithms that the advice knows
+            from algorithms.parts.advice.memory import savings  # noqa: PLC0415 - and that takes a second
+
             return replace(program, savings=partial(savings, self.algorithm, self.problem))
         if limits.may_end_early:
             program = replace(program, ending=Ending(limits.seconds or math.inf, limits.until_target, self.stop_epochs))
