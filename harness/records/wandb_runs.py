@@ -11,6 +11,7 @@ import shlex
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -60,6 +61,10 @@ def _wandb_environment() -> dict[str, str]:
 
 with contained("offline"):
     import wandb
+
+if hasattr(wandb.util, "working_set"):  # every run would list the installed packages anew, which takes 0.2 s
+    _packages = wandb.util.working_set
+    wandb.util.working_set = cache(lambda: list(_packages()))
 
 
 def upload_comparison(

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from harness.errors import require
 from harness.rules import Component, Count, Positive
 
+USUAL_EPOCHS, USUAL_OBSERVATIONS = 10, 40  # the defaults of conf/config.yaml
 LONGEST_EPOCHS = 1000  # the limit of a run that has none but its target
 MOST_SAMPLES = 2**30 - 2**20  # the limit of a run that has none but its seconds: the counters of a world hold no more
 PER_DOUBLING = 4  # a run that may end early has budget.observations rows while its samples double this many times

@@ -86,7 +86,8 @@ def _run(config: DictConfig, invocation: Invocation, screen: Console | None, res
             raise KeyboardInterrupt(_interrupted(outcome, _when(outcome) or LATE, place)) from interrupt
     way_on = how_to_resume(setup, directory) if outcome.status in ("failed", "interrupted") else ""
     if isinstance(outcome.failure, KeyboardInterrupt) or (outcome.was_told_to_stop and outcome.failure is None):
-        raise KeyboardInterrupt(f"{_interrupted(outcome, _when(outcome) or LATE, place)}\n{way_on}".strip())
+        when = _when(outcome, has_checkpoint=bool(way_on)) or LATE
+        raise KeyboardInterrupt(f"{_interrupted(outcome, when, place)}\n{way_on}".strip())
     if outcome.failure is not None:
         if place is not None and not isinstance(outcome.failure, UserError) and len(outcome.rows) > 1:
             console.say(_kept(outcome, place))
@@ -97,11 +98,11 @@ def _run(config: DictConfig, invocation: Invocation, screen: Console | None, res
     return outcome.summary
 
 
-def _when(outcome: Outcome) -> str:
+def _when(outcome: Outcome, has_checkpoint: bool = False) -> str:
     """Return when an interrupt ended the run, in words; "" if none did."""
     if not isinstance(outcome.failure, KeyboardInterrupt):
         return ""
-    begun = len(outcome.rows) > 1 or outcome.summary.get("search/trials")
+    begun = has_checkpoint or len(outcome.rows) > 1 or outcome.summary.get("search/trials")
     return str(outcome.failure) or ("in mid-run" if begun else "before any progress was recorded")
 
 

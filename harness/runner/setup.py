@@ -18,7 +18,6 @@ from algorithms.parts.step.gradient import GradientAlgorithm
 from hardware.base import Hardware
 from harness.core.checkpoints.attempt import Checkpointing
 from harness.core.contract.interleaving import FILE, Interleaving, read
-from harness.core.worker.index_sampler import chunk_size
 from harness.core.worker.program import Ending, Program
 from harness.data_files.stamps import stamp
 from harness.errors import UserError, require
@@ -28,8 +27,9 @@ from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
 from harness.records.stored_calibration import REFERENCE
 from harness.records.tracking import Tracking
 from harness.rules import Component, Natural, given_settings
-from harness.runner.budget import Budget, growing
+from harness.runner.budget import Budget
 from harness.runner.faults import Faults
+from harness.runner.probing import usual_chunk, with_kernel_probes, with_probes
 from harness.sampling.policies import DataPolicy
 from harness.settings.build import build, class_path, instantiate
 from harness.settings.fake_problem import built_problem
@@ -43,9 +43,6 @@ from harness.terminal.progress import Progress
 
 FAKE_STEPS = 3  # steps to simulate with fake tensors; the first is not measured, and DDP rebuilds buckets in the second
 FAKE_STEPS_IF_SPLIT = 2  # the same for a sharded or split model, whose later steps all equal the second
-USUAL_EPOCHS, USUAL_OBSERVATIONS = 10, 40  # the default budget
-PIECE = 1 / 8  # of the samples so far, the most between two probes of a native kernel: each costs some 300 updates
-FIRST_PIECES = 64  # its first probes are an epoch / this apart
 
 
 @dataclass(frozen=True)
@@ -146,6 +143,12 @@ class Setup:
         """The samples of a step: the global batch of a synchronous algorithm, else the batch of one worker."""
         return self._step_samples(self.preflight)
 
+    @property
+    def stride(self) -> int:
+        """The samples between two moments at which the model can be observed: a step, or a native kernel's chunk."""
+        is_native = not self.problem.is_fake and self.algorithm.releases_gil(self.problem)
+        return usual_chunk(self.problem.num_samples, self.num_workers) if is_native else self.step_samples
+
     def _step_samples(self, preflight: Preflight) -> int:
         batches = preflight.batch_of(0, self.num_workers)[1] if self.algorithm.synchronous else 1
         return (self.algorithm.batch_size or self.problem.num_samples) * batches
@@ -185,8 +188,7 @@ class Setup:
             batches = self.preflight.batch_of(0, self.num_workers)[1]
             steps = FAKE_STEPS_IF_SPLIT if self.algorithm.splits_model and self.algorithm.synchronous else FAKE_STEPS
             budget = min(budget, steps * self.algorithm.batch_size * batches)
-        unit = self.usual_chunk() or self.step_samples
-        milestones = limits.milestones(budget, unit)
+        milestones = limits.milestones(budget, self.stride)
         replay = self._replay() if self.settings.replay else ()
         parts = self.algorithm, self.problem, self.data
         program = Program(*parts, self.settings.seed, budget, milestones, replay, self.preflight)
@@ -196,30 +198,11 @@ class Setup:
             return replace(program, savings=partial(savings, self.algorithm, self.problem))
         if limits.may_end_early:
             program = replace(program, ending=Ending(limits.seconds or math.inf, limits.until_target, self.stop_epochs))
-        if not probes or target.level is None or target.resolution is None:
+        if not probes or self.problem.is_fake or target.level is None or target.resolution is None:
             return program
-        program = replace(program, probes=growing(unit, target.resolution, budget))
-        return self._with_chunks(program, unit) if self.usual_chunk() else program
-
-    def _with_chunks(self, program: Program, chunk: int) -> Program:
-        """Return a program of a native kernel with chunks that do not depend on its budget, and probes in the first."""
-        workers, fraction = self.num_workers, max(PIECE, self.settings.target.resolution or 0.0)
-        least = max(1, self.problem.num_samples // (FIRST_PIECES * workers))
-        cuts = growing(least, fraction, round(chunk / fraction)) if least < chunk else []
-        early = [workers * each for each in cuts]
-        later = [each for each in program.probes if each > max(early, default=0)]
-        most = min(program.milestones[0], program.budget_samples // workers // 8)
-        return replace(program, probes=[*early, *later], chunk=_halved(chunk, most), cuts=cuts)
-
-    def usual_chunk(self) -> int | None:
-        """Return the chunk of a native kernel in a run of the default budget, or None if the run has no such kernel.
-
-        The model is observed only between chunks, so they must not grow with the budget where the target is located.
-        """
-        if self.problem.is_fake or not self.algorithm.releases_gil(self.problem):
-            return None
-        samples = USUAL_EPOCHS * self.problem.num_samples
-        return chunk_size(samples, self.num_workers, round(samples / USUAL_OBSERVATIONS))
+        if self.algorithm.releases_gil(self.problem):
+            return with_kernel_probes(program, self.num_workers, target.resolution)
+        return with_probes(program, self.step_samples, target.resolution)
 
     def _replay(self) -> list[Interleaving]:
         """Return the timing decisions of the run to replay, by rank.
@@ -232,13 +215,6 @@ class Setup:
         rule = f"must name a run of {self.num_workers} workers and {self.num_servers} servers, as this one has"
         require(len(decided) == self.num_workers + self.num_servers, field, rule, f"{len(decided)} ranks")
         return decided
-
-
-def _halved(chunk: int, most: int) -> int:
-    """Return a chunk, halved until it is at most as large as `most`. Parts then end about where whole chunks do."""
-    while chunk > max(1, most):
-        chunk = -(-chunk // 2)
-    return chunk
 
 
 def run_info(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo:

@@ -15,6 +15,7 @@ from harness.records.metrics import Row, Summary, rates, retarget, summarise
 from harness.records.outcome import Outcome
 from harness.runner.advice import advised
 from harness.runner.attempts import Attempts
+from harness.runner.budget import Budget
 from harness.runner.curves import Curves
 from harness.runner.evaluation import averaged, evaluate, joined
 from harness.runner.live import Live
@@ -78,7 +79,7 @@ def execute(
     if isinstance(failure, Diverged):  # the last finite losses would mislead
         summary = {key: value for key, value in summary.items() if not key.startswith(("train/", "eval/"))}
     if failure is None:
-        summary |= advised(summary, rows, setup.algorithm)
+        summary |= _without_other_limits(advised(summary, rows, setup.algorithm), setup.settings.budget)
     summary |= info.stamp(execution.tags)
     decided = [] if setup.algorithm.needs_shared_memory or attempts.goodput() else execution.interleavings
     asynchronous = any(each.claims or each.sources or each.times for each in decided)
@@ -102,6 +103,13 @@ def _over_all_attempts(summary: Summary, attempts: Attempts, num_samples: int) -
         summary["comm/bytes_per_update"] = sent_bytes / max(1, updates - start.updates)
         summary.pop("comm/host_bytes_total", None)
     return summary
+
+
+def _without_other_limits(advice: Summary, budget: Budget) -> Summary:
+    """Return advice whose `budget.epochs` is not cut short by the run's other limits."""
+    others = {"steps": budget.steps, "tokens": budget.tokens, "seconds": budget.seconds}
+    lifted = "".join(f"budget.{name}=null " for name, limit in others.items() if limit is not None)
+    return {key: text.replace("budget.epochs=", f"{lifted}budget.epochs=") for key, text in advice.items()}
 
 
 def _save(live: Live, folder: Path) -> None:

@@ -16,10 +16,10 @@ from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
 from harness.records.record import Record
 from harness.runner.baseline import FOUND, Origin, alone, measured, sequential
-from harness.runner.budget import Budget
+from harness.runner.budget import USUAL_EPOCHS, Budget
 from harness.runner.budget_check import why_length_matters, why_no_early_end
 from harness.runner.remedies import overrides
-from harness.runner.setup import USUAL_EPOCHS, Setup, run_info
+from harness.runner.setup import Setup, run_info
 from harness.runner.trial import execute
 from harness.settings.folders import shown
 from harness.terminal.commands import typed
@@ -29,6 +29,7 @@ from harness.tuning.trials import BATCH, RATE, Result, Settings, Trial, driven
 
 MOST_EPOCHS = 200.0  # the length of the longest trial, unless the user has set a budget
 RESERVE = 5.0  # times the epochs of its trials, which a tuned run gets with a fresh seed
+ROOM = 20.0  # times the epochs of a run, which the trials of its baseline get at most
 TRIAL_OBSERVATIONS = 2
 
 
@@ -57,7 +58,7 @@ def until_target(setup: Setup, seed: int, stop_epochs: float, observations: int 
     epochs = setup.epochs if keeps else MOST_EPOCHS
     if not can_end and not why_length_matters(setup):
         epochs = min(epochs, stop_epochs)
-    budget = Budget(epochs, observations or budget.observations, seconds=budget.seconds, until_target=can_end)
+    budget = Budget(epochs, observations or budget.observations, until_target=can_end)
     return replace(setup, settings=replace(setup.settings, budget=budget, seed=seed), stop_epochs=stop_epochs)
 
 
@@ -87,7 +88,7 @@ def sequential_question(setup: Setup, case: object, cheap_case: object) -> Quest
 
 def step_epochs(setup: Setup) -> float:
     """Return the epochs between two moments at which the model can be observed."""
-    return (setup.usual_chunk() or setup.step_samples) / setup.problem.num_samples
+    return setup.stride / setup.problem.num_samples
 
 
 def tried(setup: Setup, seed: int, stop_epochs: float) -> Result:
@@ -116,9 +117,7 @@ def result_of(setup: Setup, outcome: Outcome) -> Result:
     is_cut = (
         not budget.until_target and setup.epochs == setup.stop_epochs
     )  # it cannot end early, and got a small budget
-    is_spent = (setup.stop_epochs >= setup.epochs and not is_cut) or summary["time/run_s"] >= (
-        budget.seconds or math.inf
-    )
+    is_spent = setup.stop_epochs >= setup.epochs and not is_cut
     left = target.gap(outcome.rows[-1]) / target.gap(outcome.rows[0])
     return Result(left=left, spent_epochs=math.inf if is_spent else setup.stop_epochs)
 
@@ -143,7 +142,7 @@ def tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Setup:
     """
     if reason := why_not_tunable(setup):
         raise UserError(f"baseline=tuned cannot be set, since {reason}")
-    origin = _origin(setup)
+    setup, origin = _with_room(setup), _origin(setup)
     record = index.find(origin.key)
     if record is not None and not origin.dependencies.changed(record):
         config = record.manifest()["config"]
@@ -175,12 +174,21 @@ def tuning_entries(setup: Setup) -> Summary:
     if setup.settings.baseline not in FOUND or why_not_tunable(setup):
         return {}
     folders = [f"--config-dir={shown(Path(each))}" for each in setup.invocation.config_dirs]
-    left_out = ("budget.", "baseline=", "resume=", "checkpoint.", "faults.")
+    budget = ("budget.seconds", "budget.until_target") if why_length_matters(setup) else ("budget.",)
+    left_out = (*budget, "baseline=", "resume=", "checkpoint.", "faults.")
     settings = [each for each in overrides(setup.invocation.overrides, []) if not each.lstrip("+").startswith(left_out)]
     return {
         "speedup/baseline_tuned": False,
         "speedup/tune_command": f"{typed('tune')} {shlex.join([*folders, *settings])}".strip(),
     }
+
+
+def _with_room(setup: Setup) -> Setup:
+    """Return a run with a budget in which its baseline can be tuned, since a larger batch may need more epochs."""
+    epochs = setup.epochs if why_length_matters(setup) else min(MOST_EPOCHS, ROOM * setup.epochs)
+    if setup.settings.budget.limits_samples:
+        epochs = max(epochs, setup.epochs)
+    return replace(setup, settings=replace(setup.settings, budget=Budget(epochs, setup.settings.budget.observations)))
 
 
 def _tuned_here(setup: Setup, progress: Progress) -> Tuned:

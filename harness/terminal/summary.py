@@ -9,6 +9,8 @@ from rich.text import Text
 
 from harness.target import Target, is_rough
 from harness.terminal.goodput import goodput
+from harness.terminal.numbers import seconds, written
+from harness.terminal.predicted import known_error, pipeline, predicted
 
 KEY = (  # explains the table of primitives; the last line is for virtual time only
     "  each time is that of the slowest worker; in push and pull worker 0 serves the others one by one (sync)",
@@ -38,9 +40,9 @@ def show(console: Console, title: str, summary: dict[str, Any], files: str, trac
         ("sim error", summary.get("sim/accuracy", "")),
         ("network", _network(summary)),
         ("messages", _messages(summary)),
-        ("predicted", _predicted(summary)),
-        ("accuracy", _known_error(summary)),
-        ("pipeline", _pipeline(summary)),
+        ("predicted", predicted(summary)),
+        ("accuracy", known_error(summary)),
+        ("pipeline", pipeline(summary)),
         ("statistics", _statistics(summary)),
         ("conflicts", _conflicts(summary)),
         ("uneven", _uneven(summary)),
@@ -88,29 +90,6 @@ def primitives(summary: dict[str, Any]) -> list[str]:
         sync, issue, wait = (seconds(value, summary) for value in times)
         lines.append(f"  {name:<16}{size:>9}{sync:>19}{issue:>20}{wait:>19}")
     return [*lines, *(KEY if summary.get("time/clock") == "virtual" else KEY[:2])] if lines else []
-
-
-def seconds(value: float, summary: dict[str, Any]) -> str:
-    """Return a time of the run's own clock in a suitable unit, marked as virtual if it is.
-
-    >>> seconds(0.00123, {"time/clock": "virtual"}), seconds(0.00123, {"time/clock": "wall"})
-    ('1.23 virtual ms', '1.23 ms')
-    """
-    virtual = "virtual " if summary.get("time/clock") == "virtual" else ""
-    for unit, size in (("s", 1.0), ("ms", 1e-3), ("µs", 1e-6)):
-        if value >= size:
-            return f"{written(value / size)} {virtual}{unit}"
-    return f"{value / 1e-9:.3g} {virtual}ns"
-
-
-def written(value: float, digits: int = 3) -> str:
-    """Return a number with this many significant digits, and without an exponent if it is large.
-
-    >>> written(7.2345), written(999.7), written(11008.6, digits=4), written(1234567)
-    ('7.23', '1,000', '11,010', '1,230,000')
-    """
-    short = f"{value:.{digits}g}"
-    return f"{float(short):,.0f}" if float(short) >= 1000 else short
 
 
 def _target(summary: dict[str, Any]) -> str:
@@ -208,72 +187,6 @@ def _messages(summary: dict[str, Any]) -> str:
     size, total = summary["comm/host_bytes_total"], summary["comm/bytes_total"]
     amount = f"{written(size / 1e6)} MB ({size / total:.0%} of the payload)"
     return f"{amount} passed through the host over gloo, not from GPU to GPU"
-
-
-def _predicted(summary: dict[str, Any]) -> str:
-    """Return the predicted time of a step, its efficiency and its memory.
-
-    >>> found = {"predicted/step_s": 0.5, "predicted/mfu": 0.4, "predicted/peak_memory_bytes_max": 2**34}
-    >>> _predicted(found | {"time/clock": "virtual"})
-    '500 virtual ms a step, MFU 40%, peak memory 16 GiB'
-    """
-    if "predicted/step_s" not in summary:
-        return ""
-    found = {key.removeprefix("predicted/"): value for key, value in summary.items()}
-    parts = [f"{seconds(found['step_s'], summary)} a step"]
-    if "tokens_per_s_per_device" in found:
-        parts.append(f"{written(found['tokens_per_s_per_device'], digits=4)} tokens/s a device")
-    if "mfu" in found:
-        above = " (above 100%: what causal attention skips counts as work, but takes no time)" * (found["mfu"] > 1)
-        parts.append(f"MFU {100 * found['mfu']:.3g}%{above}")
-    for key, words in (("exposed_comm_frac", "exposed communication"), ("bubble_frac", "bubble")):
-        if found.get(key, 0) >= 0.0005:
-            parts.append(f"{words} {100 * found[key]:.3g}%")
-    if "pipeline/bubble_frac" in summary and found.get("bubble_frac", 0) >= 0.0005:
-        parts[-1] += f" ({100 * summary['pipeline/bubble_frac']:.3g}% by the closed form of equal stages)"
-    parts.append(f"peak memory {found['peak_memory_bytes_max'] / 2**30:.4g} GiB")
-    return ", ".join(parts) + _presumed(found)
-
-
-def _known_error(summary: dict[str, Any]) -> str:
-    """Return how far predictions of this kind were from measurements.
-
-    >>> found = {"step_error_frac": 0.05, "step_error_frac_max": 0.2, "error_basis": "published steps"}
-    >>> _known_error({f"predicted/{key}": value for key, value in found.items()})
-    'such steps were off by 5% in the median and 20% at worst (published steps)'
-    """
-    basis = summary.get("predicted/error_basis", "")
-    if "predicted/step_error_frac" not in summary:
-        return basis
-    median, worst = summary["predicted/step_error_frac"], summary["predicted/step_error_frac_max"]
-    return f"such steps were off by {median:.0%} in the median and {worst:.0%} at worst ({basis})"
-
-
-def _pipeline(summary: dict[str, Any]) -> str:
-    """Return how long a pipeline's workers wait, in theory and as measured; predictions have their own line.
-
-    >>> _pipeline({"pipeline/bubble_frac": 0.2727, "perf/compute_frac": 0.5, "run/num_workers": 4})
-    'bubble 27.3% of a step by the closed form of equal stages; workers computed for 50% of the time'
-    """
-    if "pipeline/bubble_frac" not in summary or "perf/compute_frac" not in summary:
-        return ""
-    if "predicted/step_s" in summary or summary.get("run/num_workers") == 1:
-        return ""
-    bubble, computing = (100 * summary[key] for key in ("pipeline/bubble_frac", "perf/compute_frac"))
-    closed = f"bubble {bubble:.3g}% of a step by the closed form of equal stages"
-    return f"{closed}; workers computed for {computing:.3g}% of the time"
-
-
-def _presumed(found: dict[str, Any]) -> str:
-    """Return the assumptions of a prediction.
-
-    >>> _presumed({"optimizer": "adam", "parameter_dtype": "float32", "compute_dtype": "bfloat16"})
-    '; optimizer adam, float32 parameters, computed in bfloat16'
-    """
-    if "parameter_dtype" not in found:
-        return ""
-    optimizer = f"optimizer {found['optimizer']}, " if "optimizer" in found else ""
-    return f"; {optimizer}{found['parameter_dtype']} parameters, computed in {found['compute_dtype']}"
 
 
 def _statistics(summary: dict[str, Any]) -> str:

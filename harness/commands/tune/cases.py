@@ -12,6 +12,7 @@ from harness.commands.sweeps.plan import combinations
 from harness.errors import UserError, require
 from harness.records.canonical import digest
 from harness.runner.baseline import sequential
+from harness.runner.budget_check import why_length_matters
 from harness.runner.check import check
 from harness.runner.setup import Setup, compose, run_info
 from harness.runner.tuned import sequential_question, step_epochs, why_not_tunable
@@ -23,7 +24,7 @@ from harness.tuning.trials import RATE, Settings
 WORKERS = "hardware.num_workers"
 CHEAPEST = ("hardware=sim_ethernet", "hardware/compute=fixed")  # the simulation that takes this machine the least time
 MOST_ROWS = 1000
-_NOT_FOR_TUNING = ("baseline", "replay", "checkpoint.", "faults.", "sweep")
+_NOT_FOR_TUNING = ("baseline", "replay", "checkpoint.", "faults.", "sweep", "budget.seconds")
 
 
 @dataclass(frozen=True)
@@ -137,7 +138,11 @@ def baselines_of(rows: Sequence[Row]) -> list[Row]:
     found: dict[object, Row] = {}
     for row in sorted(rows, key=lambda row: row.setup.num_workers):
         own = sequential(row.setup)
-        kind = replace(own.algorithm, learning_rate=1.0, batch_size=1), own.algorithm.releases_gil(own.problem)
+        kind = (
+            replace(own.algorithm, learning_rate=1.0, batch_size=1),
+            own.algorithm.releases_gil(own.problem),
+            why_length_matters(own) and own.epochs,
+        )
         if (key := (row.contest, repr(kind), repr(own.hardware))) not in found:
             case = replace(row.case, is_sequential=True)
             cheap = _cheapest(case, row.setup) if own.problem.kernel is None else case
@@ -147,7 +152,7 @@ def baselines_of(rows: Sequence[Row]) -> list[Row]:
 
 def _combinations(settings: Sequence[str]) -> list[list[str]]:
     for each in settings:
-        rule = "must be left out, since a tuning has its own baseline and runs without faults or checkpoints"
+        rule = "must be left out, since a tuning chooses its own baseline and the length of its runs, without faults"
         require(not each.lstrip("+").startswith(_NOT_FOR_TUNING), each.partition("=")[0], rule, each.partition("=")[2])
     try:
         found = combinations([quoted(each) for each in settings])

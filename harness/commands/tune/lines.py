@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 
 from harness.commands.tune.answer import Contest, Entry, Measured, why_not
 from harness.commands.tune.scaling import Scaling
-from harness.terminal.summary import seconds, written
+from harness.terminal.numbers import seconds, written
 from harness.tuning.trials import RATE
 
 Cells = dict[str, str]

@@ -21,6 +21,7 @@ from hydra.core.utils import setup_globals
 from hydra.types import HydraContext, RunMode
 from omegaconf import DictConfig, open_dict, read_write
 
+from hardware.real.signals import deaf
 from hardware.real.workers.worker_process import die_with_parent
 from harness.commands.tune.executing import run_trial
 from harness.environment.system import pin
@@ -47,7 +48,8 @@ def processes(count: int, cores: Sequence[int]) -> Iterator[Pool]:
     executor = ProcessPoolExecutor(count, context, _begin, (cores, context.Value("i", 0)))
 
     def run(trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
-        futures = {executor.submit(run_trial, trial): trial for trial in trials}
+        with deaf():  # a process that starts now inherits this, and is not interrupted while it imports torch
+            futures = {executor.submit(run_trial, trial): trial for trial in trials}
         return ((futures[future], future.result()) for future in as_completed(futures))
 
     try:

@@ -1,0 +1,36 @@
+"""At which sample counts workers take probes; `probes.py` evaluates them."""
+
+from dataclasses import replace
+
+from harness.core.worker.index_sampler import chunk_size
+from harness.core.worker.program import Program
+from harness.runner.budget import USUAL_EPOCHS, USUAL_OBSERVATIONS, growing
+
+PIECE = 1 / 8  # of the samples so far, the most between two probes of a native kernel: each costs some 300 updates
+FIRST_PIECES = 64  # its first probes are an epoch / this apart
+
+
+def usual_chunk(num_samples: int, num_workers: int) -> int:
+    """Return the chunk of a native kernel in a run of the default budget."""
+    samples = USUAL_EPOCHS * num_samples
+    return chunk_size(samples, num_workers, round(samples / USUAL_OBSERVATIONS))
+
+
+def with_probes(program: Program, step_samples: int, resolution: float) -> Program:
+    """Return a program with a probe at every step at first, and later whenever its samples have grown by a fraction."""
+    return replace(program, probes=growing(step_samples, resolution, program.budget_samples))
+
+
+def with_kernel_probes(program: Program, num_workers: int, resolution: float) -> Program:
+    """Return the same for a native kernel, whose model can be observed only between its calls.
+
+    Its chunks then do not depend on the budget, and the first ones are cut into pieces.
+    """
+    num_samples, fraction = program.problem.num_samples, max(PIECE, resolution)
+    chunk, least = usual_chunk(num_samples, num_workers), max(1, num_samples // (FIRST_PIECES * num_workers))
+    cuts = growing(least, fraction, round(chunk / fraction)) if least < chunk else []
+    early = [num_workers * each for each in cuts]
+    later = [each for each in growing(chunk, resolution, program.budget_samples) if each > max(early, default=0)]
+    while chunk > max(1, min(program.milestones[0], program.budget_samples // num_workers // 8)):
+        chunk = -(-chunk // 2)  # halves end about where whole chunks do
+    return replace(program, probes=[*early, *later], chunk=chunk, cuts=cuts)

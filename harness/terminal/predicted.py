@@ -1,0 +1,71 @@
+"""The lines of a summary about a predicted step, and about the bubble of a pipeline."""
+
+from typing import Any
+
+from harness.terminal.numbers import seconds, written
+
+
+def predicted(summary: dict[str, Any]) -> str:
+    """Return the predicted time of a step, its efficiency and its memory.
+
+    >>> found = {"predicted/step_s": 0.5, "predicted/mfu": 0.4, "predicted/peak_memory_bytes_max": 2**34}
+    >>> predicted(found | {"time/clock": "virtual"})
+    '500 virtual ms a step, MFU 40%, peak memory 16 GiB'
+    """
+    if "predicted/step_s" not in summary:
+        return ""
+    found = {key.removeprefix("predicted/"): value for key, value in summary.items()}
+    parts = [f"{seconds(found['step_s'], summary)} a step"]
+    if "tokens_per_s_per_device" in found:
+        parts.append(f"{written(found['tokens_per_s_per_device'], digits=4)} tokens/s a device")
+    if "mfu" in found:
+        above = " (above 100%: what causal attention skips counts as work, but takes no time)" * (found["mfu"] > 1)
+        parts.append(f"MFU {100 * found['mfu']:.3g}%{above}")
+    for key, words in (("exposed_comm_frac", "exposed communication"), ("bubble_frac", "bubble")):
+        if found.get(key, 0) >= 0.0005:
+            parts.append(f"{words} {100 * found[key]:.3g}%")
+    if "pipeline/bubble_frac" in summary and found.get("bubble_frac", 0) >= 0.0005:
+        parts[-1] += f" ({100 * summary['pipeline/bubble_frac']:.3g}% by the closed form of equal stages)"
+    parts.append(f"peak memory {found['peak_memory_bytes_max'] / 2**30:.4g} GiB")
+    return ", ".join(parts) + _presumed(found)
+
+
+def known_error(summary: dict[str, Any]) -> str:
+    """Return how far predictions of this kind were from measurements.
+
+    >>> found = {"step_error_frac": 0.05, "step_error_frac_max": 0.2, "error_basis": "published steps"}
+    >>> known_error({f"predicted/{key}": value for key, value in found.items()})
+    'such steps were off by 5% in the median and 20% at worst (published steps)'
+    """
+    basis = summary.get("predicted/error_basis", "")
+    if "predicted/step_error_frac" not in summary:
+        return basis
+    median, worst = summary["predicted/step_error_frac"], summary["predicted/step_error_frac_max"]
+    return f"such steps were off by {median:.0%} in the median and {worst:.0%} at worst ({basis})"
+
+
+def pipeline(summary: dict[str, Any]) -> str:
+    """Return how long a pipeline's workers wait, in theory and as measured; predictions have their own line.
+
+    >>> pipeline({"pipeline/bubble_frac": 0.2727, "perf/compute_frac": 0.5, "run/num_workers": 4})
+    'bubble 27.3% of a step by the closed form of equal stages; workers computed for 50% of the time'
+    """
+    if "pipeline/bubble_frac" not in summary or "perf/compute_frac" not in summary:
+        return ""
+    if "predicted/step_s" in summary or summary.get("run/num_workers") == 1:
+        return ""
+    bubble, computing = (100 * summary[key] for key in ("pipeline/bubble_frac", "perf/compute_frac"))
+    closed = f"bubble {bubble:.3g}% of a step by the closed form of equal stages"
+    return f"{closed}; workers computed for {computing:.3g}% of the time"
+
+
+def _presumed(found: dict[str, Any]) -> str:
+    """Return the assumptions of a prediction.
+
+    >>> _presumed({"optimizer": "adam", "parameter_dtype": "float32", "compute_dtype": "bfloat16"})
+    '; optimizer adam, float32 parameters, computed in bfloat16'
+    """
+    if "parameter_dtype" not in found:
+        return ""
+    optimizer = f"optimizer {found['optimizer']}, " if "optimizer" in found else ""
+    return f"; {optimizer}{found['parameter_dtype']} parameters, computed in {found['compute_dtype']}"
