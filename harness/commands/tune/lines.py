@@ -40,6 +40,8 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
     for row in contest.rows:
         if not row.summaries:
             yield "no result", f"{row.winner.row}: {why_not(row)}"
+        elif warnings := [each["run/warning"] for each in row.summaries.values() if "run/warning" in each]:
+            yield "warning", f"{row.winner.row}: {warnings[0]}"
     entries = [contest.entry(row) for row in contest.rows]
     entries += [entries[0]["baseline"]] if baseline else []
     if any(each["disturbed"] for each in entries):

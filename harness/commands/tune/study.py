@@ -3,7 +3,7 @@
 import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
-from itertools import groupby
+from itertools import count, groupby
 from pathlib import Path
 from typing import TypeVar
 
@@ -44,7 +44,9 @@ def study(rows: Sequence[Row], seeds: int, folder: Path, say: Callable[[str], No
     """
     chains = [sorted(each, key=lambda row: row.setup.num_workers) for each in grouped(rows, lambda row: row.series)]
     chains += [[row] for row in baselines_of(rows)]
-    found = [pair for chain in (yield from together([_chain(each, say) for each in chains])) for pair in chain]
+    numbers, total = count(1), sum(map(len, chains))
+    searches = [_chain(each, lambda text: say(f"tuned {next(numbers)} of {total}: {text}")) for each in chains]
+    found = [pair for chain in (yield from together(searches)) for pair in chain]
     sequential = grouped([pair for pair in found if pair[0].case.is_sequential], lambda pair: pair[0].contest)
     chosen = [min(each, key=lambda pair: pair[1].time_s) for each in sequential]
     chosen += [pair for pair in found if not pair[0].case.is_sequential]
@@ -62,17 +64,17 @@ def _chain(rows: Sequence[Row], say: Callable[[str], None]) -> Search[list[tuple
     found: list[tuple[Row, Tuned]] = []
     for row in rows:
         found.append((row, best := (yield from tuned(row.question, found[-1][1] if found else None))))
-        say(f"{row}: {' '.join(as_overrides(best.settings)) if best.time_s < math.inf else 'no trial has won'}")
+        say(f"{row}, {' '.join(as_overrides(best.settings)) if best.time_s < math.inf else 'no trial has won'}")
     return found
 
 
-def _fresh(row: Row, best: Tuned, count: int, folder: Path, say: Callable[[str], None]) -> Search[Winner]:
+def _fresh(row: Row, best: Tuned, num_seeds: int, folder: Path, say: Callable[[str], None]) -> Search[Winner]:
     if best.time_s == math.inf:
         return Winner(row, best, best.settings, {})
     case, stop_epochs = replace(row.case, folder=str(folder.absolute())), float(f"{RESERVE * best.best.epochs:.3g}")
     for retreat in range(RETREATS + 1):
         settings = (*best.others, (RATE, rate_at(point_of(best.best.rate) - retreat)))
-        seeds = [row.setup.settings.seed + OTHER_SEEDS * retreat + number for number in range(count)]
+        seeds = [row.setup.settings.seed + OTHER_SEEDS * retreat + number for number in range(num_seeds)]
         results = yield [Trial(case, settings, seed, stop_epochs) for seed in seeds]
         if all(each.reached for each in results) or any(each.is_refused for each in results):
             break
