@@ -36,12 +36,15 @@ Row = dict[str, Any]
 Figures = dict[str, Any]
 SEEDS = (0, 1, 2)
 FIXED = ("hardware=sim_ethernet", "hardware/compute=fixed", "problem=digits_mlp", "tracking=none", "baseline=none")
+FEW_ROWS = ("budget.observations=2",)  # probes locate the target, so a run needs few rows
+TO_TARGET = (*FEW_ROWS, "budget.until_target=true")  # for a case that only measures the time or epochs to the target
 KEYS = (
     "run/status",
     "run/num_workers",
     "run/num_servers",
     "target/time_s",
     "stat/epochs_to_target",
+    "stat/steps_to_target",
     "target/samples_per_s",
     "perf/samples_per_s",
     "perf/time_per_epoch_s",
@@ -76,10 +79,12 @@ class Case:
     Args:
         labels: the values that distinguish it from the other runs.
         overrides: settings in the form of run.py, beyond `FIXED`.
+        keys: the keys of the summary that its row has beyond `KEYS`.
     """
 
     labels: Row
     overrides: tuple[str, ...]
+    keys: tuple[str, ...] = ()
 
     def row(self, *overrides: str) -> Row:
         """Run the case in this process, with further overrides, and return its row.
@@ -97,7 +102,7 @@ class Case:
         if outcome.failure is not None and not foreseen:
             raise outcome.failure
         found = outcome.summary | {"run/status": outcome.status}
-        return self.labels | {key: _short(found[key]) for key in KEYS if key in found}
+        return self.labels | {key: _short(found[key]) for key in (*KEYS, *self.keys) if key in found}
 
 
 @dataclass(frozen=True)

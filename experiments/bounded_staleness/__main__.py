@@ -7,7 +7,7 @@ from pathlib import Path
 
 import plotly.graph_objects as go
 
-from experiments.sweeping import SEEDS, Case, Experiment, Figures, Row, mean, short, where
+from experiments.sweeping import FEW_ROWS, SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short, where
 from harness.compare.plots.bars import bars
 from harness.compare.plots.panels import side_by_side
 from harness.compare.plots.style import BLUE, GREEN, GREY, ORANGE, Axis
@@ -30,8 +30,9 @@ EPOCHS, LONGER = 6, 24
 
 
 def case(situation: str, method: str, step: float, seed: int, epochs: int = EPOCHS) -> Case:
-    """Return one run."""
-    length = (f"budget.epochs={epochs}", "budget.observations=40", f"algorithm.batch_size={BATCH}")
+    """Return one run. It ends at the target, unless `throughput` reads it."""
+    whole = method.startswith("SSP") and step == SAME and seed == 0
+    length = (f"budget.epochs={epochs}", *(FEW_ROWS if whole else TO_TARGET), f"algorithm.batch_size={BATCH}")
     step_size = f"algorithm.learning_rate={AVERAGED.get(method, 1) * step:g}"
     workers = SITUATIONS[situation], f"hardware.num_workers={WORKERS}", f"seed={seed}"
     labels = {"situation": situation, "method": method, "step": step, "seed": seed, "epochs": epochs}

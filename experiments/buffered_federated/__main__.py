@@ -6,7 +6,7 @@ from pathlib import Path
 
 import plotly.graph_objects as go
 
-from experiments.sweeping import SEEDS, Case, Experiment, Figures, Row, mean, short, where
+from experiments.sweeping import SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short, where
 from harness.compare.plots.bars import bars
 from harness.compare.plots.panels import side_by_side
 from harness.compare.plots.style import BLUE, GREY, SKY, Axis
@@ -19,7 +19,7 @@ COMMON = (
     "algorithm/partition=dirichlet",
     "hardware.num_workers=10",
     "budget.epochs=20",
-    "budget.observations=80",
+    *TO_TARGET,
 )
 METHODS = {  # ten clients at a time; the server steps after ten changes or five
     "FedAvg": ("algorithm=federated", "algorithm.participation=0.1"),
@@ -39,11 +39,8 @@ CASES = [
 
 
 def rounds(rows: Sequence[Row], devices: str, method: str) -> float:
-    """Return the server's steps to the target: those of the run, times the fraction of its samples until then."""
-    found = where(rows, devices=devices, method=method)
-    return sum(row["progress/update"] * row["stat/epochs_to_target"] / row["progress/epoch"] for row in found) / len(
-        found
-    )
+    """Return the server's steps to the target."""
+    return mean(rows, "stat/steps_to_target", devices=devices, method=method)
 
 
 def time_s(rows: Sequence[Row], devices: str, method: str) -> float:

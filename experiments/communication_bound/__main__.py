@@ -6,7 +6,7 @@ from pathlib import Path
 
 import plotly.graph_objects as go
 
-from experiments.sweeping import Case, Experiment, Figures, Row, mean, short
+from experiments.sweeping import TO_TARGET, Case, Experiment, Figures, Row, mean, short
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.style import BLUE, GREEN, GREY, RED, Axis, seconds
 
@@ -14,7 +14,7 @@ GLOBAL_BATCH, SAMPLE_S = 256, 1e-4
 PARAMETER_BYTES, BYTES_PER_S = 4 * 4810, 0.941 * 1.25e9  # the size of digits_mlp; a port's payload rate
 WORKERS = (1, 2, 4, 8, 16, 32, 64)
 LATENCIES_S = (1e-5, 5e-5, 2e-4)
-LENGTH = ("budget.epochs=14", "budget.observations=70", "algorithm.learning_rate=0.8")
+LENGTH = ("budget.epochs=14", *TO_TARGET, "algorithm.learning_rate=0.8")
 CASES = [
     Case(
         {"latency_s": latency_s, "workers": workers},

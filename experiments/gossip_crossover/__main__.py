@@ -12,7 +12,7 @@ from pathlib import Path
 
 import plotly.graph_objects as go
 
-from experiments.sweeping import SEEDS, Case, Experiment, Figures, Row, mean, short
+from experiments.sweeping import SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
 from harness.compare.plots.style import BLUE, GREY, ORANGE, Axis, bits_per_s, seconds
@@ -31,7 +31,7 @@ COMMON = (  # operators are charged one by one: with hardware/compute=fixed noth
     "algorithm.batch_size=16",
     "algorithm.learning_rate=0.2",
 )
-SHORT, WHOLE = ("budget.epochs=0.5", "budget.observations=1"), ("budget.epochs=12", "budget.observations=96")
+SHORT, WHOLE = ("budget.epochs=0.5", "budget.observations=1"), ("budget.epochs=12", *TO_TARGET)
 
 
 def network(latency_s: float, bandwidth: float) -> tuple[str, str]:

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import plotly.graph_objects as go
 
-from experiments.sweeping import SEEDS, Case, Experiment, Figures, Row, mean, short
+from experiments.sweeping import SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.style import BLUE, GREEN, Axis
 
 WORKERS, BATCH = 8, 8
-COMMON = (f"hardware.num_workers={WORKERS}",)
+COMMON = (f"hardware.num_workers={WORKERS}", *TO_TARGET)
 PERIODS = (1, 2, 4, 8, 16)  # batches of a worker between two messages
 STEPS = {"all-reduce": (0.4, 0.8, 1.13, 1.6), "local SGD": (0.4, 0.8)}  # learning rates tried; the best one counts
 METHODS = {
@@ -20,14 +20,12 @@ METHODS = {
         "algorithm=all_reduce",
         f"algorithm.batch_size={BATCH * period}",
         f"budget.epochs={4 + 2 * period}",
-        f"budget.observations={8 * (4 + 2 * period)}",
     ),
     "local SGD": lambda period: (
         "algorithm=local_sgd",
         f"algorithm.batch_size={BATCH}",
         f"algorithm.period={period}",
         "budget.epochs=6",
-        "budget.observations=48",
     ),
 }
 CASES = [

@@ -70,7 +70,6 @@ LECTURE = Lecture(
         f"{SIZE}=4,16,64,256",
         f"{RATE}=0.2,0.8",
         "budget.epochs=12",
-        "budget.observations=120",
     ),
     draw=draw,
     lesson=lesson,

@@ -59,7 +59,6 @@ LECTURE = Lecture(
         "algorithm.staleness_aware=true",
         "problem=digits_mlp",
         "budget.epochs=6",
-        "budget.observations=60",
         "seed=0,1,2",
     ),
     draw=draw,

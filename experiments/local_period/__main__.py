@@ -12,7 +12,7 @@ from pathlib import Path
 
 import plotly.graph_objects as go
 
-from experiments.sweeping import SEEDS, Case, Experiment, Figures, Row, mean, short
+from experiments.sweeping import SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, Axis, bits_per_s
 
@@ -26,7 +26,7 @@ COMMON = (
     "hardware.network.latency_s=1e-6",
 )
 SHORT = (f"budget.epochs={128 * 64 / 1438}", "budget.observations=1")  # 128 steps of every worker: whole periods
-WHOLE = ("budget.epochs=16", "budget.observations=128")
+WHOLE = ("budget.epochs=16", *TO_TARGET)
 CASES = [
     Case(
         {"bandwidth_bytes_per_s": bandwidth, "period": period},

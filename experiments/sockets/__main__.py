@@ -7,7 +7,7 @@ from pathlib import Path
 
 import plotly.graph_objects as go
 
-from experiments.sweeping import Case, Experiment, Figures, Row, mean, short
+from experiments.sweeping import FEW_ROWS, Case, Experiment, Figures, Row, mean, short, where
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
 from harness.compare.plots.style import BLUE, GREEN, GREY, RED, Axis
@@ -28,12 +28,13 @@ RUN = (
     "algorithm=hogwild",
     "algorithm.merge_every=1024",
     "budget.epochs=15",
-    "budget.observations=150",
+    *FEW_ROWS,
 )
 CASES = [
     Case(
         {"sharing": sharing, "workers": workers},
         (*MACHINE, *RUN, f"algorithm.sharing={sharing}", f"hardware.num_workers={workers}"),
+        ("target/value", "train/loss"),
     )
     for sharing in SHARINGS
     for workers in WORKERS
@@ -47,16 +48,19 @@ def speedup(rows: Sequence[Row], key: str, sharing: str, workers: int) -> float:
 
 
 def figures(rows: Sequence[Row]) -> Figures:
-    """Return the speedups by sharing and workers; nan if a run did not reach the target."""
-    return short(
-        {
-            name: {
-                sharing: {str(workers): speedup(rows, key, sharing, workers) for workers in WORKERS}
-                for sharing in SHARINGS
-            }
-            for name, key in (("throughput", "perf/samples_per_s"), ("to the target", "target/time_s"))
+    """Return the speedups by sharing and workers.
+
+    Only runs that end below the target have a speedup to it, since a loss that oscillates may touch it by chance.
+    """
+    converged = [row for row in rows if row.get("train/loss", math.inf) <= row.get("target/value", -math.inf)]
+    found: Figures = {}
+    for name, key, kept in (("throughput", "perf/samples_per_s", rows), ("to the target", "target/time_s", converged)):
+        counts = {sharing: [row["workers"] for row in where(kept, sharing=sharing)] for sharing in SHARINGS}
+        found[name] = {
+            sharing: {str(workers): speedup(rows, key, sharing, workers) for workers in own}
+            for sharing, own in counts.items()
         }
-    )
+    return short(found)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
@@ -68,8 +72,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     for title, curves in figures(rows).items():
         drawn = [Line(WORKERS, WORKERS, "ideal", GREY, "dot")]
         for sharing, curve in curves.items():
-            reached = {int(count): speed for count, speed in curve.items() if not math.isnan(speed)}
-            drawn.append(Line([*reached], [*reached.values()], SHARINGS[sharing], colours[sharing], marks="filled"))
+            counts = [int(count) for count in curve]
+            drawn.append(Line(counts, [*curve.values()], SHARINGS[sharing], colours[sharing], marks="filled"))
         panels.append(lines(drawn, workers, gain, f"Speedup: {title}"))
     return side_by_side(*panels)
 

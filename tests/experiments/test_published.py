@@ -84,7 +84,7 @@ def test_the_gallery_shows_every_picture():
     assert sorted(re.findall(r"\((\w+)/picture\.svg\)", text)) == NAMES
 
 
-SOON = ("target.loss=1.8", "budget.epochs=3", "budget.observations=30")
+SOON = ("target.loss=1.8", "budget.epochs=3")
 
 
 def staleness_row(situation, method, *overrides):

@@ -52,7 +52,7 @@ ROWS = [
     row("sharded_servers", SLOW, latency_s=1e-3, method="halving-doubling"),
     row("sharding_memory", method="ZeRO-1", workers=4),
     row("sharding_memory", SLOW, method="FSDP, checkpointing", workers=4),
-    row("sockets", sharing="replica_per_worker", workers=64),
+    row("sockets", sharing="replica_per_worker", workers=4),
     row("sockets", SLOW, sharing="replica_per_node", workers=8),
     row("sockets", SLOW, sharing="shared", workers=2),
     row("splitting_and_bandwidth", CI, method="tensor, sequence", bandwidth_bytes_per_s=1.25e10),
