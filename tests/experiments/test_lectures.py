@@ -66,7 +66,13 @@ def said(name, *rows):
 
 @pytest.mark.parametrize("name", NAMES)
 def test_a_lecture_of_one_run_claims_no_difference(name):
-    assert " times as " not in said(name, {})
+    assert " times as " not in said(name, reached(1.0) | {"checkpoint.every_s": 2.0, "goodput/frac": 0.9})
+
+
+@pytest.mark.parametrize(("name", "advice"), [("batch_size", "budget.epochs"), ("goodput", "checkpoint.every_s")])
+def test_a_lecture_without_a_point_names_the_setting_to_change(name, advice):
+    lecture = import_module(f"experiments.lectures.{name}").LECTURE
+    assert not lecture.draw([ONE]).data and advice in lecture.words([ONE])
 
 
 def reached(time_s, **settings):
@@ -116,8 +122,8 @@ def test_speedups_are_over_the_fewest_workers_that_ran():
 
 
 def test_the_lesson_names_the_settings_that_it_averages_over():
-    rows = [{"algorithm.batch_size": 4, "varied": {"algorithm.batch_size": 4, "problem": "cnn", "seed": 0}}]
-    assert said("batch_size", *rows).endswith("Each number is a mean over problem.")
+    row = reached(1.0, batch_size=4) | {"varied": {"algorithm.batch_size": 4, "problem": "cnn", "seed": 0}}
+    assert said("batch_size", row).endswith("Each number is a mean over problem.")
 
 
 def test_a_value_that_some_runs_lack_has_no_mean():
