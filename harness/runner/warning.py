@@ -1,10 +1,14 @@
 """Finds what is probably wrong with a run that has ended: its steps, or a mistake in the algorithm."""
 
+import math
 from collections.abc import Sequence
 
 from algorithms.parts.advice.loss import steadier
 from harness.records.metrics import Row, Summary
 from harness.runner.setup import Setup
+from harness.target import Target
+
+LOST = 0.5  # a run that has reached its target and ends with this fraction of its way left again gets a warning
 
 
 def warning(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None) -> str:
@@ -13,7 +17,7 @@ def warning(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples:
     Args:
         budget_samples: the samples that were to be processed; None if the run trained no model, or ended early.
     """
-    if rose := _rise(rows):
+    if rose := _rise(rows) or _touch(summary, rows):
         return f"{rose}: try {', or '.join(steadier(setup.algorithm))}"
     return "" if budget_samples is None else _solitude(setup, summary) or _miscount(setup, summary, budget_samples)
 
@@ -22,6 +26,14 @@ def _rise(rows: Sequence[Row]) -> str:
     """Return in words how far the loss rose; "" if it did not."""
     first, last = rows[0].get("train/loss"), rows[-1].get("train/loss")
     return f"train/loss rose from {first:.4g} to {last:.4g}" if first is not None and last and last > first else ""
+
+
+def _touch(summary: Summary, rows: Sequence[Row]) -> str:
+    """Return in words that a run has only passed through its target; "" if it ended near it or beyond."""
+    target = Target.of(summary)
+    if not summary.get("target/time_s") or not LOST * target.gap(rows[0]) < target.gap(rows[-1]) < math.inf:
+        return ""
+    return f"the run only passed through its target, and ended with {target.metric} {rows[-1][target.metric]:.4g}"
 
 
 def _solitude(setup: Setup, summary: Summary) -> str:

@@ -10,6 +10,7 @@ from rich.console import Console
 from harness.errors import UserError
 from harness.runner.setup import run_info
 from harness.runner.trial import execute
+from harness.runner.warning import warning
 from harness.target import Target, is_rough
 from harness.terminal.progress import Progress
 
@@ -123,6 +124,13 @@ def test_rates_of_simulated_hogwild_stay_near_their_mean():
 def test_a_budget_or_target_that_cannot_be_kept_is_refused(settings, said):
     with pytest.raises(UserError, match=said):
         setup("algorithm=all_reduce", *DIGITS, *settings)
+
+
+@pytest.mark.parametrize(("last", "warns"), [(0.5, False), (1.5, True)])
+def test_a_run_that_only_passes_through_its_target_gets_a_warning(last, warns):
+    rows = [{"train/loss": loss} for loss in (2.0, 0.3, last)]
+    found = warning(setup(*FAST), {"target/value": 0.4, "target/time_s": 1.0}, rows, None)
+    assert found.startswith("the run only passed through its target") == warns
 
 
 def test_the_direction_of_a_metric_follows_its_name_unless_it_is_set():
