@@ -79,14 +79,24 @@ class Pauses:
 
     Args:
         timeout_s: the time after which a rank that is blocked during a pause would fail.
+        has_more: returns whether there are snapshots that the monitor has not been given.
+        hand_over: gives them to it; called in a pause.
 
     Attributes:
         spans: the host times (begin, end) between which the run's clock stood still.
     """
 
     def __init__(
-        self, flag: PauseFlag, counters: Counters, monitor: Monitor, num_workers: int, timeout_s: float
+        self,
+        flag: PauseFlag,
+        counters: Counters,
+        monitor: Monitor,
+        num_workers: int,
+        timeout_s: float,
+        has_more: Callable[[], bool] = bool,
+        hand_over: Callable[[], None] = lambda: None,
     ) -> None:
+        self._has_more, self._hand_over = has_more, hand_over
         self._flag, self._counters, self._monitor = flag, counters, monitor
         self._num_workers, self._timeout_s = num_workers, timeout_s
         self.spans: list[tuple[float, float]] = []
@@ -98,7 +108,7 @@ class Pauses:
         """Take the next step of a pause, if the monitor wants one; return the seconds until the next call."""
         now_s = time.perf_counter()
         if not self._flag.is_raised:
-            if not self._monitor.wants_pause():
+            if not (self._monitor.wants_pause() or (self._monitor.is_due() and self._has_more())):
                 return LOOK_S
             self._before, self._stopped, self._raised_s = self._counters.value("paused"), 0, now_s
             self._flag.raise_()
@@ -115,6 +125,7 @@ class Pauses:
         timer = threading.Timer(self._timeout_s / 2, self._lower)
         timer.start()
         try:
+            self._hand_over()
             self._monitor.evaluate()
         finally:
             timer.cancel()

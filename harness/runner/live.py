@@ -135,11 +135,13 @@ class Live(Monitor):
                     self.last = point
 
     @override
+    def is_due(self) -> bool:
+        return time.perf_counter() >= self._due_s
+
+    @override
     def wants_pause(self) -> bool:
         is_waiting = self.probes.are_waiting and self._setup.hardware.clock_kind == "wall"
-        return time.perf_counter() >= self._due_s and (
-            is_waiting or any(each is not self._initial for each in self._waiting)
-        )
+        return self.is_due() and (is_waiting or any(each is not self._initial for each in self._waiting))
 
     @override
     def evaluate(self) -> None:

@@ -14,6 +14,7 @@ messages have no answer.
                             <-   None
     Arrived("meet")         ->                                         once per barrier
                             <-   None
+    Spooled()               ->                                         after a large snapshot
     Measured(...)           ->                                         when the algorithm says so
     Finished(...)           ->
     Arrived("end")          ->
@@ -96,6 +97,11 @@ class Observed:
 
 
 @dataclass(frozen=True)
+class Spooled:
+    """A worker has left a snapshot with files, which the parent opens and unlinks before a kill can leave them."""
+
+
+@dataclass(frozen=True)
 class Measured:
     """The measurements of a worker so far."""
 
@@ -134,7 +140,7 @@ class Failed:
     host_s: float
 
 
-Message = Arrived | Measured | Finished | Failed
+Message = Arrived | Spooled | Measured | Finished | Failed
 
 
 class Line(Protocol):

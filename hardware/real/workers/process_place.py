@@ -14,7 +14,7 @@ from hardware.real.locks import SharedLocks
 from hardware.real.pauses import PauseFlag
 from hardware.real.timing.counters import SharedCounters
 from hardware.real.workers.crew import Crew
-from hardware.real.workers.messages import Arrived, Line, Observed
+from hardware.real.workers.messages import Arrived, Line, Observed, Spooled
 from hardware.real.workers.parcel import Parcel
 from hardware.real.workers.rank_place import RankPlace, say_failed
 from hardware.real.workers.snapshot_log import SnapshotLog
@@ -90,6 +90,8 @@ class ProcessPlace(RankPlace):
             self._launch.snapshots.append(
                 Observed(packed, [TensorFile.of(each, self._launch.folder) for each in tensors])
             )
+        if tensors:
+            self.line.say(Spooled())
 
     def prove_placement(self) -> dict[str, dict[str, object]]:
         """Return where the pages of each shared tensor lie."""

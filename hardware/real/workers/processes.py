@@ -27,7 +27,7 @@ from hardware.real.workers import worker_process
 from hardware.real.workers.conclusion import conclude
 from hardware.real.workers.crew import Crew, as_failure
 from hardware.real.workers.fork_server import explained, start_fork_server
-from hardware.real.workers.messages import Arrived, Failed, Finished, Measured, disagreement
+from hardware.real.workers.messages import Arrived, Failed, Finished, Measured, Spooled, disagreement
 from hardware.real.workers.parcel import Parcel
 from hardware.real.workers.process_place import Launch
 from hardware.real.workers.snapshot_log import SnapshotLog
@@ -81,7 +81,9 @@ class _Parent:
         self._snapshots = [SnapshotLog() for _ in crew.cpus]
         self._counters = SharedCounters(self._common["counters"])
         workers = program.workers(crew.num_workers)
-        self._pauses = Pauses(self._flag, self._counters, monitor, workers, crew.timeout_s)
+        self._pauses = Pauses(
+            self._flag, self._counters, monitor, workers, crew.timeout_s, self._has_snapshots, self._take_snapshots
+        )
         modules = [type(program.algorithm).__module__, type(program.problem).__module__]
         self._context = start_fork_server(modules)
         self._processes: list[Any] = []
@@ -116,7 +118,6 @@ class _Parent:
             while not self._failures and len(self._ended) < self._crew.num_workers:
                 self._serve(min(due_s, pause_s) - time.perf_counter())
                 if time.perf_counter() >= pause_s:
-                    self._take_snapshots()
                     pause_s = self._pauses.look() + time.perf_counter()
                 if time.perf_counter() >= due_s:
                     progress(processed(self._counters))
@@ -187,6 +188,8 @@ class _Parent:
         match message:
             case Arrived():
                 self._arrived[rank] = message
+            case Spooled():
+                self._take_snapshots()
             case Measured():
                 self._measured[rank] = message.measures
             case Finished():
@@ -196,6 +199,9 @@ class _Parent:
                 del self._open[pipe]
                 return False
         return True
+
+    def _has_snapshots(self) -> bool:
+        return any(log.has_more for log in self._snapshots)
 
     def _take_snapshots(self) -> None:
         for log, unpacker in zip(self._snapshots, self._unpackers, strict=True):

@@ -1,7 +1,7 @@
 """Carries the snapshots of a worker process to its parent without waking it.
 
 A parent that woke for every snapshot would take a core from the workers while their clock runs. So the worker appends
-to memory that both have, and the parent reads that now and then, and also after the worker was killed.
+to memory that both have, and the parent reads that in pauses, and also after the worker was killed.
 """
 
 import mmap
@@ -31,6 +31,11 @@ class SnapshotLog:
         while rest:
             written = os.pwrite(self._segment.fd, rest, self._offset)
             self._offset, rest = self._offset + written, rest[written:]
+
+    @property
+    def has_more(self) -> bool:
+        """Whether something was added since the last `take`."""
+        return os.fstat(self._segment.fd).st_size > self._offset
 
     def take(self) -> Iterator[Observed]:
         """Yield the snapshots that were added whole since the last call, and free their memory."""

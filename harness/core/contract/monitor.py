@@ -39,6 +39,10 @@ class Monitor:
         """Take a snapshot, in any thread, and return what belongs in `Execution.observations`."""
         return observation
 
+    def is_due(self) -> bool:
+        """Return whether it is time for a pause, if the hardware has snapshots that it has not handed over yet."""
+        return False
+
     def wants_pause(self) -> bool:
         """Return whether the hardware should stop its workers and its clock, and call `evaluate`."""
         return False

@@ -22,7 +22,7 @@ from harness.core.contract.place import Observation
 from harness.errors import UserError, unwritable
 
 PREFIX = ".snapshot-"
-INLINE_BYTES = 1 << 16  # a smaller tensor is part of its message
+INLINE_BYTES = 1 << 19  # a smaller tensor is part of its message
 MAPPED_BYTES = 1 << 20  # a smaller tensor stays in memory: a process may have only some 65,000 mappings
 
 _mapped: weakref.WeakSet[torch.UntypedStorage] = weakref.WeakSet()
