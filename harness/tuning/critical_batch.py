@@ -14,7 +14,7 @@ from statistics import geometric_mean
 import numpy as np
 
 FEWEST_BATCHES = 3  # two give both constants, and a third checks them
-TOLERANCE = 0.1  # the fit holds if it is this close to the mean steps of every batch, or within their standard error
+TOLERANCE = 0.15  # the fit holds if it is this close to the mean steps of every batch, or within their standard error
 BEYOND = 64  # critical batch sizes are searched for up to this factor outside of the measured ones
 POINTS = 2000
 

@@ -11,7 +11,7 @@ for DiLoCo", arXiv:2503.09799). Unlike there, few points of the grid are run, an
 import math
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
-from statistics import geometric_mean
+from statistics import geometric_mean, stdev
 
 from harness.tuning.trials import RATE, Result, Search, Settings, Trial
 
@@ -124,7 +124,7 @@ class RateSearch:
         points = sorted(close, key=lambda point: self._first(point).epochs)[:3]
         while True:
             yield from self._try(points, SEEDS, UNLUCKY * epochs)
-            best = min(points, key=lambda point: (self._score(point, UNLUCKY * epochs), point))
+            best = min(points, key=lambda point: (self._score(point, UNLUCKY * epochs) * self._doubt(point), point))
             yield from self._try(self._around(best, 1, 1), SEEDS[:1], HOPELESS * epochs)
             limit = CLOSE * self._score(best, UNLUCKY * epochs)
             more = [each for each in self._around(best, 1, 1) if self._first(each).epochs <= limit]
@@ -161,6 +161,12 @@ class RateSearch:
 
     def _mean(self, point: int) -> float:
         return self._score(point, math.inf)
+
+    def _doubt(self, point: int) -> float:
+        """Return one standard error of a point's mean, as a factor. Seeds vary most near the limit of stability."""
+        results = (self._results.get((point, seed), Result()) for seed in SEEDS)
+        logarithms = [math.log(each.epochs) for each in results if each.reached]
+        return math.exp(stdev(logarithms) / math.sqrt(len(logarithms))) if len(logarithms) > 1 else 1.0
 
     def _score(self, point: int, missed_epochs: float) -> float:
         """Return the geometric mean of a point's epochs, in which a miss counts as twice the epochs that it got."""
