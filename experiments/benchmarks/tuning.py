@@ -2,8 +2,8 @@
 
 Prints one JSON line. Runs are `all_reduce` on one worker, whose values are those of any workers with its global batch.
 
-    from_far      the epochs with the learning rate that is found from 100 times too small and too large, over those with
-                  the best of a full grid; all with five fresh seeds. Time is proportional to epochs here.
+    from_far      the epochs with the learning rate that is found from 100 times too small and too large, over those
+                  with the best of a full grid; all with five fresh seeds. Time is proportional to epochs here.
     steps_error   steps predicted from three tuned batches / steps of a tuning for another batch - 1
     holds         whether the fit holds, without which `twinclock tune` predicts nothing
 """

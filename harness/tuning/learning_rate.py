@@ -43,7 +43,7 @@ def point_of(rate: float) -> int:
 
 @dataclass(frozen=True)
 class BestRate:
-    """What a search has found.
+    """The result of a search for the learning rate.
 
     Args:
         rate: the best learning rate; if none reached the target, the one that came closest.

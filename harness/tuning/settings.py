@@ -18,7 +18,7 @@ SLOWER = 6.0  # times the epochs of the best value, after which its neighbour is
 
 @dataclass(frozen=True)
 class Question:
-    """What is to be tuned.
+    """A case whose settings are to be tuned.
 
     Args:
         case: the case of trials that are timed.

@@ -82,12 +82,12 @@ class Row:
 
     @property
     def contest(self) -> tuple[str, str, str]:
-        """What rows share that are ranked together and have one baseline: problem, target and clock."""
+        """The problem, the target and the clock. Rows that share them are ranked together and have one baseline."""
         return run_info(self.setup, {}, None).problem_id, str(self.setup.settings.target), self.setup.hardware.kind
 
     @property
     def series(self) -> tuple[str, ...]:
-        """What rows share that differ only in their number of workers."""
+        """The algorithm, the hardware and the varied settings. Rows that share them differ only in their workers."""
         return self.setup.choices["algorithm"], self.setup.choices["hardware"], *self.varied
 
     def __str__(self) -> str:

@@ -47,7 +47,7 @@ def _no_savings(num_workers: int, use: MemoryUse) -> list[Saving]:
 
 @dataclass(frozen=True)
 class Ending:
-    """What ends a run before its samples are spent.
+    """The limits that end a run before its samples are spent.
 
     Args:
         seconds: the time on the run's own clock at which no further step begins.
