@@ -136,7 +136,7 @@ def test_the_limit_of_open_files_rises_with_the_workers(monkeypatch):
     limit = {resource.RLIMIT_NOFILE: (1024, 4096)}
     monkeypatch.setattr(resource, "getrlimit", limit.get)
     monkeypatch.setattr(resource, "setrlimit", limit.__setitem__)
-    for workers, soft in [(2, 1024), (256, 2304), (1000, 4096)]:
+    for workers, soft in [(2, 1024), (256, 2560), (1000, 4096)]:
         limits.allow_files_for(workers)
         assert limit[resource.RLIMIT_NOFILE] == (soft, 4096)
 

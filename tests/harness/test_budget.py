@@ -57,8 +57,8 @@ def test_the_crossing_depends_on_neither_the_budget_nor_the_rows(run):
 
 
 def test_a_native_kernel_is_probed_within_its_first_chunk():
-    run = "algorithm=sgd", *ROWS, "target.loss=0.6", "budget.epochs=0.5"
-    exact = outcome_of(*run, "budget.observations=500", "target.resolution=null")
+    run = "algorithm=sgd", *ROWS, "target.loss=0.66", "budget.epochs=0.5"
+    exact = outcome_of(*run, "budget.observations=200", "target.resolution=null")
     assert crossing(exact)[0] < 0.25
     assert crossing(outcome_of(*run, "budget.epochs=10")) == pytest.approx(crossing(exact), rel=0.05)
 

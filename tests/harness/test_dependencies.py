@@ -85,9 +85,10 @@ def test_a_baseline_is_reused_until_code_changes_and_a_missed_target_has_a_fix(r
     first, printed = summary("target.loss=0.03")
     assert "the baseline missed the target" in printed
     again, _ = summary(re.search(r"target\.loss=[\d.]+", first["speedup/advice"])[0])
-    assert again["speedup/baseline_id"] == first["speedup/baseline_id"] and "speedup/time_to_target" in again
+    assert "speedup/time_to_target" in again
+    assert summary("target.loss=0.03")[0]["speedup/baseline_id"] == first["speedup/baseline_id"]
     (tmp_path / "study/parts/scale.py").write_text("SCALE = 4.00\n")
-    assert summary()[0]["speedup/baseline_id"] != first["speedup/baseline_id"]
+    assert summary("target.loss=0.03")[0]["speedup/baseline_id"] != first["speedup/baseline_id"]
     assert "scale.py changed: run it again" in run(*fast, f"baseline={first['speedup/baseline_id']}").stderr
 
 

@@ -76,5 +76,6 @@ class Kernels(Stateful):
             samples: int32 indices, shape (n,).
             access: how updates reach a shared model; lock-free by default. All workers must use the same.
         """
+        self._program.in_flight.begin(self._place.rank, len(samples))
         self._place.run(kernel, model, samples, learning_rate, access or Access(), self._salt)
         self._salt = (self._salt + len(samples)) % 2**63

@@ -45,9 +45,7 @@ class Observer:
         self._part: torch.Tensor | None = None
         self._probes, self._probed = program.probes, 0
         self._reported = -1  # the samples of this worker's last snapshot for a milestone
-        self._num_workers, self._budget = program.workers(place.num_workers), program.budget_samples
-        has_chunks = not self._synchronous and self._num_workers > 1 and program.algorithm.releases_gil(program.problem)
-        self._chunks = program.chunks_in_flight if has_chunks else None
+        self._budget, self._chunks = program.budget_samples, None if self._synchronous else program.in_flight
         self._unchecked = 0  # updates of this worker since its last check
 
     def observe(self, model: Observed, samples: int, updates: int, part: torch.Tensor | None) -> None:
@@ -66,8 +64,7 @@ class Observer:
         if self._fake:
             return
         if self._chunks is not None:
-            now_s = self._place.clock.now()
-            self._chunks[rank] = now_s, now_s - self._chunks.get(rank, (0.0,))[0], samples
+            self._chunks.count(rank, samples, self._place.clock.now)
         if self._probed < len(self._probes) and self._probes[self._probed] <= self._seen[0]:
             self._probe(before)
         if self._own:
@@ -132,15 +129,8 @@ class Observer:
                 self._snapshot(number, self._place.rank if self._own else None, is_probe=True)
 
     def _in_flight(self, time_s: float) -> int:
-        """Estimate how much of their chunks the other workers have processed, from the speed of each one's last."""
-        if self._chunks is None:
-            return 0
-        own = self._chunks[self._place.rank]
-        chunks = (self._chunks.get(rank, (0.0, *own[1:])) for rank in range(self._num_workers))
-        done = sum(
-            size * min(1.0, max(0.0, time_s - since_s) / took_s) for since_s, took_s, size in chunks if took_s > 0
-        )
-        return max(0, min(round(done), self._budget - self._seen[0]))
+        done = 0 if self._chunks is None else self._chunks.samples(self._place.rank, time_s)
+        return max(0, min(done, self._budget - self._seen[0]))
 
     def _report_fake(self) -> None:
         """Report time and counts of a fake model, at the end: an earlier wait for the device would delay the host."""

@@ -13,6 +13,7 @@ from harness.core.checkpoints.attempt import Attempt
 from harness.core.contract.interleaving import Interleaving
 from harness.core.contract.memory_use import MemoryUse, Saving
 from harness.core.contract.preflight import Preflight
+from harness.core.worker.in_flight import InFlight
 from harness.environment.torch_private import TorchDispatchMode
 from harness.inspection.eager import eager
 from harness.problems.base import Problem
@@ -157,12 +158,9 @@ class Program:
                 self.problem.layout(torch.zeros(1, dtype=torch.int32))
 
     @cached_property
-    def chunks_in_flight(self) -> dict[int, tuple[float, float, int]]:
-        """By rank, the time, the duration and the samples of the last call of a native kernel that it has counted.
-
-        Workers that run native kernels are threads of one process, real or simulated, and so share this object.
-        """
-        return {}
+    def in_flight(self) -> InFlight:
+        """The running calls of native kernels, of all ranks that share this object."""
+        return InFlight()
 
     def rank_streams(self) -> RankStreams:
         """Return the random streams of ranks that take turns in one process."""
