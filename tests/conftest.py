@@ -144,3 +144,11 @@ def _listening():
         rows = (line.split() for line in Path(table).read_text().splitlines()[1:])
         ports |= {f"socket:[{row[9]}]": int(row[1].rpartition(":")[2], 16) for row in rows if row[3] == LISTENING}
     return ports
+
+
+@pytest.fixture(autouse=True)
+def _usual_calibration():
+    """`calibrate --output` names its file in the environment, where later tests of this process would find it."""
+    before = os.environ["TWINCLOCK_CALIBRATION"]
+    yield
+    os.environ["TWINCLOCK_CALIBRATION"] = before

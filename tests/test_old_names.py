@@ -165,7 +165,8 @@ def test_copy_of_the_first_conf_folder_runs_a_sweep(tmp_path):
 
 @pytest.mark.ci
 @pytest.mark.parametrize("version", [1, 2, 3])
-def test_copied_yaml_files_build(version, tmp_path):
+def test_copied_yaml_files_build(version, tmp_path, monkeypatch):
+    monkeypatch.setenv("TWINCLOCK_CALIBRATION", str(Path(__file__).with_name("calibration.yaml")))  # it has 4 cores
     composed.config()  # error messages read Hydra's configuration
     failures = {}
     names = [name for name in write_conf(tmp_path, version) if name.startswith(GROUPS) and "/shared/" not in name]
