@@ -1,4 +1,4 @@
-"""Averages compressed vectors over all workers, in place. The result is the same on every worker to the last bit.
+"""Averages compressed vectors over a group of workers, in place. The result is the same on all to the last bit.
 
 Linear messages are all-reduced. Others are all-gathered, and every worker decodes all of them.
 The payload of P workers is P messages either way, but with all-gather the traffic on each link grows with P.
@@ -7,6 +7,7 @@ The payload of P workers is P messages either way, but with all-gather the traff
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 import torch
@@ -21,19 +22,28 @@ if TYPE_CHECKING:
 
 
 class Averaging(ABC):
-    """Averages a sequence of vectors across workers, each of which has an instance."""
+    """Averages a sequence of vectors across the workers of a group, each of which has an instance."""
 
     @abstractmethod
     def average_(self, vector: torch.Tensor) -> None:
-        """Replace the vector by the mean over all workers. All of them call it.
+        """Replace the vector by the mean over the workers. All of them call it.
 
         Args:
             vector: shape (parameters,).
         """
 
+    def begin(self, vector: torch.Tensor) -> Callable[[], None]:
+        """Start `average_`, and return a function that waits for it and leaves the mean in the vector.
 
-class WholeMean(Averaging, Stateful):
-    """Averages uncompressed vectors by all-reduce.
+        Do not touch the vector in between. An instance has one average in flight at a time; several instances may have
+        one each, if all workers begin and finish them in the same order. Unless a subclass overrides it, this blocks.
+        """
+        self.average_(vector)
+        return lambda: None
+
+
+class CollectiveAveraging(Averaging, Stateful):
+    """An averaging that is written once, as a generator, and runs either blocking or in the background.
 
     Args:
         group: the workers that average; None for all.
@@ -42,13 +52,41 @@ class WholeMean(Averaging, Stateful):
     def __init__(self, group: dist.ProcessGroup | None = None) -> None:
         self._group = group
 
+    @abstractmethod
+    def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
+        """Average the vector in place. Yield the result of the first collective, which the caller waits for."""
+
     @override
     def average_(self, vector: torch.Tensor) -> None:
-        dist.all_reduce(vector, group=self._group)
+        if vector.numel():
+            for _ in self._run(vector, async_op=False):
+                pass
+
+    @override
+    def begin(self, vector: torch.Tensor) -> Callable[[], None]:
+        if not vector.numel() or type(self).average_ is not CollectiveAveraging.average_:
+            return super().begin(vector)
+        rest = self._run(vector, async_op=True)
+        work = next(rest)
+
+        def finish() -> None:
+            if work is not None:
+                work.wait()
+            next(rest, None)
+
+        return finish
+
+
+class WholeMean(CollectiveAveraging):
+    """Averages uncompressed vectors by all-reduce."""
+
+    @override
+    def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
+        yield dist.all_reduce(vector, group=self._group, async_op=async_op)
         vector /= dist.get_world_size(self._group)
 
 
-class MeanInHalf(Averaging, Stateful):
+class MeanInHalf(CollectiveAveraging):
     """Averages vectors in half precision, in which they are summed as well.
 
     Args:
@@ -57,30 +95,32 @@ class MeanInHalf(Averaging, Stateful):
 
     stateful = ("_sender",)
 
-    def __init__(self, sender: Sender, dtype: torch.dtype) -> None:
+    def __init__(self, sender: Sender, dtype: torch.dtype, group: dist.ProcessGroup | None = None) -> None:
+        super().__init__(group)
         self._sender, self._dtype = sender, dtype
 
     @override
-    def average_(self, vector: torch.Tensor) -> None:
+    def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
         total = self._sender.encode(vector).view(self._dtype)
-        dist.all_reduce(total)
+        yield dist.all_reduce(total, group=self._group, async_op=async_op)
         vector.copy_(total)
-        vector /= dist.get_world_size()
+        vector /= dist.get_world_size(self._group)
 
 
-class MeanOfMessages(Averaging, Stateful):
+class MeanOfMessages(CollectiveAveraging):
     """All-gathers the compressed messages, then decodes and averages them on each worker."""
 
     stateful = ("_sender",)
 
-    def __init__(self, compressor: Compressor, sender: Sender) -> None:
+    def __init__(self, compressor: Compressor, sender: Sender, group: dist.ProcessGroup | None = None) -> None:
+        super().__init__(group)
         self._compressor, self._sender = compressor, sender
 
     @override
-    def average_(self, vector: torch.Tensor) -> None:
+    def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
         message = self._sender.encode(vector)
-        messages = [torch.empty_like(message) for _ in range(dist.get_world_size())]
-        dist.all_gather(messages, message)
+        messages = [torch.empty_like(message) for _ in range(dist.get_world_size(self._group))]
+        yield dist.all_gather(messages, message, group=self._group, async_op=async_op)
         vector.zero_()
         for each in messages:
             vector += self._compressor.decode(each, vector)

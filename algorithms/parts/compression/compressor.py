@@ -12,33 +12,64 @@ back, or `Known`, for a vector that changes.
 """
 
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import ClassVar
 
 import torch
+import torch.distributed as dist
 from torch import nn
 from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, MeanOfMessages, WholeMean
 from algorithms.parts.compression.error_feedback import Sender
 from harness.core.worker import Worker
-from harness.errors import UserError
+from harness.errors import UserError, require
 from harness.rules import Component
+from harness.state.parameters import trainable
 
 
 @dataclass(frozen=True)
 class Compression(Component, ABC):
-    """A way to send vectors in fewer bytes."""
+    """A way to send vectors in fewer bytes. A subclass overrides `averaging_of`, or is a `Compressor`."""
 
     is_exact: ClassVar[bool] = False  # whether it is lossless
 
-    @abstractmethod
+    def averaging_of(
+        self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None = None
+    ) -> Averaging:
+        """Return an object that averages flat vectors over a group of workers.
+
+        Args:
+            shapes: the tensors that a vector consists of, in order and equal on all workers of the group: parameters,
+                a fragment of them, or this rank's shards. Some may be empty.
+            group: the workers that average; None for all.
+
+        Raises:
+            UserError: if there is a group, and a subclass has only `averaging`, which takes none.
+        """
+        if type(self).averaging is Compression.averaging:
+            return self._averaging(shapes, worker, group)
+        rule = "must override averaging_of(shapes, worker, group), not averaging, to average over some of the workers"
+        require(group is None or group is dist.group.WORLD, "algorithm/compression", rule, type(self).__name__)
+        stand_in = nn.ParameterList(torch.zeros((), device=worker.device).expand(shape) for shape in shapes)
+        return self.averaging(stand_in, worker)
+
     def averaging(self, model: nn.Module, worker: Worker) -> Averaging:
         """Return an object that averages vectors such as the model's gradient over all workers.
 
         Args:
             model: the model whose flattened parameters are shaped like the vectors.
         """
+        shapes = [each.shape for each in trainable(model).values()]
+        if type(self).averaging is Compression.averaging:
+            return self.averaging_of(shapes, worker)
+        return self._averaging(shapes, worker, None)  # an override has called `super()`
+
+    def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
+        """Do the work of both public methods, so that a subclass of a built-in class may override either."""
+        name = type(self).__name__
+        raise UserError(f"algorithm/compression must define averaging_of(shapes, worker, group), got {name}")
 
     @property
     def remembers(self) -> bool:
@@ -81,8 +112,8 @@ class Compressor(Compression):
         return Sender(self, generator, error_feedback=False)
 
     @override
-    def averaging(self, model: nn.Module, worker: Worker) -> Averaging:
-        return MeanOfMessages(self, self.sender(worker.generator))
+    def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
+        return MeanOfMessages(self, self.sender(worker.generator), group)
 
 
 @dataclass(frozen=True)
@@ -104,8 +135,8 @@ class Uncompressed(Compressor):
         return message.view(like.dtype)
 
     @override
-    def averaging(self, model: nn.Module, worker: Worker) -> Averaging:
-        return WholeMean()
+    def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
+        return WholeMean(group)
 
 
 @dataclass(frozen=True)

@@ -8,28 +8,26 @@
 
 A layer with more than two dimensions is flattened to a matrix from dimension 1 on. Vectors are not compressed,
 nor is an n x m matrix whose factors would be no smaller: r (n + m) >= n m. Each step sends two messages: one with P
-of all layers and the uncompressed tensors, and one with Q of all layers.
+of all layers and the uncompressed tensors, and one with Q of all layers. `begin` overlaps only the first.
 
 We deviate in the feedback. A worker adds what its own part of P Q' left out of its own matrix, not what the mean left
 out. The mean over workers is the same, and so are all models, but differences between workers do not accumulate in
 their feedback. Columns are made orthonormal by QR, which can handle zeros, not by Gram-Schmidt.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from math import prod
 
 import torch
-from torch import nn
+import torch.distributed as dist
 from typing_extensions import override
 
-from algorithms.parts.compression.averaging import Averaging, WholeMean
+from algorithms.parts.compression.averaging import Averaging, CollectiveAveraging
 from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.compression.error_feedback import ErrorFeedback
 from harness.core.worker import Worker
 from harness.rules import Count
-from harness.state.parameters import trainable
-from harness.state.stateful import Stateful
 
 
 @dataclass(frozen=True)
@@ -47,8 +45,8 @@ class PowerSGD(Compression):
     error_feedback: bool
 
     @override
-    def averaging(self, model: nn.Module, worker: Worker) -> Averaging:
-        return MeanOfMatrices(self, [each.shape for each in trainable(model).values()], worker)
+    def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
+        return MeanOfMatrices(self, shapes, worker, group)
 
     def is_smaller(self, shape: Sequence[int]) -> bool:
         """Return whether the factors of a parameter are smaller than the parameter."""
@@ -56,7 +54,7 @@ class PowerSGD(Compression):
         return self.matrix_rank * (rows + columns) < rows * columns
 
 
-class MeanOfMatrices(Averaging, Stateful):
+class MeanOfMatrices(CollectiveAveraging):
     """Averages flat vectors across workers by low-rank factors of each parameter's matrix.
 
     Args:
@@ -65,8 +63,15 @@ class MeanOfMatrices(Averaging, Stateful):
 
     stateful = ("_generator", "feedback", "_q")
 
-    def __init__(self, compression: PowerSGD, shapes: Sequence[Sequence[int]], worker: Worker) -> None:
-        self._compression, self._mean = compression, WholeMean()
+    def __init__(
+        self,
+        compression: PowerSGD,
+        shapes: Sequence[Sequence[int]],
+        worker: Worker,
+        group: dist.ProcessGroup | None = None,
+    ) -> None:
+        super().__init__(group)
+        self._compression = compression
         self._generator = torch.Generator().manual_seed(worker.seed)  # all workers draw the same Q
         self.feedback = ErrorFeedback() if compression.error_feedback else None
         self._shapes = [_matrix(shape) for shape in shapes]
@@ -74,15 +79,20 @@ class MeanOfMatrices(Averaging, Stateful):
         self._q: list[torch.Tensor] = []
 
     @override
-    def average_(self, vector: torch.Tensor) -> None:
+    def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
         corrected = vector if self.feedback is None else self.feedback.corrected(vector)
         wholes, matrices = self._parts(corrected)
-        means = self._mean_of([*wholes, *map(torch.mm, matrices, self._start(matrices))])
+        first = [*wholes, *map(torch.mm, matrices, self._start(matrices))]
+        total = _flat(first)
+        yield dist.all_reduce(total, group=self._group, async_op=async_op)
+        means = self._means(total, first)
         p = [torch.linalg.qr(mean).Q for mean in means[len(wholes) :]]
         own = [matrix.T @ left for matrix, left in zip(matrices, p, strict=True)]
         if self.feedback is not None:
             self.feedback.record(corrected, self._joined(wholes, p, own))
-        self._q = self._mean_of(own)
+        if own:
+            dist.all_reduce(total := _flat(own), group=self._group)
+            self._q = self._means(total, own)
         vector.copy_(self._joined(means[: len(wholes)], p, self._q))
 
     def _start(self, matrices: list[torch.Tensor]) -> list[torch.Tensor]:
@@ -104,14 +114,15 @@ class MeanOfMatrices(Averaging, Stateful):
         whole, product = iter(wholes), map(torch.mm, p, (each.T for each in q))
         return torch.cat([next(product if factors else whole).reshape(-1) for factors in self._in_factors])
 
-    def _mean_of(self, parts: list[torch.Tensor]) -> list[torch.Tensor]:
-        """Return the mean of each tensor over the workers, using one all-reduce."""
-        if not parts:
-            return []
-        mean = torch.cat([part.reshape(-1) for part in parts])
-        self._mean.average_(mean)
-        split = mean.split([part.numel() for part in parts])
+    def _means(self, total: torch.Tensor, parts: list[torch.Tensor]) -> list[torch.Tensor]:
+        """Turn the sum of all workers' flattened tensors into the mean of each, in place."""
+        total /= dist.get_world_size(self._group)
+        split = total.split([part.numel() for part in parts])
         return [each.view(part.shape) for each, part in zip(split, parts, strict=True)]
+
+
+def _flat(parts: list[torch.Tensor]) -> torch.Tensor:
+    return torch.cat([part.reshape(-1) for part in parts])
 
 
 def _matrix(shape: Sequence[int]) -> tuple[int, int]:

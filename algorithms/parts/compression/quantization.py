@@ -11,11 +11,12 @@ section 3.2).
 """
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
 import torch
-from torch import nn
+import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, MeanInHalf
@@ -48,8 +49,8 @@ class Half(LossyCompressor):
         return message.view(self.dtype).to(like.dtype)
 
     @override
-    def averaging(self, model: nn.Module, worker: Worker) -> Averaging:
-        return MeanInHalf(self.sender(worker.generator), self.dtype)
+    def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
+        return MeanInHalf(self.sender(worker.generator), self.dtype, group)
 
     @property
     def dtype(self) -> torch.dtype:

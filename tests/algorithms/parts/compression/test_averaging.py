@@ -9,7 +9,7 @@ from composed import execution, options, setup
 from simulated_ranks import execute, results
 from torch import nn
 
-from algorithms.parts.compression.averaging import WholeMean
+from algorithms.parts.compression.averaging import Averaging, WholeMean
 from algorithms.parts.compression.compressor import Uncompressed
 from algorithms.parts.compression.power_sgd import PowerSGD
 from algorithms.parts.compression.quantization import QSGD, Half, Sign
@@ -93,9 +93,59 @@ def test_the_payload_is_one_message_per_worker(compressor):
     assert [report.sent_bytes for report in execute(body, WORKERS).workers] == [size] * WORKERS
 
 
+@pytest.mark.parametrize("compression", [*COMPRESSORS[:5], PowerSGD(1, True, True)], ids=str)
+def test_averages_in_flight_in_groups_equal_blocking_averages_of_as_many_workers(compression):
+    shapes = [torch.Size(shape) for shape in [(0, 4), *SHAPES, (11,)]]
+
+    def in_groups(worker):
+        group = [dist.new_group(ranks) for ranks in ([0, 2], [1, 3])][worker.rank % 2]
+        fragments = [compression.averaging_of(each, worker, group) for each in (shapes, shapes[:1], shapes)]
+        for pair in (sequence := vectors(worker.rank // 2, 4) * (1 + worker.rank % 2)).view(2, 2, -1):
+            parts = pair[0], pair[0, :0], pair[1]
+            for finish in [averaging.begin(part) for averaging, part in zip(fragments, parts, strict=True)]:
+                finish()
+        return sequence
+
+    def blocking(worker):
+        fragments = [compression.averaging_of(shapes[1:], worker) for _ in range(2)]
+        for step, vector in enumerate(sequence := vectors(worker.rank, 4)):
+            fragments[step % 2].average_(vector)
+        return sequence
+
+    grouped, expected = results(in_groups, 4), results(blocking, 2)[0]
+    assert torch.equal(grouped[0], expected) and torch.equal(grouped[2], expected)
+    assert not torch.equal(grouped[1], expected)
+
+
+class Doubled(Averaging):
+    def __init__(self, averaging):
+        self.averaging = averaging
+
+    def average_(self, vector):
+        self.averaging.average_(vector)
+        vector *= 2
+
+
+class WithoutGroups(PowerSGD):
+    def averaging(self, model, worker):
+        return Doubled(super().averaging(model, worker))
+
+
+def test_a_subclass_that_overrides_only_averaging_works_without_a_group():
+    shapes = [each.shape for each in model().parameters()]
+
+    def body(worker):
+        with pytest.raises(UserError, match=r"must override averaging_of.*WithoutGroups"):
+            WithoutGroups(1, True, True).averaging_of(shapes, worker, dist.new_group([0, 1, 2]))
+        WithoutGroups(1, True, True).averaging_of(shapes, worker).begin(vector := vectors(worker.rank)[0])()
+        return vector
+
+    assert torch.equal(results(body, WORKERS)[0], 2 * means(PowerSGD(1, True, True))[0][0])
+
+
 def test_uncompressed_vectors_are_averaged_in_place(monkeypatch):
     handed_in = []
-    monkeypatch.setattr(dist, "all_reduce", lambda tensor, group: handed_in.append(tensor))
+    monkeypatch.setattr(dist, "all_reduce", lambda tensor, group, async_op: handed_in.append(tensor))
     monkeypatch.setattr(dist, "get_world_size", lambda group: 1)
     WholeMean().average_(vector := torch.ones(3))
     assert handed_in[0] is vector
