@@ -25,7 +25,6 @@ from typing import Any, ClassVar, Literal
 
 import torch
 from torch import nn
-from torch.distributed.device_mesh import DeviceMesh, init_device_mesh
 from torch.distributed.fsdp import MixedPrecisionPolicy
 from typing_extensions import override
 
@@ -45,15 +44,17 @@ from algorithms.parts.split_models.checks import (
     paths_differ,
 )
 from algorithms.parts.split_models.local_parameters import local_parameters, observed_part
+from algorithms.parts.split_models.local_weights import SplitStep
 from algorithms.parts.split_models.split_optimizer import Groups
 from algorithms.parts.split_models.trace import Trace, trace_of
+from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.step.footprint import Footprint
 from algorithms.parts.step.gradient import GradientAlgorithm, backward
 from harness.core.worker import Worker
 from harness.environment import torch_private
-from harness.environment.torch_private import unset_fake_temporarily
 from harness.errors import require
 from harness.problems.base import Problem
+from harness.problems.batch import Samples
 from harness.rules import Natural, optional
 
 Dtype = Literal["float32", "float64", "bfloat16", "float16"]
@@ -108,13 +109,16 @@ class FSDP(GradientAlgorithm):
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        size = self.shards(num_workers)
-        axes = [Axis(num_workers // size, alike=True), Axis(size, alike=True)]
         check_splittable(problem)
         check_no_hooks(problem)
         check_param_dtype(problem, self.param_dtype)
-        notes = [*notes_of_blocks(problem), *notes_of_gathering(self.optimizer, size)]
-        return Preflight(axes, notes=notes, compute_dtype=self.param_dtype)
+        notes = [*notes_of_blocks(problem), *notes_of_gathering(self.optimizer, self.shards(num_workers))]
+        return Preflight(self.axes(num_workers), notes=notes, compute_dtype=self.param_dtype)
+
+    def axes(self, num_workers: int) -> list[Axis]:
+        """Return the mesh of the workers: groups that each hold the whole model, and the workers that shard it."""
+        size = self.shards(num_workers)
+        return [Axis(num_workers // size, alike=True, name="replicate"), Axis(size, alike=True, name="shard")]
 
     def shards(self, num_workers: int) -> int:
         """Return the number of workers that shard a model. With a single worker, `shard_size` is ignored.
@@ -129,32 +133,44 @@ class FSDP(GradientAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
+        step = self.step_in(WorkerMesh(self.axes(worker.num_workers), worker.rank), worker, problem, Footprint(worker))
+        learning_rate = self.learning_rate * (worker.num_workers if self.linear_scaling else 1)
+        part = observed_part(step.parameters, worker)
+        worker.state.track(shards=step.local)
+        for batch in worker.batches(problem, self.batch_size):
+            step.backward(batch)  # FSDP's hooks all-gather each block, and reduce-scatter its gradients
+            step.local.step(learning_rate * self.schedule.at(worker))
+            worker.observe(step.local.flat, samples=len(batch), part=part)
+
+    def step_in(
+        self, mesh: WorkerMesh, worker: Worker, problem: Problem, footprint: Footprint | None = None
+    ) -> SplitStep:
+        """Build the model, and shard it along the `axes` of a mesh, which may have further ones."""
         with worker.clock.paused():
             model = problem.build_model(worker.device, worker.seed)
-            parameters, sharding = local_parameters(model), self._sharding(worker, paths_differ(problem))
-            model, blocks = in_blocks(model, problem)
-            root = LossRoot(model, self.loss_of(problem, model))
-            self._shard_(root, model, blocks, sharding, trace_of(problem))
-        learning_rate = self.learning_rate * (worker.num_workers if self.linear_scaling else 1)
-        shards, footprint = ShardedParameters(self, worker, Groups(), parameters, root, sharding), Footprint(worker)
-        part = observed_part(parameters, worker)
-        worker.state.track(shards=shards)
-        for batch in worker.batches(problem, self.batch_size):
-            passes = self.micro_batches_of(problem, batch)
-            backward(root.loss, batch, passes, first_forward=lambda: footprint.forward(root.parameters()))
-            shards.step(learning_rate * self.schedule.at(worker), footprint=footprint)
-            worker.observe(shards.flat, samples=len(batch), part=part)
+            parameters, sharding = local_parameters(model), self._sharding(mesh, worker, paths_differ(problem))
+            called, blocks = in_blocks(model, problem)
+            root = LossRoot(called, self.loss_of(problem, called))
+            self._shard_(root, called, blocks, sharding, trace_of(problem))
+        shards = ShardedParameters(self, worker, Groups(), parameters, root, sharding, footprint)
+
+        def passes(batch: Samples) -> None:
+            backward(root.loss, batch, self.micro_batches_of(problem, batch), first_forward=shards.first_forward)
+
+        return SplitStep(model, parameters, shards, passes)
 
     def sharded(self, model: nn.Sequential, worker: Worker) -> nn.Module:
         """Return an `nn.Sequential` with its layers sharded, for a custom training loop."""
-        grouped = nn.Sequential(*units(model))
-        self._shard_(grouped, grouped, [*grouped], self._sharding(worker, False), Trace())
+        grouped, mesh = nn.Sequential(*units(model)), WorkerMesh(self.axes(worker.num_workers), worker.rank)
+        self._shard_(grouped, grouped, [*grouped], self._sharding(mesh, worker, False), Trace())
         return grouped
 
-    def _sharding(self, worker: Worker, paths_differ: bool) -> Sharding:
+    def _sharding(self, mesh: WorkerMesh, worker: Worker, paths_differ: bool) -> Sharding:
         chosen = {"param_dtype": self.param_dtype, "reduce_dtype": self.reduce_dtype}
         policy = MixedPrecisionPolicy(**{name: getattr(torch, dtype) for name, dtype in chosen.items() if dtype})
-        return Sharding(self._mesh(worker), self.reshard_after_forward, paths_differ, self.shard_frozen, policy)
+        names = ("replicate", "shard") if mesh.size("replicate") > 1 else ("shard",)
+        device_mesh = mesh.device_mesh(worker.device, *names)
+        return Sharding(device_mesh, self.reshard_after_forward, paths_differ, self.shard_frozen, policy)
 
     def _shard_(
         self, root: nn.Module, model: nn.Module, blocks: list[nn.Module], sharding: Sharding, trace: Trace
@@ -174,11 +190,3 @@ class FSDP(GradientAlgorithm):
             layer.set_modules_to_backward_prefetch(layers[max(index - self.prefetch, 0) : index][::-1])
             torch_private.require("FSDP")
             layer._set_unshard_async_op(True)
-
-    def _mesh(self, worker: Worker) -> DeviceMesh:
-        size = self.shards(worker.num_workers)
-        replicas = worker.num_workers // size
-        with unset_fake_temporarily():  # a mesh reads the values of its ranks, which fake tensors lack
-            if replicas == 1:
-                return init_device_mesh(worker.device.type, (size,))
-            return init_device_mesh(worker.device.type, (replicas, size), mesh_dim_names=("replicate", "shard"))

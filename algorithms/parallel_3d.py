@@ -14,7 +14,6 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Any, ClassVar, Literal
 
 import torch
-import torch.distributed as dist
 from torch import nn
 from torch.distributed.fsdp import MixedPrecisionPolicy
 from typing_extensions import override
@@ -36,11 +35,13 @@ from algorithms.parts.pipeline.stages import check_costs, check_layered, check_s
 from algorithms.parts.split_models.checks import check_no_hooks, check_splittable, notes_of_gathering, paths_differ
 from algorithms.parts.split_models.flat_parameters import FlatParameters
 from algorithms.parts.split_models.local_parameters import LocalParameter, local_parameters, observed_part
+from algorithms.parts.split_models.local_weights import LocalWeights, SplitStep
 from algorithms.parts.split_models.master_parameters import MasterParameters, Precision
 from algorithms.parts.split_models.mesh import Mesh, Shape, mesh_of
 from algorithms.parts.split_models.shared_batches import stream_of_tensor_group
 from algorithms.parts.split_models.split_optimizer import Groups
 from algorithms.parts.split_models.trace import trace_of
+from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.parts.tensor_parallel.layers import LayerSplit
 from algorithms.parts.tensor_parallel.overlap import PIECES
@@ -56,7 +57,8 @@ from harness.problems.layered import Layered
 from harness.problems.outline import shapes_of
 from harness.rules import Count, optional
 
-_Held = tuple[nn.Module, Sequence[LocalParameter], Callable[[Samples], None]]  # modules, parameters, a batch's passes
+# the unwrapped model, the module that contains all that is sharded, the parameters, and the passes of a batch
+_Held = tuple[nn.Module, nn.Module, Sequence[LocalParameter], Callable[[Samples], None]]
 _SHARDED_TWICE = (
     "and torch's FSDP cannot shard it for two stages of a worker: set algorithm.shard_data=false, or "
     "algorithm/pipeline_schedule=one_f_one_b"
@@ -123,40 +125,48 @@ class Parallel3D(GradientAlgorithm):
         shape, schedule = self.mesh.shape(num_workers), self.pipeline_schedule
         notes = self._check(problem, shape) + self._without_effect(problem, shape)
         notes += [schedule.holds_more] * (problem.is_fake and shape.pipeline > 1 and bool(schedule.holds_more))
-        across = Axis(shape.pipeline, own_batches=False), Axis(shape.data, alike=True)
         bubble_frac = schedule.bubble_frac(shape.pipeline, self.micro_batches)
-        axes = [*across, Axis(shape.tensor, alike=True, own_batches=False)]
         pairs = ring_pairs(num_workers, stride=shape.tensor * shape.data)
-        return Preflight(axes, {"pipeline/bubble_frac": bubble_frac}, notes, direct_pairs=pairs)
+        return Preflight(shape.axes(), {"pipeline/bubble_frac": bubble_frac}, notes, direct_pairs=pairs)
 
     @override
-    def train(self, worker: Worker, problem: Any) -> None:
-        shape = self.mesh.shape(worker.num_workers)
+    def train(self, worker: Worker, problem: Problem) -> None:
+        mesh = WorkerMesh(self.axes(worker.num_workers), worker.rank)
+        step = self.step_in(mesh, worker, problem)
+        part = observed_part(step.parameters, worker)
+        worker.state.track(shards=step.local)
+        with stream_of_tensor_group(problem, worker, mesh.size("tensor")):
+            for batch in worker.batches(problem, self.batch_size):
+                step.backward(batch)
+                step.local.step(self.learning_rate * self.schedule.at(worker), step.sum_partial)
+                worker.observe(step.local.flat, samples=len(batch), part=part)
+
+    def axes(self, num_workers: int) -> list[Axis]:
+        """Return the mesh of the workers."""
+        return self.mesh.shape(num_workers).axes()
+
+    def step_in(self, mesh: WorkerMesh, worker: Worker, problem: Any) -> SplitStep:
+        """Build this worker's part of the model, which is split along the `axes` of a mesh that may have further ones."""
+        shape = Shape(*map(mesh.size, Shape._fields))
         with worker.clock.paused():
             sequence_parallel = self._uses_sequence_parallel(problem, shape)
-            tensor, data, pipeline = (shape.group(axis, worker.rank) for axis in shape._fields)
+            tensor, data, pipeline = map(mesh.group_or_none, Shape._fields)
             layers, sharding = LayerSplit(problem, tensor, sequence_parallel, worker.device, self._pieces(shape)), None
             if data is not None and self.shard_data:  # a pipeline keeps blocks gathered until its schedule is over
                 sharding = self._sharding(problem, mesh_of(data, worker.device), reshard=pipeline is None)
         if pipeline is None:
-            root, parameters, run = self._whole_model(problem, worker, layers, sharding)
+            model, root, parameters, passes = self._whole_model(problem, worker, layers, sharding)
         else:
-            root, parameters, run = self._stages(problem, worker, layers, sharding, pipeline)
+            model, root, parameters, passes = self._stages(problem, worker, layers, sharding, mesh)
         given = self, worker, Groups(tensor, pipeline=pipeline), parameters
-        local: ShardedParameters | MasterParameters | FlatParameters
+        local: LocalWeights
         if sharding:
             local = ShardedParameters(*given, root, sharding)
         elif parameters and (self.distributed_optimizer or any(self._precision)):
             local = MasterParameters(*given, data, self._precision, self.distributed_optimizer)
         else:
             local = FlatParameters(*given, data)
-        part = observed_part(parameters, worker)
-        worker.state.track(shards=local)
-        with stream_of_tensor_group(problem, worker, shape.tensor):
-            for batch in worker.batches(problem, self.batch_size):
-                run(batch)
-                local.step(self.learning_rate * self.schedule.at(worker), layers.sum_gradients)
-                worker.observe(local.flat, samples=len(batch), part=part)
+        return SplitStep(model, parameters, local, passes, layers.sum_gradients)
 
     @property
     def _micro_batch_size(self) -> int:
@@ -230,25 +240,24 @@ class Parallel3D(GradientAlgorithm):
         model, blocks = problem.build_model(worker.device, worker.seed), list[nn.Module]()
         with worker.clock.paused():
             parameters = local_parameters(model)
-            layers.split_(model, parameters)
+            layers.split_(called := model, parameters)
             if sharding or self.checkpointing:
-                model, blocks = in_blocks(model, problem)
-            root = LossRoot(model, loss := layers.loss_of(self, model))
+                called, blocks = in_blocks(model, problem)
+            root = LossRoot(called, loss := layers.loss_of(self, called))
             self._wrap_(problem, root, blocks, sharding)
 
         def run(batch: Samples) -> None:
             for micro_batch in equal_passes(cut_batch(problem, batch, self.accumulate * self.micro_batches), root):
                 ((root.loss if sharding else loss)(micro_batch) * (len(micro_batch) / len(batch))).backward()
 
-        return root, parameters, run
+        return model, root, parameters, run
 
     def _stages(
-        self, problem: Layered, worker: Worker, layers: LayerSplit, sharding: Sharding | None, group: dist.ProcessGroup
+        self, problem: Layered, worker: Worker, layers: LayerSplit, sharding: Sharding | None, mesh: WorkerMesh
     ) -> _Held:
         """Build the stages of a rank in a pipeline."""
-        shape, schedule = self.mesh.shape(worker.num_workers), self.pipeline_schedule
-        here = shape.coordinates(worker.rank)
-        stages = schedule.stages_per_worker * shape.pipeline, schedule.held(here.pipeline, shape.pipeline)
+        schedule, depth = self.pipeline_schedule, mesh.size("pipeline")
+        stages = schedule.stages_per_worker * depth, schedule.held(mesh.index("pipeline"), depth)
         held = hold_stages(
             problem,
             worker,
@@ -259,13 +268,15 @@ class Parallel3D(GradientAlgorithm):
             self.autocast,
             self.optimizer.is_plain,
         )
-        held.tie_(schedule, shape.along("pipeline", worker.rank))
+        held.tie_(schedule, mesh.ranks("pipeline"))
         with worker.clock.paused():
             for number in held.numbers if sharding or self.checkpointing else ():
                 stage = held.stages[number] = nn.Sequential(*units(held.stages[number]))
                 self._wrap_(problem, stage, [*stage], sharding)
-        settings = layers.objective, group, self.accumulate, self.autocast, here.data
-        return held.own, held.parameters, Passes(problem, held, schedule, self.micro_batches, worker, *settings).run
+        batch = mesh.index("replica") * mesh.size("data") + mesh.index("data")
+        settings = layers.objective, mesh.group("pipeline"), self.accumulate, self.autocast, batch
+        passes = Passes(problem, held, schedule, self.micro_batches, worker, *settings)
+        return nn.Module(), held.own, held.parameters, passes.run
 
     def _wrap_(self, problem: Problem, root: nn.Module, blocks: list[nn.Module], sharding: Sharding | None) -> None:
         if self.checkpointing:

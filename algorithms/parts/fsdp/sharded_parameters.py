@@ -1,6 +1,7 @@
 """The shards that a rank keeps of modules under torch's FSDP2, with their optimizer."""
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 import torch
@@ -8,20 +9,22 @@ import torch.distributed as dist
 from torch import nn
 from torch.distributed.fsdp import FSDPModule
 from torch.distributed.tensor import DTensor
+from typing_extensions import override
 
 from algorithms.parts.fsdp.wrapping import Sharding
 from algorithms.parts.split_models.local_parameters import DimShard, LocalParameter
+from algorithms.parts.split_models.local_weights import Gradients, LocalWeights
 from algorithms.parts.split_models.split_optimizer import Groups, Settings, SplitOptimizer
 from algorithms.parts.step.footprint import Footprint
 from harness.core.worker import Worker
-from harness.state.stateful import Stateful
 
 
-class ShardedParameters(Stateful):
+class ShardedParameters(LocalWeights):
     """Updates the local tensors of parameters that `Sharding.apply_` has made DTensors, and replicated scalars.
 
     Args:
         root: a module that contains all sharded ones.
+        footprint: measures the memory of the first step; None to leave it unmeasured.
     """
 
     stateful = ("_optimizer",)
@@ -34,27 +37,40 @@ class ShardedParameters(Stateful):
         parameters: Sequence[LocalParameter],
         root: nn.Module,
         sharding: Sharding,
+        footprint: Footprint | None = None,
     ) -> None:
+        self._root, self._footprint = root, footprint
         self._parameters, self._tensors, self._device = parameters, [each.tensor for each in parameters], worker.device
-        self._data_groups = [group for group in sharding.mesh.get_all_groups() if group.size() > 1]
+        self.data_groups = [group for group in sharding.mesh.get_all_groups() if group.size() > 1]
         self._scalars = [index for index, each in enumerate(parameters) if not each.shape]
         with worker.clock.paused():
             if sharding.mesh.size(-1) > 1:
-                groups = groups._replace(shard=self._data_groups[-1])
+                groups = groups._replace(shard=self.data_groups[-1])
                 for each in parameters:
-                    each.shards += [DimShard(self._data_groups[-1], 0, rows) for rows in each.tensor.shape[:1]]
+                    each.shards += [DimShard(self.data_groups[-1], 0, rows) for rows in each.tensor.shape[:1]]
             self._frozen = [_local(each) for each in root.parameters() if not each.requires_grad]
         self._weights = [_local(each).detach() for each in self._tensors]
         watches = sharding.paths_differ and parameters and not settings.optimizer.is_plain
         self._used = _UsedParameters(parameters, root) if watches else None
         self._optimizer = SplitOptimizer(settings, worker, groups, parameters, self._weights)
 
+    def first_forward(self) -> AbstractContextManager[None]:
+        """Return the context of a batch's first forward pass, which measures its activations."""
+        return nullcontext() if self._footprint is None else self._footprint.forward(self._root.parameters())
+
+    @override
     def step(
         self, learning_rate: float, sum_partial: Callable[[], None] = lambda: None, footprint: Footprint | None = None
     ) -> None:
-        """Update the weights after a batch's backward passes, and free the gradients; see `FlatParameters.step`."""
+        self._optimizer.update(learning_rate, *self.reduce(sum_partial))
+        if (footprint := footprint or self._footprint) is not None:
+            footprint.record([*self._optimizer.updated.values(), *self._frozen], self._optimizer.state)
+        self.zero_grad()
+
+    @override
+    def reduce(self, sum_partial: Callable[[], None]) -> Gradients:
         sum_partial()
-        unused = self._used.unused_by_all(self._data_groups, self._device) if self._used else ()
+        unused = self._used.unused_by_all(self.data_groups, self._device) if self._used else ()
         gradients, marked = [], []
         for each, tensor, weight in zip(self._parameters, self._tensors, self._weights, strict=True):
             if tensor.grad is None or each.name in unused:
@@ -67,18 +83,20 @@ class ShardedParameters(Stateful):
             tensor.grad = None
         if self._scalars:
             self._average_([gradients[index] for index in self._scalars])
-        self._optimizer.step(learning_rate, gradients, marked)
-        if footprint is not None:
-            footprint.record([*self._optimizer.updated.values(), *self._frozen], self._optimizer.state)
+        self._optimizer.sum_tied_(gradients)
+        return gradients, marked
+
+    @override
+    def zero_grad(self) -> None:
         self._optimizer.zero_grad()
 
+    @override
     def flat(self) -> torch.Tensor:
-        """Return the local tensors, one after the other, shape (elements,)."""
         return torch.cat([weight.flatten() for weight in self._weights] or [torch.empty(0)])
 
     def _average_(self, scalars: list[torch.Tensor]) -> None:
         stacked = torch.stack(scalars)
-        for group in self._data_groups:
+        for group in self.data_groups:
             dist.all_reduce(stacked, group=group)
             stacked /= group.size()
         for scalar, mean in zip(scalars, stacked, strict=True):

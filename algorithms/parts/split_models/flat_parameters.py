@@ -6,17 +6,18 @@ from itertools import accumulate
 import torch
 import torch.distributed as dist
 from torch import nn
+from typing_extensions import override
 
 from algorithms.flat import flatten_
 from algorithms.parts.split_models.local_parameters import LocalParameter
+from algorithms.parts.split_models.local_weights import Gradients, LocalWeights
 from algorithms.parts.split_models.split_optimizer import Groups, Settings, SplitOptimizer
 from algorithms.parts.step.unused import UnusedParameters
 from harness.core.worker import Worker
 from harness.state.parameters import Slot
-from harness.state.stateful import Stateful
 
 
-class FlatParameters(Stateful):
+class FlatParameters(LocalWeights):
     """Makes a rank's trainable parameters views into one vector. A frozen stage has none.
 
     Args:
@@ -37,7 +38,7 @@ class FlatParameters(Stateful):
         parameters: Sequence[LocalParameter],
         replicas: dist.ProcessGroup | None = None,
     ) -> None:
-        self._parameters, self._replicas = parameters, replicas
+        self._parameters, self.data_groups = parameters, [] if replicas is None else [replicas]
         listed, layout = nn.ParameterList(each.tensor for each in parameters), slots_of(parameters)
         self.weights, self.gradient = flatten_(listed, None if parameters else torch.empty(0, device=worker.device))
         with worker.clock.paused():
@@ -47,24 +48,24 @@ class FlatParameters(Stateful):
         flat = self.weights, self.gradient, layout
         self._optimizer = SplitOptimizer(settings, worker, groups, parameters, weights, flat)
 
-    def step(self, learning_rate: float, sum_partial: Callable[[], None] = lambda: None) -> None:
-        """Update the weights after a batch's backward passes, and set the gradient to zero.
-
-        Args:
-            sum_partial: sums the gradients of which each tensor-parallel rank has one term.
-        """
+    @override
+    def reduce(self, sum_partial: Callable[[], None]) -> Gradients:
         marked = [self._parameters[int(index)].name for index in self._unused.mark()] if self._unused else []
         sum_partial()
-        if self._replicas is not None and self._parameters:
-            dist.all_reduce(self.gradient, group=self._replicas)
-            self.gradient /= dist.get_world_size(self._replicas)
-        self._optimizer.step(learning_rate, self._gradients, marked)
+        for group in self.data_groups if self._parameters else ():
+            dist.all_reduce(self.gradient, group=group)
+            self.gradient /= dist.get_world_size(group)
+        self._optimizer.sum_tied_(self._gradients)
+        return self._gradients, marked
+
+    @override
+    def zero_grad(self) -> None:
         self._optimizer.zero_grad()
         if self._unused:
             self._unused.reset()
 
+    @override
     def flat(self) -> torch.Tensor:
-        """Return the weights."""
         return self.weights
 
 

@@ -18,15 +18,16 @@ import torch
 import torch.distributed as dist
 from torch import nn
 from torch.nn.functional import pad
+from typing_extensions import override
 
 from algorithms.flat import flat_parameters, flatten_
 from algorithms.parts.split_models.flat_parameters import slots_of
 from algorithms.parts.split_models.local_parameters import FlatShard, LocalParameter
+from algorithms.parts.split_models.local_weights import Gradients, LocalWeights
 from algorithms.parts.split_models.split_optimizer import Groups, Settings, SplitOptimizer
 from algorithms.parts.step.unused import UnusedParameters
 from harness.core.worker import Worker
 from harness.state.parameters import Slot
-from harness.state.stateful import Stateful
 
 
 class Precision(NamedTuple):
@@ -41,7 +42,7 @@ class Precision(NamedTuple):
         return wide if self.master_weights else of_model, wide if self.float32_gradients else of_model
 
 
-class MasterParameters(Stateful):
+class MasterParameters(LocalWeights):
     """Makes a rank's trainable parameters views into one vector, of which the optimizer has a copy or a shard.
 
     Args:
@@ -63,6 +64,7 @@ class MasterParameters(Stateful):
         distributed: bool,
     ) -> None:
         self._parameters, self._replicas, self._shards = parameters, replicas, replicas if distributed else None
+        self.data_groups = [] if replicas is None else [replicas]
         listed, layout = nn.ParameterList(each.tensor for each in parameters), slots_of(parameters)
         rank, size = (0, 1) if self._shards is None else (self._shards.rank(), self._shards.size())
         length, self._length = -(-layout[-1].stop // size), layout[-1].stop
@@ -87,12 +89,12 @@ class MasterParameters(Stateful):
             settings, worker, groups._replace(shard=self._shards), parameters, weights, flat
         )
 
-    def step(self, learning_rate: float, sum_partial: Callable[[], None] = lambda: None) -> None:
-        """Update the weights after a batch's backward passes, and set the gradient to zero; see `FlatParameters`."""
+    @override
+    def reduce(self, sum_partial: Callable[[], None]) -> Gradients:
         marked = [self._parameters[int(index)].name for index in self._unused.mark()] if self._unused else []
         sum_partial()
         self._optimizer.sum_tied_(self._gradients)  # before stages cut them into different shards
-        gradient, weights = self._gradient[self._own], self._weights[self._own]
+        gradient = self._gradient[self._own]
         if self._shards is not None:
             dist.reduce_scatter_single(gradient, self._gradient, group=self._shards)
         elif self._replicas is not None:
@@ -101,18 +103,25 @@ class MasterParameters(Stateful):
             self._master_gradient.copy_(gradient)
         if self._replicas is not None:
             self._master_gradient /= self._replicas.size()
-        self._optimizer.update(learning_rate, self._master_gradients, marked)
-        if weights.dtype != self._master.dtype:
-            weights.copy_(self._master)
+        return self._master_gradients, marked
+
+    @override
+    def zero_grad(self) -> None:
         self._gradient.zero_()
-        if self._shards is not None:
-            dist.all_gather_single(self._weights, weights, self._shards)
         if self._unused:
             self._unused.reset()
 
+    @override
     def flat(self) -> torch.Tensor:
-        """Return the weights with which the model computes."""
         return self._weights[: self._length]
+
+    @override
+    def _publish(self) -> None:
+        weights = self._weights[self._own]
+        if weights.dtype != self._master.dtype:
+            weights.copy_(self._master)
+        if self._shards is not None:
+            dist.all_gather_single(self._weights, weights, self._shards)
 
     def _of_shard(self, layout: list[Slot]) -> tuple[Sequence[LocalParameter], list[Slot]]:
         """Return the parameters as the optimizer has them, and their layout in its vector."""

@@ -16,11 +16,11 @@ import torch
 import torch.distributed as dist
 from torch.distributed.device_mesh import DeviceMesh
 
-from harness.environment.torch_private import _disable_current_modes, preload
+from algorithms.parts.split_models.worker_mesh import WorkerMesh
+from harness.core.contract.preflight import Axis
+from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError
 from harness.rules import Component, Count
-
-preload("torch._subclasses.schema_check_mode")  # _disable_current_modes would import it on the clock
 
 
 class Shape(NamedTuple):
@@ -44,14 +44,19 @@ class Shape(NamedTuple):
         >>> Shape(tensor=2, data=3, pipeline=2).along("data", 7)
         [7, 9, 11]
         """
-        stride = prod(self[: self._fields.index(axis)])
-        first = rank - getattr(self.coordinates(rank), axis) * stride
-        return [first + stride * index for index in range(getattr(self, axis))]
+        return WorkerMesh(self.axes(), rank).ranks(axis)
 
     def group(self, axis: str, rank: int) -> dist.ProcessGroup | None:
         """Return the process group of a worker along an axis; None if it is alone. Only its members make it."""
-        ranks = self.along(axis, rank)
-        return dist.new_group(ranks, use_local_synchronization=True) if len(ranks) > 1 else None
+        return WorkerMesh(self.axes(), rank).group_or_none(axis)
+
+    def axes(self) -> list[Axis]:
+        """Return the axes of the mesh, outermost first."""
+        return [
+            Axis(self.pipeline, own_batches=False, name="pipeline"),
+            Axis(self.data, alike=True, name="data"),
+            Axis(self.tensor, alike=True, own_batches=False, name="tensor"),
+        ]
 
 
 @dataclass(frozen=True)

@@ -136,6 +136,16 @@ class SplitOptimizer:
             for each, weight in zip(self._parameters, self._weights, strict=True):
                 weight.copy_(each.take(self.updated[each.name].detach()))
 
+    def held(self) -> list[tuple[LocalParameter, torch.Tensor]]:
+        """Return each parameter with its local tensor."""
+        return [*zip(self._parameters, self._weights, strict=True)]
+
+    def reload(self, names: Collection[str]) -> None:
+        """Gather these parameters again after a write to their local tensors, if the optimizer has unsharded ones."""
+        for each, weight in self.held() if self._gathers else ():
+            if each.name in names:
+                self.updated[each.name].detach().copy_(each.gather(weight))
+
     def zero_grad(self) -> None:
         """Free the gradients, and set a flat one to zero."""
         self._bound.zero_grad()

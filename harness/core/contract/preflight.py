@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from math import prod
 
 from harness.errors import require
 
@@ -17,11 +18,13 @@ class Axis:
             each within its own groups along the other axes. Data-parallel, sharded and tensor-parallel
             workers do; stages of a pipeline do not.
         own_batches: whether workers along this axis train on different samples.
+        name: what a `WorkerMesh` calls the axis, such as "replica", "data" or "tensor".
     """
 
     size: int
     alike: bool = False
     own_batches: bool = True
+    name: str = field(default="", compare=False)
 
     def __post_init__(self) -> None:
         require(self.size >= 1, "Axis.size", "must be >= 1", self.size)
@@ -57,6 +60,12 @@ class Preflight:
     unused: Mapping[str, str] = field(default_factory=dict)
     compute_dtype: str | None = None
     direct_pairs: frozenset[tuple[int, int]] = frozenset()
+
+    @property
+    def replica_size(self) -> int:
+        """The number of neighbouring workers that train one model together: those inside the axis "replica"."""
+        is_outer = bool(self.axes) and self.axes[0].name == "replica"
+        return prod(axis.size for axis in self.axes[1:]) if is_outer else 1
 
     def batch_of(self, rank: int, num_workers: int) -> tuple[int, int]:
         """Return which batch of a step a worker trains on, counted from 0, and how many different ones a step has.

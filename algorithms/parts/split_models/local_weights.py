@@ -1,0 +1,78 @@
+"""The step of a rank that holds a stage or shards of a model, whichever way it stores them."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Sequence
+from typing import NamedTuple
+
+import torch
+import torch.distributed as dist
+from torch import nn
+
+from algorithms.parts.split_models.local_parameters import LocalParameter
+from algorithms.parts.split_models.split_optimizer import SplitOptimizer
+from harness.problems.batch import Samples
+from harness.state.stateful import Stateful
+
+Gradients = tuple[Sequence[torch.Tensor], Collection[str]]  # of the optimizer's tensors; the parameters marked unused
+
+
+class LocalWeights(Stateful, ABC):
+    """A rank's weights and their optimizer.
+
+    Attributes:
+        data_groups: the groups of ranks that train on different batches, and average their gradients.
+    """
+
+    data_groups: Sequence[dist.ProcessGroup]
+    _optimizer: SplitOptimizer
+
+    def step(self, learning_rate: float, sum_partial: Callable[[], None] = lambda: None) -> None:
+        """Update the weights after a batch's backward passes, and clear the gradients.
+
+        Args:
+            sum_partial: sums the gradients of which each tensor-parallel rank has one term.
+        """
+        self._optimizer.update(learning_rate, *self.reduce(sum_partial))
+        self.zero_grad()
+        self._publish()
+
+    @abstractmethod
+    def reduce(self, sum_partial: Callable[[], None]) -> Gradients:
+        """Return this rank's shards of the gradient of the mean loss over the batches of all data parallel ranks."""
+
+    @abstractmethod
+    def zero_grad(self) -> None:
+        """Clear the gradients."""
+
+    @abstractmethod
+    def flat(self) -> torch.Tensor:
+        """Return the weights with which this rank computes, one tensor after the other, shape (elements,)."""
+
+    def held(self) -> list[tuple[LocalParameter, torch.Tensor]]:
+        """Return the tensors that the optimizer updates, each with its place in the unsplit model."""
+        return self._optimizer.held()
+
+    def reload(self, names: Collection[str]) -> None:
+        """Let the model and the optimizer use what was written into these tensors of `held`. All ranks call it."""
+        self._optimizer.reload(names)
+        self._publish()
+
+    def _publish(self) -> None:
+        """Give the model the optimizer's weights, if it computes with others."""
+
+
+class SplitStep(NamedTuple):
+    """What a rank needs to train its part of a model.
+
+    Args:
+        model: the model, whose buffers keep their names; an empty module for stages of a pipeline.
+        parameters: the trainable parameters with which the rank computes.
+        backward: runs the forward and backward passes of a batch.
+        sum_partial: see `LocalWeights.step`.
+    """
+
+    model: nn.Module
+    parameters: Sequence[LocalParameter]
+    local: LocalWeights
+    backward: Callable[[Samples], None]
+    sum_partial: Callable[[], None] = lambda: None

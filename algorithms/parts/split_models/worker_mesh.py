@@ -1,0 +1,73 @@
+"""The workers of a run as a mesh with named axes, and the process groups along them.
+
+The axes are those of `Preflight`, outermost first, so workers along the last one have neighbouring ranks. DiLoCo over
+FSDP on 2 x 3 workers has the axes "replica" and "shard":
+
+                 shard 0  shard 1  shard 2
+    replica 0       0        1        2          all-gather and reduce-scatter along a row, in every step
+    replica 1       3        4        5          average along a column, once a period
+
+Unlike torch's `DeviceMesh` it leaves out servers, since only the members of a group create it.
+"""
+
+from collections.abc import Sequence
+from math import prod
+
+import torch
+import torch.distributed as dist
+from torch.distributed.device_mesh import DeviceMesh, init_device_mesh
+
+from harness.core.contract.preflight import Axis
+from harness.environment.torch_private import _disable_current_modes, preload
+
+preload("torch._subclasses.schema_check_mode")  # _disable_current_modes would import it on the clock
+
+
+class WorkerMesh:
+    """One worker's view of the mesh. An axis that the mesh does not have counts as one of size 1.
+
+    >>> mesh = WorkerMesh([Axis(2, name="replica"), Axis(3, name="shard")], rank=4)
+    >>> mesh.index("replica"), mesh.ranks("replica"), mesh.ranks("shard"), mesh.size("pipeline")
+    (1, [1, 4], [3, 4, 5], 1)
+    """
+
+    def __init__(self, axes: Sequence[Axis], rank: int) -> None:
+        self.axes, self.rank = axes, rank
+        self._sizes = {axis.name: axis.size for axis in axes}
+        self._strides = {axis.name: prod(each.size for each in axes[at + 1 :]) for at, axis in enumerate(axes)}
+        self._groups: dict[tuple[int, ...], dist.ProcessGroup] = {}
+
+    def size(self, name: str) -> int:
+        """Return the number of workers along an axis."""
+        return self._sizes.get(name, 1)
+
+    def index(self, name: str) -> int:
+        """Return this worker's coordinate along an axis, from 0."""
+        return self.rank // self._strides.get(name, 1) % self.size(name)
+
+    def ranks(self, *names: str) -> list[int]:
+        """Return the workers that differ from this one only along these axes, itself included, in order."""
+        ranks = [self.rank]
+        for name in self._sizes.keys() & set(names):
+            offsets = range(-self.index(name), self.size(name) - self.index(name))
+            ranks = [rank + offset * self._strides[name] for rank in ranks for offset in offsets]
+        return sorted(ranks)
+
+    def group(self, *names: str) -> dist.ProcessGroup:
+        """Return the process group of `ranks`. The first call creates it, so all its members must make that call."""
+        if (ranks := tuple(self.ranks(*names))) not in self._groups:
+            self._groups[ranks] = dist.new_group(list(ranks), use_local_synchronization=True)
+        return self._groups[ranks]
+
+    def group_or_none(self, name: str) -> dist.ProcessGroup | None:
+        """Return the process group along an axis; None if this worker is alone on it."""
+        return self.group(name) if self.size(name) > 1 else None
+
+    def device_mesh(self, device: torch.device, *names: str) -> DeviceMesh:
+        """Return torch's mesh of the workers along these axes, which are given outermost first."""
+        shape, ranks = tuple(map(self.size, names)), self.ranks(*names)
+        with _disable_current_modes():  # a mesh reads the values of its ranks, which fake tensors lack
+            if len(ranks) == dist.get_world_size():
+                return init_device_mesh(device.type, shape, mesh_dim_names=names)
+            groups, mesh = [*map(self.group, names)], torch.tensor(ranks, dtype=torch.int).view(shape)
+            return DeviceMesh.from_group(groups if names[1:] else groups[0], device.type, mesh, mesh_dim_names=names)
