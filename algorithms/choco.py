@@ -45,6 +45,7 @@ class ChocoSGD(GradientAlgorithm):
     synchronous: ClassVar[bool] = True
     decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
+    supports_fake_tensors: ClassVar[bool] = True
 
     consensus_step: Fraction
     compression: Compression

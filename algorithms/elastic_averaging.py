@@ -34,6 +34,7 @@ from algorithms.parts.servers.buffers import SentBuffers
 from algorithms.parts.servers.correspondence import Correspondence
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.contract.headers import announce
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.rules import Count, Fraction
@@ -55,6 +56,7 @@ class ElasticAveraging(GradientAlgorithm):
     synchronous: ClassVar[bool] = False
     is_sgd: ClassVar[bool] = False
     tracks_state: ClassVar[bool] = True
+    supports_fake_tensors: ClassVar[bool] = True
 
     period: Count
     elasticity: Fraction
@@ -71,10 +73,10 @@ class ElasticAveraging(GradientAlgorithm):
         of_differences(self.compression, "elastic_averaging")
         steps = -(-round(epochs * problem.num_samples) // (self.batch_size * num_workers))
         if steps > self.period:
-            return Preflight()
+            return Preflight(period=self.period)
         ends = f"budget.epochs={epochs:g} ends after about {steps} steps of a worker"
         seldom = "workers exchange with the centre only at their first step and at the end"
-        return Preflight(notes=[f"algorithm.period={self.period}: {ends}: {seldom}"])
+        return Preflight(notes=[f"algorithm.period={self.period}: {ends}: {seldom}"], period=self.period)
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
@@ -92,7 +94,7 @@ class ElasticAveraging(GradientAlgorithm):
                 if done["steps"] % self.period == 0:  # the exchange is in flight while the gradient at x is computed
                     exchange = dist.irecv(pull, centre)
                     payload = sent.encode(weights, worker.generator)
-                    dist.send(buffers.attach(joined(_header(weights, samples, leaves=False), payload)), centre)
+                    dist.send(_message(payload, buffers, weights, samples, leaves=False), centre)
                     samples = 0
                 model.backward(batch)
                 if exchange is not None:
@@ -102,7 +104,7 @@ class ElasticAveraging(GradientAlgorithm):
                 model.step(flat_optimizer, self.learning_rate * self.schedule.at(worker))
                 done["steps"], samples = done["steps"] + 1, samples + len(batch)
             payload = sent.encode(weights, worker.generator)
-            dist.send(buffers.attach(joined(_header(weights, samples, leaves=True), payload)), centre)
+            dist.send(_message(payload, buffers, weights, samples, leaves=True), centre)
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
@@ -127,7 +129,7 @@ class ElasticAveraging(GradientAlgorithm):
                 received[source].decode(message[header_bytes:])
                 pull = (received[source].vector - centre) * (self.elasticity / worker.num_workers)
                 centre += pull
-                samples, leaves = message[:header_bytes].view(centre.dtype).tolist()
+                samples, leaves = workers.read(message[:header_bytes].view(centre.dtype))
                 worker.observe(centre, int(samples))
                 if not leaves:
                     received[source].pulled(pull)
@@ -136,6 +138,8 @@ class ElasticAveraging(GradientAlgorithm):
             workers.close()
 
 
-def _header(weights: torch.Tensor, samples: int, leaves: bool) -> torch.Tensor:
-    """Return a message's header: the samples since the last message, and whether it is the last one."""
-    return weights.new_tensor([samples, leaves])
+def _message(
+    payload: torch.Tensor, buffers: SentBuffers, like: torch.Tensor, samples: int, leaves: bool
+) -> torch.Tensor:
+    """Return a message whose header has the samples since the last message, and whether it is the last one."""
+    return announce(buffers.attach(joined(like.new_tensor([samples, leaves]), payload)), samples, leaves)

@@ -58,6 +58,7 @@ class Gossip(GradientAlgorithm):
     synchronous: ClassVar[bool] = True
     decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
+    supports_fake_tensors: ClassVar[bool] = True
 
     overlap: bool
     mixing: Mixing
@@ -106,6 +107,7 @@ class StochasticGradientPush(GradientAlgorithm):
     synchronous: ClassVar[bool] = True
     decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
+    supports_fake_tensors: ClassVar[bool] = True
 
     overlap: bool
     consensus_step: Fraction

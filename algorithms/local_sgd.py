@@ -29,7 +29,7 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
-from algorithms.base import Preflight
+from algorithms.base import Axis, Preflight
 from algorithms.parts.compression.averaging import WholeMean
 from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
@@ -37,6 +37,7 @@ from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.core.worker import Worker
+from harness.errors import require
 from harness.problems.base import Problem
 from harness.rules import Count, Natural, NonNegative, Positive
 
@@ -62,6 +63,7 @@ class LocalSGD(GradientAlgorithm):
     synchronous: ClassVar[bool] = True
     decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
+    supports_fake_tensors: ClassVar[bool] = True
 
     period: Count
     growth: Natural
@@ -92,8 +94,10 @@ class LocalSGD(GradientAlgorithm):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         unused = {"group_rounds": "algorithm.group_size=1"} if self.group_size == 1 else {}
+        if problem.is_fake:
+            self._require_one_period()
         if num_workers == 1:
-            return Preflight(unused=unused)
+            return Preflight(unused=unused, period=self.period * (self.group_rounds if self.group_size > 1 else 1))
         notes, size = [], f"algorithm.group_size={self.group_size}"
         if self.group_size >= num_workers:
             notes.append(f"{size} makes one group of all {num_workers} workers")
@@ -108,7 +112,22 @@ class LocalSGD(GradientAlgorithm):
                 f"all workers would average after {first} steps each, and budget.epochs={epochs:g} ends after {steps}"
             )
             notes.append(f"{which}: {late}: they never do")
-        return Preflight(notes=notes, unused=unused)
+        period = self.period * (self.group_rounds if self.group_size > 1 else 1)
+        return Preflight(self._axes(num_workers), notes=notes, unused=unused, period=period)
+
+    def _require_one_period(self) -> None:
+        """Refuse to predict a run whose period changes, since its mean step depends on its length."""
+        rule = "must be 0 for a prediction, which is the mean over one period: predict each algorithm.period by itself"
+        require(not self.growth, "algorithm.growth", rule, self.growth)
+        rule = "must be 0 for a prediction, which is the mean over one period: predict them with algorithm.period=1"
+        require(not self.all_reduce_epochs, "algorithm.all_reduce_epochs", rule, self.all_reduce_epochs)
+
+    def _axes(self, num_replicas: int) -> list[Axis]:
+        """Return the mesh of the replicas. They are symmetric unless the last group is smaller."""
+        size = min(self.group_size, num_replicas)
+        if num_replicas % size:
+            return [Axis(num_replicas)]
+        return [Axis(num_replicas // size, alike=True), Axis(size, alike=True)]
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

@@ -35,9 +35,11 @@ from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.servers.server import GOES_ON, LEAVES, LISTS_UNUSED, UNUSED_TAG, Server
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.contract.headers import announce
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
+from harness.problems.outline import shapes_of
 from harness.rules import Count, Natural
 from harness.state.parameters import Slot, layout_of, layout_of_shard, whole_parameter_shards
 
@@ -61,6 +63,7 @@ class ParameterServer(GradientAlgorithm):
     """
 
     tracks_state: ClassVar[bool] = True
+    supports_fake_tensors: ClassVar[bool] = True
 
     num_servers: Count
     consistency: Consistency
@@ -98,14 +101,15 @@ class ParameterServer(GradientAlgorithm):
         used = {"staleness": "bounded_staleness", "backups": "backup_workers"}
         unused = [name for name, policy in used.items() if self.consistency != policy]
         unused += ["staleness_aware"] * self.by_rounds
-        return Preflight(notes=notes, unused=dict.fromkeys(unused, f"algorithm.consistency={self.consistency}"))
+        because = f"algorithm.consistency={self.consistency}"
+        return Preflight(notes=notes, unused=dict.fromkeys(unused, because), period=1)
 
     def _check_shards(self, problem: Problem) -> list[str]:
         """Refuse settings that need a single server, and return a warning if some servers get no shard."""
         clips_apart = self.consistency == "backup_workers" and self.max_grad_norm is not None
         rule = "must be 1 with backup_workers and algorithm.max_grad_norm, as servers would average different pushes"
         require(not clips_apart, "algorithm.num_servers", rule, self.num_servers)
-        layout = layout_of(problem.build_model(torch.device("cpu"), seed=0))
+        layout = layout_of(shapes_of(problem) if problem.is_fake else problem.build_model(torch.device("cpu"), seed=0))
         size = sum(slot.shape.numel() for slot in layout)
         rule = f"must be at most {size}, the parameters of the model"
         require(self.num_servers <= size, "algorithm.num_servers", rule, self.num_servers)
@@ -133,10 +137,11 @@ class ParameterServer(GradientAlgorithm):
                 unused, listed = model.unused.names(), sent.get("unused", [])
                 if sent and not self.compression.is_exact:  # compression delays parts of earlier gradients
                     unused = [name for name in unused if name in listed]
-                header = headers[GOES_ON if unused == listed else LISTS_UNUSED]
+                code = GOES_ON if unused == listed else LISTS_UNUSED
                 pulls = [dist.irecv(part, server) for server, _, _, part in servers]  # gloo only sends to waiting ranks
                 pushes = [
-                    dist.isend(joined(header, sender.encode(part)), server) for server, part, sender, _ in servers
+                    dist.isend(announce(joined(headers[code], sender.encode(part)), code), server)
+                    for server, part, sender, _ in servers
                 ]
                 if unused != listed:
                     pushes += _list_unused(unused, model, shards, worker.num_workers)
@@ -148,7 +153,7 @@ class ParameterServer(GradientAlgorithm):
             zeros = [part if compressor.is_exact else _zero_bytes(compressor, part) for _, part, _, _ in servers]
             _wait(
                 [
-                    dist.isend(joined(headers[LEAVES], each), server)
+                    dist.isend(announce(joined(headers[LEAVES], each), LEAVES), server)
                     for server, each in enumerate(zeros, worker.num_workers)
                 ]
             )
@@ -189,7 +194,8 @@ def _list_unused(
     sends = []
     for server, shard in enumerate(shards, start=first_server):
         flags = [slot.name in unused for slot in layout_of_shard(model.layout, shard.start, shard.stop)]
-        sends.append(dist.isend(model.weights.new_tensor(flags, dtype=torch.uint8), server, tag=UNUSED_TAG))
+        message = announce(model.weights.new_tensor(flags, dtype=torch.uint8), *flags)
+        sends.append(dist.isend(message, server, tag=UNUSED_TAG))
     return sends
 
 

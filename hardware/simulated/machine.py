@@ -303,7 +303,7 @@ class Simulated(Hardware):
         if self.memory is not None:
             models = SharedModels(engine, self.memory, self.compute.kernel, [*paces.values()])
         compute = self.compute.beside(num_ranks)
-        machine = Machine(engine, fabric, compute, num_ranks, self.memory, models, self.meeting_s)
+        machine = Machine(engine, fabric, compute, num_ranks, self.memory, models, self.meeting_s, num_servers)
         machine.compute_from_rank = {rank: each.beside(num_ranks) for rank, each in self.compute_from_rank.items()}
         return Simulation(machine, paces, seed, TapedDevice if replays else StreamDevice)
 

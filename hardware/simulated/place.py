@@ -337,7 +337,7 @@ class SimulatedPlace(Place):
     def _begin_together(self) -> None:
         self.settle()
         self._machine.fabric.links.begin_together()
-        self.meet(self.num_workers)
+        self.meet(self.num_workers - self._machine.num_servers)
 
     @override
     def settle(self) -> None:

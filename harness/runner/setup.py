@@ -187,6 +187,7 @@ class Setup:
         if self.problem.is_fake:
             batches = self.preflight.batch_of(0, self.num_workers)[1]
             steps = FAKE_STEPS_IF_SPLIT if self.algorithm.splits_model and self.algorithm.synchronous else FAKE_STEPS
+            steps = max(steps, self.preflight.startup_steps + (self.preflight.period or 1))
             budget = min(budget, steps * self.algorithm.batch_size * batches)
         milestones = limits.milestones(budget, self.stride)
         replay = self._replay() if self.settings.replay else ()

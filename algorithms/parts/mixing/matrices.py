@@ -92,10 +92,11 @@ def spectral_gap(matrices: Sequence[np.ndarray]) -> float:
 
 
 def preflight_of(mixing: Mixing, num_workers: int) -> Preflight:
-    """Return the spectral gap of a graph of workers, warnings about it, and its edges."""
+    """Return the spectral gap of a graph of workers, warnings about it, its edges and its period."""
     matrices = mixing.matrices(num_workers)
     gap, edges = spectral_gap(matrices), frozenset((i, j) for i, j in np.argwhere(sum(matrices)).tolist() if i != j)
-    return Preflight(metrics={"mixing/spectral_gap": gap}, notes=mixing.notices(num_workers), direct_pairs=edges)
+    metrics, notes = {"mixing/spectral_gap": gap}, mixing.notices(num_workers)
+    return Preflight(metrics=metrics, notes=notes, direct_pairs=edges, period=len(matrices))
 
 
 def require_symmetric(mixing: Mixing, num_workers: int) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 import torch
 import torch.distributed as dist
 
+from harness.core.contract.headers import announced
 from harness.core.worker import Worker
 
 
@@ -47,6 +48,21 @@ class Correspondence:
         self._last_inbox, source = message, wait()
         self._arrived += self._sent.pop(source, [])
         return source, message
+
+    def read(self, part: torch.Tensor, message: torch.Tensor | None = None) -> list[float]:
+        """Return the values of a small part of a message, such as its header. The host waits for its device.
+
+        With fake tensors they are the values that the sender has given to `announce`.
+
+        Args:
+            message: the tensor that received it; None for the message that `receive` returned last.
+        """
+        if self._worker.sees_values:
+            return [part.item()] if len(part) == 1 else part.tolist()
+        self._worker.timing.synchronize()
+        message = self._last_inbox if message is None else message
+        assert message is not None
+        return announced(message)
 
     def send(self, rank: int, message: torch.Tensor) -> None:
         """Begin to send a message. The tensor must not change any more."""

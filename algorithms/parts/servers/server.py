@@ -72,7 +72,8 @@ class Server(Stateful):
         while self._workers.expected:
             source, push = self._workers.receive()
             version, (header, payload) = self._version, self._read(push)
-            if (code := header.item()) == LISTS_UNUSED:
+            (code,) = self._workers.read(header)
+            if code == LISTS_UNUSED:
                 self._receive_unused(source)
             if leaves := code == LEAVES:
                 self._present.remove(source)
@@ -99,7 +100,7 @@ class Server(Stateful):
     def _receive_unused(self, source: int) -> None:
         flags = self._weights.new_empty(len(self._names), dtype=torch.uint8)
         dist.recv(flags, source, tag=UNUSED_TAG)
-        self._unused_by[source] = set(compress(self._names, flags.tolist()))
+        self._unused_by[source] = set(compress(self._names, self._workers.read(flags, flags)))
 
     def _apply(self, source: int, payload: torch.Tensor) -> None:
         """Take a step along the gradient of one push."""

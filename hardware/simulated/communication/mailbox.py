@@ -11,6 +11,7 @@ import torch
 from hardware.simulated.communication.exchange import OVER_NCCL, Carry, Exchange, Part, Post, Route
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.torch_backend.values import described, is_fake, unwatched
+from harness.core.contract.headers import announce, announced
 from harness.errors import WorkerFailed
 
 if TYPE_CHECKING:
@@ -107,6 +108,8 @@ class Mailbox:
                 if buffer.shape != sender.tensor.shape:
                     buffer = buffer.view(-1)[: sender.tensor.numel()].view(sender.tensor.shape)
                 buffer.copy_(sender.tensor)
+        else:
+            announce(receiver.tensor, *announced(sender.tensor))
         key = source, target, sender.tensor.nbytes, receiver.peer is None, route == "host"
         receiver.peer = sender.rank
         exchange = Exchange((source, target), self._carry(*key))

@@ -51,6 +51,7 @@ class Machine:
     memory: SharedMemory | None
     models: SharedModels | None
     meeting_s: float = 0.0  # from the arrival of the last rank at a barrier until all continue
+    num_servers: int = 0  # how many of the last ranks are servers
     counters: dict[str, int] = field(default_factory=lambda: dict.fromkeys(COUNTERS, 0))
     tensors: dict[str, SharedTensor] = field(default_factory=dict)
     rows: dict[str, Kernel] = field(default_factory=dict)  # copies of rows, by name

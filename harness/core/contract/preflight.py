@@ -49,6 +49,9 @@ class Preflight:
         compute_dtype: the dtype of the model's matmuls, if it is not the problem's.
         direct_pairs: pairs of ranks whose untagged messages keep NCCL's order (docs/gpus.md), and go from GPU to GPU.
             All other messages between GPUs pass through the host.
+        period: the steps of a worker after which its communication repeats. A prediction is the mean over whole
+            periods. None if it is not known: a prediction then looks for it in the steps that it runs.
+        startup_steps: the first steps, which differ from those of later periods and which a prediction leaves out.
     """
 
     axes: Sequence[Axis] = ()
@@ -57,6 +60,12 @@ class Preflight:
     unused: Mapping[str, str] = field(default_factory=dict)
     compute_dtype: str | None = None
     direct_pairs: frozenset[tuple[int, int]] = frozenset()
+    period: int | None = None
+    startup_steps: int = 1
+
+    def __post_init__(self) -> None:
+        require(self.period is None or self.period >= 1, "Preflight.period", "must be >= 1 or None", self.period)
+        require(self.startup_steps >= 1, "Preflight.startup_steps", "must be >= 1", self.startup_steps)
 
     def batch_of(self, rank: int, num_workers: int) -> tuple[int, int]:
         """Return which batch of a step a worker trains on, counted from 0, and how many different ones a step has.

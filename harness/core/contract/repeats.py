@@ -1,4 +1,4 @@
-"""Lets an algorithm say which passes over micro-batches do equal work.
+"""Lets an algorithm say which passes over micro-batches, and which whole steps, do equal work.
 
 Real hardware, and a simulator that computes values, run every pass. With fake tensors a pass has no result but its time
 and memory, so the simulator records one of them and replays it for the others (hardware/simulated/prediction/replay).
@@ -40,6 +40,10 @@ class Repeats:
         """Return the passes of a stage; see `stage_passes`."""
         return StagePasses()
 
+    def step(self, owner: Hashable, take: Callable[[], object]) -> None:
+        """Take a step; see `equal_step`."""
+        take()
+
 
 _EVERYTHING, _thread = Repeats(), threading.local()
 
@@ -65,6 +69,18 @@ def stage_passes(num_micro_batches: int, splits_backward: bool) -> StagePasses:
         splits_backward: whether the gradients of inputs and of weights are computed apart.
     """
     return getattr(_thread, "repeats", _EVERYTHING).stage(num_micro_batches, splits_backward)
+
+
+def equal_step(owner: Hashable, take: Callable[[], object]) -> None:
+    """Call `take`, which takes a whole step: its passes, its collectives and the optimizer's update.
+
+    With fake tensors it may not be called, so it must change nothing but the values of tensors.
+
+    Args:
+        owner: equal for calls that do the same work, such as a replica and the size of its batch. Only the first calls
+            may differ from the others.
+    """
+    getattr(_thread, "repeats", _EVERYTHING).step(owner, take)
 
 
 @contextmanager
