@@ -107,6 +107,7 @@ class KnownSettings:
 
     Args:
         compute: the `Compute` of simulated devices.
+        network: the `Network` of simulated devices.
         cores: the number of cores on which simulated workers take turns.
         simd: the vector instructions to which torch is limited.
         stragglers, slowdowns, deaths: what goes wrong, by rank.
@@ -118,6 +119,7 @@ class KnownSettings:
     stragglers: Mapping[int, Any] = field(default_factory=dict)
     slowdowns: Mapping[int, Any] = field(default_factory=dict)
     deaths: Mapping[int, Any] = field(default_factory=dict)
+    network: Any = None
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,8 @@ network:
   changes: {}                          # bandwidth factors by link and by the virtual time in s at which they start: {left-right: {5.0: 0.1, 9.0: 0.0}}
   devices_per_host: 2                  # workers of one host, which share its links
   inside_latency_s: 1.0e-5             # s; assumed: TCP over loopback
-  inside_bandwidth_bytes_per_s: 2.5e9  # bytes/s of a host; assumed: loopback TCP of one core
+  inside_bandwidth_bytes_per_s: 2.5e9  # bytes/s between the workers of a host; assumed: loopback TCP of one core
+  inside_per_device: ${oc.select:hardware.compute.streams,false} # whether each worker has that bandwidth in each direction, as GPUs do, or all of a host share it
   edges:                               # cables as [one end, other end, latency in s, bytes/s in each direction]; host0, host1, ... are hosts, other names are switches
     - [host0, left, 2.5e-5, 1.25e9]    # 10 Gb/s
     - [host1, right, 2.5e-5, 1.25e9]   # 10 Gb/s

@@ -23,6 +23,7 @@ from harness.runner.resuming import check_lasting
 from harness.runner.setup import Setup, changed, run_info
 from harness.sampling.local_policies import LocalData
 from harness.settings.build import class_path
+from harness.settings.folders import CONF
 from harness.settings.options import names_of
 from harness.terminal.commands import typed
 
@@ -67,7 +68,12 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
         setup.machine.check_alike(setup.preflight.axes)
         notices += _notices_of_memory(setup)
     notices += [*_notices_of_settings(setup), *_notices_of_steps(setup), *setup.preflight.notes]
-    return setup, [*notices, *_notices_of_tasks(setup), *setup.machine.check(setup.num_servers)]
+    return setup, [
+        *notices,
+        *_notices_of_tasks(setup),
+        *_notices_of_network(setup),
+        *setup.machine.check(setup.num_servers),
+    ]
 
 
 def _ask_algorithm(setup: Setup) -> None:
@@ -326,6 +332,15 @@ def _notices_of_settings(setup: Setup) -> list[str]:
     if setup.algorithm.compared_with != "nothing" and size > num_samples:
         notices.append(f"algorithm.batch_size={size}: a batch has some of the {num_samples:,} samples more than once")
     return notices
+
+
+def _notices_of_network(setup: Setup) -> list[str]:
+    """Return a warning for each setting of the network that the user may have chosen with another meaning in mind."""
+    meanings = getattr(setup.hardware.known_settings.network, "unusual_meanings", {})
+    is_preset = meanings and (CONF / "hardware" / f"{setup.choices['hardware']}.yaml").exists()
+    typed_keys = {each.partition("=")[0].lstrip("+") for each in setup.invocation.overrides} if meanings else ()
+    named = {f"hardware.network.{key}": meaning for key, meaning in meanings.items()}
+    return [f"{key} {meaning}" for key, meaning in named.items() if key in typed_keys or not is_preset]
 
 
 def _notices_of_memory(setup: Setup) -> list[str]:

@@ -284,3 +284,17 @@ def test_translations_that_move_hosts_to_hosts():
     assert keeping(Symmetry([Axis(16, True)]), hosts).size == 2
     assert keeping(Symmetry([Axis(4, True), Axis(4, True)]), hosts).size == 8
     assert keeping(Symmetry([Axis(2, True), Axis(8, True)]), hosts).size == 16
+
+
+@pytest.mark.parametrize("axes", [[(12, True)], [(3, True), (4, True)]])
+def test_collapse_keeps_the_times_of_collectives_that_share_the_links_of_sites(axes):
+    sites = build(composed(["hardware=sim_sites"]).hardware, "hardware")
+    network = replace(sites.network, devices_per_host=2, hosts_per_site=2)
+
+    def body(place):
+        across, _ = dist.new_subgroups_by_enumeration([[*range(first, 12, 4)] for first in range(4)])
+        work = dist.all_reduce(torch.empty(2**20), group=across, async_op=True)
+        dist.all_reduce(torch.empty(2**21))
+        work.wait()
+
+    assert_same(body, 12, *axes, simulated_ranks=1, network=network)

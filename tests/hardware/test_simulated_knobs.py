@@ -49,6 +49,7 @@ SPECIAL = {  # values that are not numbers to be doubled
     "protocol.ll_below_bytes": 0.0,
     "protocol.ll128_below_bytes": 0.0,
     "network.shape": lambda before: [2, 8] if len(before) == 2 else None,
+    "network.inside_per_device": lambda before: not before,
     "cores": 1,
     "stragglers": {1: 2.0},
     "slowdowns": {1: {1e-5: 2.0}},
@@ -77,6 +78,7 @@ WITHOUT_EFFECT = {  # where a preset says so, or has only one of the two things 
     ("sim_netns4", "protocol.window_bytes"): "links without latency",
     ("sim_netns4", "protocol.first_window_bytes"): "links without latency",
 }
+WITHOUT_EFFECT["sim_sites", "protocol.buffer_bytes"] = WITHOUT_EFFECT["sim_dgx", "protocol.buffer_bytes"]
 PCIE = [name for name in PRESETS if name.startswith("sim_pcie")]
 for name, reason in {
     "protocol.buffer_bytes": WITHOUT_EFFECT["sim_dgx", "protocol.buffer_bytes"],
@@ -184,6 +186,8 @@ def test_every_setting_changes_the_simulated_time(preset, part):
         OmegaConf.update(node, "num_workers", node.num_workers or 4)
         if preset in PCIE and part in ("protocol", "network"):  # one host uses no link between hosts
             node.num_workers = 2 * node.network.devices_per_host
+        if preset == "sim_sites":  # one site of two hosts is sim_dgx
+            node.num_workers, node.network.hosts_per_site = 32 if part == "network" else 16, 2
         if preset == "sim_netns4":  # its own core is a calibration's, as that of sim_here
             node.compute = composed.node("hardware/sim_cpu").compute
         return node

@@ -5,7 +5,7 @@ receives has arrived.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import count
@@ -19,6 +19,7 @@ from hardware.simulated.communication.exchange import OVER_NCCL, Carry, Exchange
 from hardware.simulated.communication.gloo_threads import GlooThreads
 from hardware.simulated.communication.host_route import GLOO, HostRoute, after_both
 from hardware.simulated.communication.mailbox import Mailbox
+from hardware.simulated.communication.plan_cache import PlanCache
 from hardware.simulated.communication.slow_start import SlowStart
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network, Wires
@@ -30,7 +31,6 @@ from hardware.simulated.prediction.symmetry import HINT, Symmetry
 from hardware.simulated.torch_backend.values import Call, described, nbytes, unwatched
 from harness.errors import UserError, WorkerFailed
 
-_KEPT_BYTES = 32 * 2**20  # size of the cache of plans, which programs use again and again
 ROOTED = ("broadcast", "reduce", "gather", "scatter")  # collectives with a root rank
 _LISTED = 16  # the most ranks that messages list in full
 GroupKey = tuple[str, tuple[int, ...]]  # torch's name of a group, its global ranks
@@ -63,8 +63,7 @@ class Fabric:
             self.links = ReservedLinks(network, engine, symmetry)
         self.hosts, self._network = network.hosts(num_ranks), network
         self._channels: dict[GroupKey, list[Channel]] = defaultdict(list)
-        self._plans: dict[Hashable, Plan] = {}
-        self._plans_bytes = 0
+        self._plans = PlanCache(network, num_ranks)
         self._latencies_s: dict[tuple[int, int], float] = {}
         self._numbers = count()
 
@@ -118,7 +117,7 @@ class Fabric:
                 table = None  # the parts are equal after all
             if table is not None and self.symmetry is not None:
                 self.engine.refuse(UserError(f"collapse: {kind} with parts of different sizes is not modelled: {HINT}"))
-            plan = self._plan(GLOO if through_host else self.protocol, kind, payload_bytes, root, table, devices)
+            plan = self._plans.get(GLOO if through_host else self.protocol, kind, payload_bytes, root, table, devices)
 
             def begin(_: object = None) -> None:
                 (self._begin_through_host if through_host else self._begin)(plan, devices, ended)
@@ -213,25 +212,6 @@ class Fabric:
         """Return those of the ranks that have died by then."""
         deaths = self.engine.deaths
         return [rank for rank in ranks if rank in deaths and deaths[rank] <= by_s]
-
-    def _plan(
-        self,
-        protocol: Protocol,
-        kind: str,
-        payload_bytes: float,
-        root: int,
-        parts: np.ndarray | None,
-        devices: np.ndarray,
-    ) -> Plan:
-        key = protocol.library, kind, payload_bytes, root, None if parts is None else parts.tobytes(), devices.tobytes()
-        plan = self._plans.get(key)
-        if plan is None:
-            if self._plans_bytes > _KEPT_BYTES:
-                self._plans.clear()
-                self._plans_bytes = 0
-            plan = self._plans[key] = protocol.plan(kind, self.hosts[devices], payload_bytes, root, parts)
-            self._plans_bytes += plan.nbytes
-        return plan
 
 
 @dataclass(slots=True, eq=False)

@@ -48,6 +48,20 @@ class Network(Component, ABC):
     def hosts(self, num_devices: int) -> np.ndarray:
         """Return the host of each device, shape (num_devices,)."""
 
+    def sites(self, num_devices: int) -> np.ndarray:
+        """Return the site of each device, shape (num_devices,). NCCL sends as little as possible between sites."""
+        return np.zeros(num_devices, np.int64)
+
+    @property
+    def site_window_bytes(self) -> float:
+        """The bytes that a link between sites carries in a round trip."""
+        return 0.0
+
+    @property
+    def unusual_meanings(self) -> dict[str, str]:
+        """The settings that mean something else here than in other topologies, each with the rest of a sentence."""
+        return {}
+
     @abstractmethod
     def wires(self, num_devices: int) -> Wires:
         """Return the links between `num_devices` devices.

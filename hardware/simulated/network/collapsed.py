@@ -65,8 +65,8 @@ class CollapsedLinks:
 
     def __init__(self, network: Network, engine: Engine, symmetry: Symmetry) -> None:
         self._network, self._engine, self._env, self._symmetry = network, engine, engine.env, symmetry
-        self._hosts = network.hosts(symmetry.num_ranks)
-        self._fine = keeping(symmetry, self._hosts)
+        self._hosts, self._sites = network.hosts(symmetry.num_ranks), network.sites(symmetry.num_ranks)
+        self._fine = keeping(symmetry, self._hosts, self._sites)
         self._links, self._wires = Links(network, engine, symmetry.num_ranks), network.wires(symmetry.num_ranks)
         self._kinds = LinkKinds(self._wires, self._wires.bandwidth_bytes_per_s)
         self._prepared: dict[tuple[Plan, bytes], _Prepared] = {}
@@ -150,11 +150,11 @@ class CollapsedLinks:
 
     def _check_hosts(self, siblings: np.ndarray) -> None:
         """Refuse symmetric groups that lie differently on hosts, for which a library would choose different plans."""
-        hosts = self._hosts[siblings]
-        first = (hosts[:, :, None] == hosts[:, None, :]).argmax(2) if hosts.shape[1] <= 64 else _first_places(hosts)
-        if (first != first[0]).any():
-            group = f"{siblings[0].tolist()[:4]} ..."
-            raise UserError(f"collapse: symmetric groups, such as {group}, are placed differently on hosts: {HINT}")
+        for name, on in (("hosts", self._hosts[siblings]), ("sites", self._sites[siblings])):
+            first = (on[:, :, None] == on[:, None, :]).argmax(2) if on.shape[1] <= 64 else _first_places(on)
+            if (first != first[0]).any():
+                groups = f"symmetric groups, such as {siblings[0].tolist()[:4]} ..."
+                raise UserError(f"collapse: {groups}, are placed differently on {name}: {HINT}")
 
     def _on_links(self, plan: Plan, devices: np.ndarray, siblings: np.ndarray) -> _Prepared:
         classes = self._symmetry.classes[devices]

@@ -1,4 +1,4 @@
-"""An all-reduce that sends as little as possible between hosts."""
+"""Collectives that send as little as possible between hosts, or between sites."""
 
 import numpy as np
 
@@ -25,6 +25,36 @@ def hierarchical_all_reduce(hosts: np.ndarray, payload_bytes: float) -> Plan:
     rails = [np.array([group[i] for group in groups]) for i in range(size)]
     between = _rings(len(hosts), rails, payload_bytes / size / len(groups), 2 * (len(groups) - 1))
     return plans.one_by_one(len(hosts), inside, between, inside)
+
+
+def across_sites(kind: str, hosts: np.ndarray, sites: np.ndarray, payload_bytes: float) -> Plan:
+    """Return the plan of an all_reduce, reduce_scatter or all_gather whose ranks are on several sites.
+
+    A reduce-scatter goes around rings inside hosts, then between the hosts of a site, then between sites. An all-gather
+    does so backwards, and an all-reduce does both. With M sites, each half sends (M - 1) / M of the payload over the
+    link of every site. If sites or hosts differ in their numbers of ranks, an all-reduce has only the level of sites,
+    and the others take one ring.
+
+    Args:
+        hosts, sites: the host and the site of each rank, both of shape (ranks,).
+
+    >>> plan = across_sites("all_gather", np.array([0, 0, 1, 1]), np.array([0, 0, 1, 1]), 8.0)
+    >>> [(one.sources.tolist(), one.destinations.tolist(), float(one.payload_bytes[0])) for one in plan.steps()]
+    [([0, 2, 1, 3], [2, 0, 3, 1], 2.0), ([0, 1, 2, 3], [1, 0, 3, 2], 4.0)]
+    """
+    per_host, per_site = (np.unique(each, return_counts=True)[1] for each in (hosts, sites))
+    if np.ptp(per_host) or np.ptp(per_site):
+        if kind == "all_reduce":
+            return hierarchical_all_reduce(sites, payload_bytes)
+        return plans.ring_all_gather(len(hosts), payload_bytes)
+    mesh = np.argsort(hosts, kind="stable").reshape(len(per_site), -1, per_host[0])  # (sites, hosts, ranks)
+    outward = []
+    for axis in (2, 1, 0):
+        size = mesh.shape[axis]
+        payload_bytes /= size
+        outward.append(_rings(len(hosts), [*np.moveaxis(mesh, axis, -1).reshape(-1, size)], payload_bytes, size - 1))
+    levels = {"reduce_scatter": outward, "all_gather": outward[::-1], "all_reduce": outward + outward[::-1]}
+    return plans.one_by_one(len(hosts), *levels[kind])
 
 
 def _rings(num_ranks: int, groups: list[np.ndarray], chunk_bytes: float, num_steps: int) -> Plan:

@@ -7,7 +7,7 @@ from typing import ClassVar, Self
 import numpy as np
 from typing_extensions import override
 
-from hardware.simulated.network import plans
+from hardware.simulated.network import hierarchy, plans
 from hardware.simulated.network.algorithms import ALGORITHMS, Request
 from hardware.simulated.network.plans import Plan
 from harness.errors import UserError, require
@@ -69,6 +69,17 @@ class Protocol(Component, ABC):
             return self.priced(made, hosts, float(parts.sum(1).max()))
         request = Request(hosts, payload_bytes, root, self.segment_bytes, self.segments, self.in_flight)
         return self.priced(ALGORITHMS[kind][name](len(hosts), payload_bytes, request), hosts, payload_bytes)
+
+    def plan_across(
+        self, kind: str, hosts: np.ndarray, sites: np.ndarray, payload_bytes: float, root: int, window_bytes: float
+    ) -> Plan:
+        """Return the plan of a collective whose ranks are on several sites. By default, a library does not know that.
+
+        Args:
+            sites: the site of each rank, shape (ranks,).
+            window_bytes: the bytes that a link between sites carries in a round trip.
+        """
+        return self.plan(kind, hosts, payload_bytes, root, None)
 
     @property
     def starts_slowly(self) -> float | None:
@@ -305,6 +316,16 @@ class Nccl(Protocol):
             made = min(made, switched, key=self._estimated_s)
         assert self.inside_bytes_per_s is not None
         return replace(made, setup_s=made.setup_s + min(self.ramp_s, payload_bytes / self.inside_bytes_per_s))
+
+    def plan_across(
+        self, kind: str, hosts: np.ndarray, sites: np.ndarray, payload_bytes: float, root: int, window_bytes: float
+    ) -> Plan:
+        """Return a plan that sends little between sites, with slices that are large enough to keep their links busy."""
+        if kind in self.algorithms or kind not in ("all_reduce", "reduce_scatter", "all_gather"):
+            tuned = replace(self, segment_bytes=max(self.segment_bytes, window_bytes / self.in_flight))
+            return tuned.plan(kind, hosts, payload_bytes, root, None)
+        made = self.priced(hierarchy.across_sites(kind, hosts, sites, payload_bytes), hosts, payload_bytes)
+        return replace(made, efficiency=made.efficiency * self.link_efficiency)
 
     def _is_inside(self, hosts: np.ndarray) -> bool:
         """Return whether all ranks are in one host and the rate of its links is known."""

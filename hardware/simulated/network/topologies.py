@@ -16,7 +16,9 @@ from typing_extensions import override
 
 from hardware.simulated.network.base import Network, Wires
 from harness.errors import UserError, require
-from harness.rules import Count, NonNegative, Positive
+from harness.rules import Count, NonNegative, Positive, optional
+
+_TWICE = "is that of one cable, and a route has at least two; in sim_ethernet and sim_dgx it is that of a route"
 
 
 @dataclass(frozen=True)
@@ -59,6 +61,11 @@ class Torus(Network):
     def __post_init__(self) -> None:
         super().__post_init__()
         require(bool(self.shape), "hardware.network.shape", "must have a number of hosts", self.shape)
+
+    @property
+    @override
+    def unusual_meanings(self) -> dict[str, str]:
+        return {"latency_s": "is paid on every hop; in sim_ethernet and sim_dgx it is that of a whole route"}
 
     @override
     def hosts(self, num_devices: int) -> np.ndarray:
@@ -106,6 +113,11 @@ class FatTree(Network):
     latency_s: NonNegative
     bandwidth_bytes_per_s: Positive
     oversubscription: Positive
+
+    @property
+    @override
+    def unusual_meanings(self) -> dict[str, str]:
+        return {"latency_s": _TWICE}
 
     @override
     def hosts(self, num_devices: int) -> np.ndarray:
@@ -202,6 +214,11 @@ class Star(Network):
             rule = f"must have a number for every site, as up_bytes_per_s has {sites}"
             require(len(getattr(self, name)) == sites, f"hardware.network.{name}", rule, getattr(self, name))
 
+    @property
+    @override
+    def unusual_meanings(self) -> dict[str, str]:
+        return {"latency_s": _TWICE}
+
     @override
     def hosts(self, num_devices: int) -> np.ndarray:
         return np.arange(num_devices)
@@ -230,7 +247,8 @@ class Edges(Network):
     Args:
         devices_per_host: the number of workers on each host, which share its links.
         inside_latency_s: the latency between two workers of a host.
-        inside_bandwidth_bytes_per_s: the bandwidth of a host for all that its workers send each other.
+        inside_bandwidth_bytes_per_s: the bandwidth between the workers of a host.
+        inside_per_device: whether each worker has that bandwidth in each direction, as in `Rails`; else all share it.
         edges: lists [one end, other end, latency in s, bytes/s in each direction]; a link is named `one-other`.
     """
 
@@ -238,6 +256,7 @@ class Edges(Network):
     inside_latency_s: NonNegative
     inside_bandwidth_bytes_per_s: Positive
     edges: list[Any]
+    inside_per_device: bool = optional(False)
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -251,24 +270,40 @@ class Edges(Network):
         rule = "must have ends that give each link, named one-other, a name of its own"
         require(times == 1, "hardware.network.edges", rule, name)
 
+    @property
+    @override
+    def unusual_meanings(self) -> dict[str, str]:
+        if self.inside_per_device or self.devices_per_host == 1:
+            return {}
+        shared = f"is shared by the {self.devices_per_host} workers of a host; in sim_dgx each has its own"
+        return {"inside_bandwidth_bytes_per_s": f"{shared}, as with ++hardware.network.inside_per_device=true"}
+
     @override
     def hosts(self, num_devices: int) -> np.ndarray:
         return np.arange(num_devices) // self.devices_per_host
 
     def wires(self, num_devices: int) -> Wires:
-        """Return the links `<a>-<b>` and `<b>-<a>` for every edge, and `host<i>` inside each host."""
+        """Return the links `<a>-<b>` and `<b>-<a>` for every edge, and those inside hosts.
+
+        These are `device<i>.out` and `device<i>.in`, or one `host<i>` that the workers of a host share.
+        """
         num_hosts = -(-num_devices // self.devices_per_host)
         directed = [(a, b, *cost) for a, b, *cost in self.edges] + [(b, a, *cost) for a, b, *cost in self.edges]
-        names = [f"host{host}" for host in range(num_hosts)] + [f"{a}-{b}" for a, b, _, _ in directed]
-        latency_s = [self.inside_latency_s] * num_hosts + [edge[2] for edge in directed]
-        bandwidth = [self.inside_bandwidth_bytes_per_s] * num_hosts + [edge[3] for edge in directed]
-        index = {(a, b): num_hosts + i for i, (a, b, _, _) in enumerate(directed)}
+        inside = {f"host{host}": self.inside_latency_s for host in range(num_hosts)}
+        if self.inside_per_device:
+            ports = ("out", self.inside_latency_s), ("in", 0.0)
+            inside = {f"device{i}.{port}": each_s for port, each_s in ports for i in range(num_devices)}
+        names = [*inside] + [f"{a}-{b}" for a, b, _, _ in directed]
+        latency_s = [*inside.values()] + [edge[2] for edge in directed]
+        bandwidth = [self.inside_bandwidth_bytes_per_s] * len(inside) + [edge[3] for edge in directed]
+        index = {(a, b): len(inside) + i for i, (a, b, _, _) in enumerate(directed)}
         paths = {f"host{host}": self._shortest_paths(f"host{host}", directed) for host in range(num_hosts)}
 
         def links(source: int, destination: int) -> list[int]:
             a, b = (f"host{device // self.devices_per_host}" for device in (source, destination))
             if a == b:
-                return [source // self.devices_per_host]
+                own = [source, num_devices + destination]
+                return own if self.inside_per_device else [source // self.devices_per_host]
             if b not in paths[a]:
                 raise UserError(
                     f"hardware.network.edges must connect all hosts, got no route from {a} to {b} for "

@@ -88,20 +88,24 @@ class Symmetry:
         return np.ravel_multi_index(tuple(np.moveaxis(places, -1, 0)), self._shape)
 
 
-def keeping(symmetry: Symmetry, hosts: np.ndarray) -> Symmetry:
-    """Return the symmetry of the translations that move whole hosts to hosts."""
+def keeping(symmetry: Symmetry, hosts: np.ndarray, *sites: np.ndarray) -> Symmetry:
+    """Return the symmetry of the translations that move whole hosts to hosts, and whole sites to sites."""
     ranks, steps = np.arange(symmetry.num_ranks), []
     for position, axis in enumerate(symmetry.axes):
         strides = prod(each.size for each in symmetry.axes[position + 1 :])
         place = ranks // strides % axis.size
         divisors = [step for step in range(1, axis.size + 1) if axis.size % step == 0] if axis.alike else [axis.size]
         for step in divisors:
-            moved = hosts[ranks + ((place + step) % axis.size - place) * strides]
-            pairs = np.unique(np.stack([hosts, moved], 1), axis=0)
-            if len(pairs) == len(np.unique(hosts)) == len(np.unique(pairs[:, 1])):
+            moved = ranks + ((place + step) % axis.size - place) * strides
+            if all(_is_one_to_one(each, each[moved]) for each in (hosts, *sites)):
                 steps.append(step)
                 break
     return Symmetry(symmetry.axes, steps)
+
+
+def _is_one_to_one(before: np.ndarray, after: np.ndarray) -> bool:
+    pairs = np.unique(np.stack([before, after], 1), axis=0)
+    return len(pairs) == len(np.unique(before)) == len(np.unique(pairs[:, 1]))
 
 
 def _some(group: np.ndarray) -> str:

@@ -1,0 +1,46 @@
+"""Makes the plan of each distinct exchange once, since programs repeat their exchanges."""
+
+from collections.abc import Hashable
+
+import numpy as np
+
+from hardware.simulated.network.base import Network
+from hardware.simulated.network.plans import Plan
+from hardware.simulated.network.protocol import Protocol
+
+_KEPT_BYTES = 32 * 2**20  # size of the cache
+
+
+class PlanCache:
+    """The plans of one run's collectives and messages."""
+
+    def __init__(self, network: Network, num_ranks: int) -> None:
+        self._hosts, self._sites = network.hosts(num_ranks), network.sites(num_ranks)
+        self._window_bytes = network.site_window_bytes
+        self._plans: dict[Hashable, Plan] = {}
+        self._plans_bytes = 0
+
+    def get(
+        self,
+        protocol: Protocol,
+        kind: str,
+        payload_bytes: float,
+        root: int,
+        parts: np.ndarray | None,
+        devices: np.ndarray,
+    ) -> Plan:
+        """Return the plan of an exchange between these devices; see `Protocol.plan`."""
+        key = protocol.library, kind, payload_bytes, root, None if parts is None else parts.tobytes(), devices.tobytes()
+        plan = self._plans.get(key)
+        if plan is None:
+            if self._plans_bytes > _KEPT_BYTES:
+                self._plans.clear()
+                self._plans_bytes = 0
+            hosts, sites = self._hosts[devices], self._sites[devices]
+            if parts is None and np.ptp(sites):
+                plan = protocol.plan_across(kind, hosts, sites, payload_bytes, root, self._window_bytes)
+            else:
+                plan = protocol.plan(kind, hosts, payload_bytes, root, parts)
+            self._plans[key] = plan
+            self._plans_bytes += plan.nbytes
+        return plan
