@@ -18,6 +18,11 @@ from twinclock_imports.shared_names import claim
 if TYPE_CHECKING:  # for editors and type checkers
     from algorithms.base import Algorithm, Axis, Preflight
     from algorithms.flat import flatten_
+    from algorithms.parts.compression.compressor import Compression
+    from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+    from algorithms.parts.optimizers.schedules import Schedule
+    from algorithms.parts.replica.outer import OuterAlgorithm
+    from algorithms.parts.replica.replica import Replica
     from algorithms.parts.step.flat_model import FlatModel
     from algorithms.parts.step.gradient import GradientAlgorithm
     from harness.api.comparison import Comparison, compare
@@ -33,6 +38,11 @@ if TYPE_CHECKING:  # for editors and type checkers
 
 _NAMES = {
     "algorithms.base": ("Algorithm", "Axis", "Preflight"),
+    "algorithms.parts.compression.compressor": ("Compression",),
+    "algorithms.parts.optimizers.built_in": ("FlatOptimizer", "Optimizer"),
+    "algorithms.parts.optimizers.schedules": ("Schedule",),
+    "algorithms.parts.replica.outer": ("OuterAlgorithm",),
+    "algorithms.parts.replica.replica": ("Replica",),
     "algorithms.parts.step.flat_model": ("FlatModel",),
     "algorithms.parts.step.gradient": ("GradientAlgorithm",),
     "algorithms.flat": ("flatten_",),

@@ -14,6 +14,8 @@ steps, as in error feedback, and no spring moves it. What is left of it at the e
 
 With one worker this is not sequential SGD, unlike other algorithms: the worker is on a spring, too, and the model that
 is evaluated is the centre, which follows it at a distance.
+
+With `algorithm/inner` a group of workers takes the place of worker i. Its leader gathers x_i, and scatters the pull.
 """
 
 from dataclasses import dataclass
@@ -28,12 +30,11 @@ from algorithms.flat import flat_parameters
 from algorithms.parts.compression.bits import joined
 from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.compression.differences import known, of_differences
-from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.replica.outer import OuterAlgorithm
 from algorithms.parts.servers.buffers import SentBuffers
 from algorithms.parts.servers.correspondence import Correspondence
-from algorithms.parts.step.flat_model import FlatModel
-from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.core.contract.headers import announce
 from harness.core.worker import Worker
 from harness.problems.base import Problem
@@ -41,7 +42,7 @@ from harness.rules import Count, Fraction
 
 
 @dataclass(frozen=True)
-class ElasticAveraging(GradientAlgorithm):
+class ElasticAveraging(OuterAlgorithm):
     """Workers train their own models, which are pulled towards a centre model on a server.
 
     Args:
@@ -56,7 +57,6 @@ class ElasticAveraging(GradientAlgorithm):
     synchronous: ClassVar[bool] = False
     is_sgd: ClassVar[bool] = False
     tracks_state: ClassVar[bool] = True
-    supports_fake_tensors: ClassVar[bool] = True
 
     period: Count
     elasticity: Fraction
@@ -69,10 +69,10 @@ class ElasticAveraging(GradientAlgorithm):
         return 1
 
     @override
-    def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
+    def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         of_differences(self.compression, "elastic_averaging")
-        steps = -(-round(epochs * problem.num_samples) // (self.batch_size * num_workers))
-        if steps > self.period:
+        steps = self.steps_of_replica(problem, num_workers, epochs)
+        if steps > self.period or problem.is_fake:
             return Preflight(period=self.period)
         ends = f"budget.epochs={epochs:g} ends after about {steps} steps of a worker"
         seldom = "workers exchange with the centre only at their first step and at the end"
@@ -80,54 +80,55 @@ class ElasticAveraging(GradientAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed))
-        weights, gradient = model.weights, model.gradient
-        flat_optimizer = FlatOptimizer(self.optimizer, weights, gradient, self.learning_rate)
-        centre, pull = worker.num_workers, torch.zeros_like(weights)
-        sent = known(of_differences(self.compression, "elastic_averaging"), weights)
-        buffers, done = SentBuffers(model.module), {"steps": 0}
-        worker.state.track(weights=weights, optimizer=flat_optimizer, known=sent, done=done)
+        replica, centre = self.replica(worker, problem), worker.num_workers
+        weights, buffers, done = replica.weights, SentBuffers(replica.module), {"steps": 0}
+        sent = known(of_differences(self.compression, "elastic_averaging"), replica.gather(weights.read()))
+        pull = torch.zeros_like(sent.vector)
+        worker.state.track(known=sent, done=done)
+
+        def send_weights(samples: int, leaves: bool) -> None:
+            whole = replica.gather(weights.read())
+            if replica.is_leader:
+                dist.send(_message(sent.encode(whole, worker.generator), buffers, whole, samples, leaves), centre)
+
         for _ in worker.state.intervals():
             samples = 0
-            for batch in worker.batches(problem, self.batch_size):
-                exchange = None
-                if done["steps"] % self.period == 0:  # the exchange is in flight while the gradient at x is computed
-                    exchange = dist.irecv(pull, centre)
-                    payload = sent.encode(weights, worker.generator)
-                    dist.send(_message(payload, buffers, weights, samples, leaves=False), centre)
-                    samples = 0
-                model.backward(batch)
-                if exchange is not None:
-                    exchange.wait()
-                    weights -= pull
+            for batch in replica.batches():
+                if done["steps"] % self.period:
+                    replica.train(batch)
+                else:  # the exchange is in flight while the gradient at x is computed
+                    answer = dist.irecv(pull, centre) if replica.is_leader else None
+                    send_weights(samples, leaves=False)
+                    replica.backward(batch)
+                    if answer is not None:
+                        answer.wait()
+                    weights.write(weights.read().sub_(replica.scatter(pull)))
                     sent.pulled(pull)
-                model.step(flat_optimizer, self.learning_rate * self.schedule.at(worker))
-                done["steps"], samples = done["steps"] + 1, samples + len(batch)
-            payload = sent.encode(weights, worker.generator)
-            dist.send(_message(payload, buffers, weights, samples, leaves=True), centre)
+                    replica.step()
+                    samples = 0
+                done["steps"], samples = done["steps"] + 1, samples + replica.samples(batch)
+            send_weights(samples, leaves=True)
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
-        model = problem.build_model(worker.device, worker.seed)
-        centre, buffers = flat_parameters(model), SentBuffers(model)
-        compressor = of_differences(self.compression, "elastic_averaging")
-        received = [known(compressor, centre) for _ in range(worker.num_workers)]
+        model, leaders = problem.build_model(worker.device, worker.seed), self.leaders(worker.num_workers)
+        centre, buffers = flat_parameters(model), self.buffers_at_server(model, worker.num_workers)
+        compressor, alpha = of_differences(self.compression, "elastic_averaging"), self.elasticity / len(leaders)
+        received = {rank: known(compressor, centre) for rank in leaders}
         header_bytes, payload_bytes = 2 * centre.element_size(), compressor.num_bytes(centre)
         workers = Correspondence(
             worker, centre.new_empty(header_bytes + payload_bytes + buffers.nbytes, dtype=torch.uint8)
         )
-        worker.state.track(
-            center=centre, buffers=buffers, **{f"known{rank}": each for rank, each in enumerate(received)}
-        )
+        worker.state.track(center=centre, buffers=buffers, **{f"known{rank}": each for rank, each in received.items()})
         for _ in worker.state.intervals():
             for _ in received:
                 workers.expect()
             while workers.expected:
                 source, message = workers.receive()
-                message = buffers.blend(message, self.elasticity / worker.num_workers)
+                message = buffers.blend(message, alpha)
                 buffers.commit()
                 received[source].decode(message[header_bytes:])
-                pull = (received[source].vector - centre) * (self.elasticity / worker.num_workers)
+                pull = (received[source].vector - centre) * alpha
                 centre += pull
                 samples, leaves = workers.read(message[:header_bytes].view(centre.dtype))
                 worker.observe(centre, int(samples))

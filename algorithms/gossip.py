@@ -8,7 +8,8 @@ whose messages are in flight while the gradient is computed, or, as in Koloskova
 
     g <- gradient at w_i;  w_i <- w_i - eta g;        w_i <- sum_j W[i, j] w_j       overlap=false
 
-which on the complete graph with uniform weights is all-reduce SGD. W must be doubly stochastic.
+which on the complete graph with uniform weights is all-reduce SGD. W must be doubly stochastic. With
+`algorithm/inner` a group of workers takes the place of worker i, and each of them averages its shard.
 
 `StochasticGradientPush` needs only its columns to sum to 1, as any directed graph allows (Assran et al., ICML 2019,
 Algorithm 1): it averages a sum x_i and its weight p_i together, and takes gradients at their ratio z_i:
@@ -35,6 +36,7 @@ from algorithms.parts.compression.gossip import CompressedAveraging
 from algorithms.parts.mixing.matrices import Exchange, Mixing, Row, preflight_of, require_doubly_stochastic
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.replica.outer import OuterAlgorithm
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.core.worker import Worker
@@ -45,20 +47,19 @@ from harness.state.stateful import Stateful
 
 
 @dataclass(frozen=True)
-class Gossip(GradientAlgorithm):
+class Gossip(OuterAlgorithm):
     """D-PSGD: average the model with the neighbours'.
 
     Args:
         overlap: whether to average while the gradient is computed, and then step; else to step, and then average.
-        mixing: the graph of workers.
-        optimizer: updates the model of each worker.
+        mixing: the graph of replicas.
+        optimizer: updates the model of each replica.
         schedule: the learning rate schedule.
     """
 
     synchronous: ClassVar[bool] = True
     decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
-    supports_fake_tensors: ClassVar[bool] = True
 
     overlap: bool
     mixing: Mixing
@@ -66,29 +67,26 @@ class Gossip(GradientAlgorithm):
     schedule: Schedule
 
     @override
-    def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        require_doubly_stochastic(self.mixing, num_workers)
-        return preflight_of(self.mixing, num_workers)
+    def train(self, worker: Worker, problem: Problem) -> None:
+        replica = self.replica(worker, problem)
+        weights = replica.weights
+        rows = _Rows([row.between(replica.peer) for row in self.mixing.rows(replica.count, replica.index)])
+        worker.state.track(rows=rows)
+        for batch in replica.batches():
+            if self.overlap:
+                exchange = Exchange(weights.read(), rows.next())
+                replica.backward(batch)
+                weights.write(exchange.finish())
+                replica.step()
+            else:
+                replica.train(batch)
+                weights.write(Exchange(weights.read(), rows.next()).finish())
+            replica.observe(batch)
 
     @override
-    def train(self, worker: Worker, problem: Problem) -> None:
-        model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed))
-        weights, gradient = model.weights, model.gradient
-        flat_optimizer = FlatOptimizer(self.optimizer, weights, gradient, self.learning_rate)
-        rows = _Rows(self.mixing, worker)
-        worker.state.track(weights=weights, optimizer=flat_optimizer, rows=rows)
-        for batch in worker.batches(problem, self.batch_size):
-            row = rows.next()
-            if self.overlap:
-                exchange = Exchange(weights, row)
-                model.backward(batch)
-                exchange.finish()
-                model.step(flat_optimizer, self.learning_rate * self.schedule.at(worker))
-            else:
-                model.backward(batch)
-                model.step(flat_optimizer, self.learning_rate * self.schedule.at(worker))
-                Exchange(weights, row).finish()
-            worker.observe(weights, samples=len(batch))
+    def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
+        require_doubly_stochastic(self.mixing, self.num_replicas(num_workers))
+        return preflight_of(self.mixing, self.num_replicas(num_workers))
 
 
 @dataclass(frozen=True)
@@ -148,7 +146,7 @@ class StochasticGradientPush(GradientAlgorithm):
 
     def _mixer(self, pushed: torch.Tensor, worker: Worker) -> Callable[[], Exchange | CompressedAveraging]:
         """Return a function that begins the sends and receives of the next step."""
-        rows = _Rows(self.mixing, worker)
+        rows = _Rows(self.mixing.rows(worker.num_workers, worker.rank))
         if self.compression.is_exact:
             worker.state.track(rows=rows)
             return lambda: Exchange(pushed, rows.next())
@@ -164,8 +162,8 @@ class _Rows(Stateful):
 
     stateful = ("_step",)
 
-    def __init__(self, mixing: Mixing, worker: Worker) -> None:
-        self._rows, self._step = mixing.rows(worker.num_workers, worker.rank), -1
+    def __init__(self, rows: list[Row]) -> None:
+        self._rows, self._step = rows, -1
 
     def next(self) -> Row:
         self._step += 1

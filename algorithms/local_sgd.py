@@ -16,41 +16,42 @@ Changes may be compressed, which with error feedback is Qsparse-local-SGD (Basu 
 groups average uncompressed models.
 
 The model that is evaluated is the mean of all w_i. The harness computes it with the clock stopped; the algorithm sends
-nothing for it, and no worker has it. `stat/consensus_distance` tells how far the models are apart. (DiLoCo's authors
-evaluate x of the last round.)
+nothing for it, and no worker has it. `stat/consensus_distance` tells how far the models are apart. With evaluate=outer
+it is x of the last round, as in DiLoCo's papers.
+
+With `algorithm/inner` a group of workers takes the place of worker i, and each of them averages its shard.
 
 With H = 1 and plain or heavy-ball inner steps this is `all_reduce`, because both are linear in the gradients.
 """
 
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, Literal
 
 import torch
 import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
-from algorithms.parts.compression.averaging import WholeMean
 from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
-from algorithms.parts.step.flat_model import FlatModel
-from algorithms.parts.step.gradient import GradientAlgorithm
+from algorithms.parts.replica.outer import OuterAlgorithm
+from algorithms.parts.replica.replica import Replica
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
-from harness.rules import Count, Natural, NonNegative, Positive
+from harness.rules import Count, Natural, NonNegative, Positive, optional
 
 
 @dataclass(frozen=True)
-class LocalSGD(GradientAlgorithm):
+class LocalSGD(OuterAlgorithm):
     """Average the models of all workers after every `period` steps.
 
     Args:
         period: the steps of a worker between two averages, H.
         growth: the number of steps by which every period is longer than the one before.
         all_reduce_epochs: the epochs at the beginning in which every step is averaged.
-        group_size: the number of workers, with neighbouring ranks, that average among themselves; 1 for no groups. The
+        group_size: the number of neighbouring replicas that average among themselves; 1 for no groups. The
             last group may be smaller.
         group_rounds: every n-th average is over all workers; the others are within groups.
         compression: how the changes that all workers average are compressed.
@@ -58,12 +59,11 @@ class LocalSGD(GradientAlgorithm):
         schedule: multiplies the learning rate of these steps as training goes on.
         outer: the optimizer that updates x with the pseudogradient, which is the average change.
         outer_learning_rate: its learning rate; 1 gives the average if `outer` is plain SGD.
+        evaluate: whether the mean of the replicas is evaluated, or x.
     """
 
     synchronous: ClassVar[bool] = True
-    decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
-    supports_fake_tensors: ClassVar[bool] = True
 
     period: Count
     growth: Natural
@@ -75,12 +75,19 @@ class LocalSGD(GradientAlgorithm):
     schedule: Schedule
     outer: Optimizer
     outer_learning_rate: Positive
+    evaluate: Literal["mean", "outer"] = optional("mean")
+
+    @property
+    @override
+    def decentralised(self) -> bool:  # type: ignore[override]
+        return self.evaluate == "mean"
 
     @property
     @override
     def is_sgd(self) -> bool:  # type: ignore[override]
-        """Whether outer steps are plain averages of uncompressed changes."""
-        return self.compression.is_exact and self.outer.is_plain and self.outer_learning_rate == 1
+        """Whether outer steps are plain averages of uncompressed changes, and every step is evaluated."""
+        averages = self.compression.is_exact and self.outer.is_plain and self.outer_learning_rate == 1
+        return averages and self.evaluate == "mean"
 
     def steps(self, rounds: int, epoch: float) -> int:
         """Return the steps until the next average, H.
@@ -92,28 +99,66 @@ class LocalSGD(GradientAlgorithm):
         return 1 if epoch < self.all_reduce_epochs else self.period + self.growth * rounds
 
     @override
-    def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        unused = {"group_rounds": "algorithm.group_size=1"} if self.group_size == 1 else {}
+    def train(self, worker: Worker, problem: Problem) -> None:
+        replica = self.replica(worker, problem)
+        weights, group = replica.weights, self._group(replica)
+        common = weights.read().clone()
+        pseudogradient = torch.zeros_like(common)
+        outer = FlatOptimizer(self.outer, common, pseudogradient, self.outer_learning_rate, weights.layout)
+        averaging = self.compression.averaging_of(weights.shapes, worker, replica.group)
+        done = {"rounds": 0, "local_steps": 0}
+        worker.state.track(common=common, outer=outer, averaging=averaging, done=done)
+        for batch in replica.batches():
+            replica.train(batch)
+            done["local_steps"] += 1
+            if done["local_steps"] == self.steps(done["rounds"], worker.sampler.elapsed_epochs):
+                done["local_steps"] = 0
+                done["rounds"] += worker.sampler.elapsed_epochs >= self.all_reduce_epochs
+                if group is None or done["rounds"] % self.group_rounds == 0:
+                    torch.sub(common, weights.read(), out=pseudogradient)
+                    averaging.average_(pseudogradient)  # an all-reduce, unless it is compressed
+                    outer.step()
+                    weights.write(common)
+                else:
+                    dist.all_reduce(total := weights.read(), group=group)
+                    weights.write(total.div_(group.size()))
+            replica.observe(batch, common if self.evaluate == "outer" else None)
+
+    def _group(self, replica: Replica) -> dist.ProcessGroup | None:
+        """Return the workers that hold this worker's shard in its group of replicas; None without groups."""
+        if self.group_size == 1:
+            return None
+        first = replica.index - replica.index % self.group_size
+        members = range(first, min(first + self.group_size, replica.count))
+        return dist.new_group([*map(replica.peer, members)], use_local_synchronization=True)
+
+    @override
+    def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         if problem.is_fake:
             self._require_one_period()
-        if num_workers == 1:
-            return Preflight(unused=unused, period=self.period * (self.group_rounds if self.group_size > 1 else 1))
-        notes, size = [], f"algorithm.group_size={self.group_size}"
-        if self.group_size >= num_workers:
-            notes.append(f"{size} makes one group of all {num_workers} workers")
-        elif left := num_workers % self.group_size:
-            notes.append(f"{size} does not divide {num_workers} workers: the last group has {left}")
-        rounds = self.group_rounds if 1 < self.group_size < num_workers else 1
+        unused = {"group_rounds": "algorithm.group_size=1"} if self.group_size == 1 else {}
+        period = self.period * (self.group_rounds if self.group_size > 1 else 1)
+        notes = self._notes(problem, num_workers, epochs) if num_workers > 1 else []
+        return Preflight(self._axes(self.num_replicas(num_workers)), notes=notes, unused=unused, period=period)
+
+    def _notes(self, problem: Problem, num_workers: int, epochs: float) -> list[str]:
+        """Return warnings about uneven groups, and about a budget that ends before the first average."""
+        notes, size, count = [], f"algorithm.group_size={self.group_size}", self.num_replicas(num_workers)
+        members = f"{count} {'workers' if count == num_workers else 'replicas'}"
+        if self.group_size >= count > 1:
+            notes.append(f"{size} makes one group of all {members}")
+        elif count > 1 and (left := count % self.group_size):
+            notes.append(f"{size} does not divide {members}: the last group has {left}")
+        rounds = self.group_rounds if 1 < self.group_size < count else 1
         first = rounds * self.period + self.growth * rounds * (rounds - 1) // 2
-        steps = -(-round(epochs * problem.num_samples) // (self.batch_size * num_workers))
-        if steps < first and not self.all_reduce_epochs:
+        steps = self.steps_of_replica(problem, num_workers, epochs)
+        if steps < first and not self.all_reduce_epochs and not problem.is_fake:
             which = f"algorithm.period={self.period}" + f" and algorithm.group_rounds={rounds}" * (rounds > 1)
             late = (
                 f"all workers would average after {first} steps each, and budget.epochs={epochs:g} ends after {steps}"
             )
             notes.append(f"{which}: {late}: they never do")
-        period = self.period * (self.group_rounds if self.group_size > 1 else 1)
-        return Preflight(self._axes(num_workers), notes=notes, unused=unused, period=period)
+        return notes
 
     def _require_one_period(self) -> None:
         """Refuse to predict a run whose period changes, since its mean step depends on its length."""
@@ -128,37 +173,3 @@ class LocalSGD(GradientAlgorithm):
         if num_replicas % size:
             return [Axis(num_replicas)]
         return [Axis(num_replicas // size, alike=True), Axis(size, alike=True)]
-
-    @override
-    def train(self, worker: Worker, problem: Problem) -> None:
-        model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed))
-        weights, gradient = model.weights, model.gradient
-        inner = FlatOptimizer(self.optimizer, weights, gradient, self.learning_rate)
-        common, pseudogradient = weights.clone(), torch.zeros_like(weights)
-        outer = FlatOptimizer(self.outer, common, pseudogradient, self.outer_learning_rate, model.layout)
-        averaging, group = self.compression.averaging(model.module, worker), self._group(worker)
-        done = {"rounds": 0, "local_steps": 0}
-        worker.state.track(weights=weights, common=common, inner=inner, outer=outer, averaging=averaging, done=done)
-        for batch in worker.batches(problem, self.batch_size):
-            model.backward(batch)
-            model.step(inner, self.learning_rate * self.schedule.at(worker))
-            done["local_steps"] += 1
-            if done["local_steps"] == self.steps(done["rounds"], worker.sampler.elapsed_epochs):
-                done["local_steps"] = 0
-                done["rounds"] += worker.sampler.elapsed_epochs >= self.all_reduce_epochs
-                if group is None or done["rounds"] % self.group_rounds == 0:
-                    torch.sub(common, weights, out=pseudogradient)
-                    averaging.average_(pseudogradient)
-                    outer.step()
-                    weights.copy_(common)
-                else:
-                    WholeMean(group).average_(weights)
-            worker.observe(weights, len(batch))
-
-    def _group(self, worker: Worker) -> dist.ProcessGroup | None:
-        """Return the process group of this worker's group, or None without groups. All workers make all groups."""
-        if self.group_size == 1:
-            return None
-        ranks = list(range(worker.num_workers))
-        groups = [dist.new_group(ranks[first : first + self.group_size]) for first in ranks[:: self.group_size]]
-        return groups[worker.rank // self.group_size]

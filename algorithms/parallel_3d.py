@@ -146,7 +146,7 @@ class Parallel3D(GradientAlgorithm):
         return self.mesh.shape(num_workers).axes()
 
     def step_in(self, mesh: WorkerMesh, worker: Worker, problem: Any) -> SplitStep:
-        """Build this worker's part of the model, which is split along the `axes` of a mesh that may have further ones."""
+        """Build this worker's part of the model, split along the `axes` of a mesh, which may have further ones."""
         shape = Shape(*map(mesh.size, Shape._fields))
         with worker.clock.paused():
             sequence_parallel = self._uses_sequence_parallel(problem, shape)
@@ -167,6 +167,11 @@ class Parallel3D(GradientAlgorithm):
         else:
             local = FlatParameters(*given, data)
         return SplitStep(model, parameters, local, passes, layers.sum_gradients)
+
+    @property
+    def cuts_flat_weights(self) -> bool:
+        """Whether the optimizer gets a range of a worker's flat weights, which may end inside a parameter."""
+        return self.distributed_optimizer and not self.shard_data
 
     @property
     def _micro_batch_size(self) -> int:

@@ -16,6 +16,9 @@ A push and the next pull are one exchange here, so every gradient is of the weig
 server decides alone: with several, and unless synchronous, shards of w may have seen different pushes. Pushes may be
 compressed, each server's shard by itself; pulls are not. With `max_grad_norm` the servers clip the average of a round,
 and without rounds each worker clips its push.
+
+With `algorithm/inner` a group of workers takes the place of worker r. Its leader gathers the group's mean gradient,
+pushes and pulls, and scatters the weights.
 """
 
 from collections.abc import Sequence
@@ -23,31 +26,29 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import ClassVar, Literal
 
-import torch
-import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.base import Preflight
 from algorithms.flat import flat_parameters
-from algorithms.parts.compression.bits import joined
-from algorithms.parts.compression.compressor import Compression, Compressor, messages
+from algorithms.parts.compression.compressor import Compression, messages
 from algorithms.parts.optimizers.built_in import Optimizer
-from algorithms.parts.servers.server import GOES_ON, LEAVES, LISTS_UNUSED, UNUSED_TAG, Server
-from algorithms.parts.step.flat_model import FlatModel
-from algorithms.parts.step.gradient import GradientAlgorithm
-from harness.core.contract.headers import announce
+from algorithms.parts.optimizers.schedules import Constant, Schedule
+from algorithms.parts.replica.outer import OuterAlgorithm
+from algorithms.parts.servers.client import Client, wait
+from algorithms.parts.servers.server import Server
+from algorithms.parts.step.gradient import clip_flat_
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
-from harness.problems.outline import shapes_of
-from harness.rules import Count, Natural
+from harness.problems.outline import whole_layout
+from harness.rules import Count, Natural, optional
 from harness.state.parameters import Slot, layout_of, layout_of_shard, whole_parameter_shards
 
 Consistency = Literal["synchronous", "backup_workers", "asynchronous", "bounded_staleness"]
 
 
 @dataclass(frozen=True)
-class ParameterServer(GradientAlgorithm):
+class ParameterServer(OuterAlgorithm):
     """Workers push gradients to servers, each of which holds a shard of the model.
 
     Args:
@@ -60,10 +61,10 @@ class ParameterServer(GradientAlgorithm):
             (Zhang, Gupta, Lian and Liu, IJCAI 2016, equation 6). Pushes in rounds are never stale.
         compression: how pushes are compressed.
         optimizer: updates the weights on the servers.
+        schedule: the learning rate schedule, by the samples of the pushes that a server has received.
     """
 
     tracks_state: ClassVar[bool] = True
-    supports_fake_tensors: ClassVar[bool] = True
 
     num_servers: Count
     consistency: Consistency
@@ -72,6 +73,7 @@ class ParameterServer(GradientAlgorithm):
     staleness_aware: bool
     compression: Compression
     optimizer: Optimizer
+    schedule: Schedule = optional(Constant(warmup_epochs=0.0, warmup_start=0.1))
 
     @property
     @override
@@ -88,15 +90,17 @@ class ParameterServer(GradientAlgorithm):
         return self.num_servers
 
     @override
-    def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
+    def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         messages(self.compression, "parameter_server")
         problem.traits.refuse_constraints("algorithm=parameter_server")
         has_residual = self.consistency == "backup_workers" and self.compression.remembers
         rule = "must be false with algorithm.consistency=backup_workers: feedback would be lost with late pushes"
         require(not has_residual, "algorithm.compression.error_feedback", rule, has_residual)
         if self.consistency == "backup_workers" and num_workers > 1:
-            rule = f"must be less than hardware.num_workers={num_workers}"
-            require(self.backups < num_workers, "algorithm.backups", rule, self.backups)
+            count = self.num_replicas(num_workers)
+            rule = f"must be less than the {count} replicas"
+            rule = f"must be less than hardware.num_workers={count}" if count == num_workers else rule
+            require(self.backups < count, "algorithm.backups", rule, self.backups)
         notes = self._check_shards(problem) if self.num_servers > 1 else []
         used = {"staleness": "bounded_staleness", "backups": "backup_workers"}
         unused = [name for name, policy in used.items() if self.consistency != policy]
@@ -109,7 +113,7 @@ class ParameterServer(GradientAlgorithm):
         clips_apart = self.consistency == "backup_workers" and self.max_grad_norm is not None
         rule = "must be 1 with backup_workers and algorithm.max_grad_norm, as servers would average different pushes"
         require(not clips_apart, "algorithm.num_servers", rule, self.num_servers)
-        layout = layout_of(shapes_of(problem) if problem.is_fake else problem.build_model(torch.device("cpu"), seed=0))
+        layout = whole_layout(problem)
         size = sum(slot.shape.numel() for slot in layout)
         rule = f"must be at most {size}, the parameters of the model"
         require(self.num_servers <= size, "algorithm.num_servers", rule, self.num_servers)
@@ -119,44 +123,23 @@ class ParameterServer(GradientAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed))
-        compressor, shards = messages(self.compression, "parameter_server"), self._shards(model.layout)
-        headers = {code: model.gradient.new_full((1,), code) for code in (LEAVES, GOES_ON, LISTS_UNUSED)}
-        servers = [
-            (server, model.gradient[shard], compressor.sender(worker.generator), model.weights[shard])
-            for server, shard in enumerate(shards, start=worker.num_workers)
-        ]
-        sent: dict[str, list[str]] = {}  # from the first step on, "unused": the parameters last listed for the servers
-        senders = {f"sender{server}": sender for server, _, sender, _ in servers}
-        worker.state.track(weights=model.weights, sent=sent, **senders)
+        replica, compressor = self.replica(worker, problem, steps=False), messages(self.compression, "parameter_server")
+        weights, layout = replica.gather(replica.weights.read()), replica.whole_layout
+        servers = Client(worker, compressor, weights, layout, self._shards(layout) if replica.is_leader else [])
         for _ in worker.state.intervals():
-            for batch in worker.batches(problem, self.batch_size):
-                model.backward(batch)
+            for batch in replica.batches():
+                replica.backward(batch)
+                gradient, unused = replica.gradient()
                 if not self.by_rounds:
-                    model.clip()
-                unused, listed = model.unused.names(), sent.get("unused", [])
-                if sent and not self.compression.is_exact:  # compression delays parts of earlier gradients
-                    unused = [name for name in unused if name in listed]
-                code = GOES_ON if unused == listed else LISTS_UNUSED
-                pulls = [dist.irecv(part, server) for server, _, _, part in servers]  # gloo only sends to waiting ranks
-                pushes = [
-                    dist.isend(announce(joined(headers[code], sender.encode(part)), code), server)
-                    for server, part, sender, _ in servers
-                ]
-                if unused != listed:
-                    pushes += _list_unused(unused, model, shards, worker.num_workers)
-                sent["unused"] = unused
-                model.zero_grad()  # the pushes are copies
-                _wait([*pushes, *pulls])
-                worker.observe(model.weights, len(batch), updates=int(self.synchronous))
-            # The last push has the usual size. It bypasses the sender, so that error feedback does not change.
-            zeros = [part if compressor.is_exact else _zero_bytes(compressor, part) for _, part, _, _ in servers]
-            _wait(
-                [
-                    dist.isend(announce(joined(headers[LEAVES], each), LEAVES), server)
-                    for server, each in enumerate(zeros, worker.num_workers)
-                ]
-            )
+                    clip_flat_(gradient, self.max_grad_norm)
+                pulls, pushes = servers.pull(), servers.push(gradient, unused)
+                replica.zero_grad()
+                wait(pushes + pulls)
+                replica.weights.write(replica.scatter(weights))
+                if replica.is_leader:
+                    samples = len(batch) if self.synchronous else replica.samples(batch)
+                    worker.observe(weights, samples, updates=int(self.synchronous))
+            wait(servers.leave())
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
@@ -166,7 +149,8 @@ class ParameterServer(GradientAlgorithm):
             weights = flat_parameters(model)[shards[number]].clone()
             layout = layout_of_shard(layout_of(model), shards[number].start, shards[number].stop)
             del model
-            server = Server(self, worker, weights, layout, len(shards))
+            push_epochs = self.step_samples(worker.num_workers) / problem.num_samples
+            server = Server(self, worker, weights, layout, len(shards), push_epochs)
             worker.state.track(server=server)
             for _ in worker.state.intervals():
                 server.run()
@@ -181,25 +165,3 @@ class ParameterServer(GradientAlgorithm):
         """Return equal shards of the flat weights, one for each server."""
         ends = [num_parameters * server // self.num_servers for server in range(self.num_servers + 1)]
         return [slice(begin, end) for begin, end in pairwise(ends)]
-
-
-def _zero_bytes(compressor: Compressor, vector: torch.Tensor) -> torch.Tensor:
-    return vector.new_zeros(compressor.num_bytes(vector), dtype=torch.uint8)
-
-
-def _list_unused(
-    unused: Sequence[str], model: FlatModel, shards: Sequence[slice], first_server: int
-) -> list[dist.Work | None]:
-    """Begin to send each server a flag for each parameter of its shard: whether this worker has not used it."""
-    sends = []
-    for server, shard in enumerate(shards, start=first_server):
-        flags = [slot.name in unused for slot in layout_of_shard(model.layout, shard.start, shard.stop)]
-        message = announce(model.weights.new_tensor(flags, dtype=torch.uint8), *flags)
-        sends.append(dist.isend(message, server, tag=UNUSED_TAG))
-    return sends
-
-
-def _wait(works: Sequence[dist.Work | None]) -> None:
-    for work in works:
-        assert work is not None  # None only for a rank outside the group
-        work.wait()

@@ -1,6 +1,7 @@
 # DiLoCo: AdamW on every worker, and an outer Nesterov step on the averaged pseudogradient (Douillard et al., 2023).
 defaults:
   - compression: none
+  - inner: none
   - optimizer: adamw
   - optimizer@outer: nesterov
   - schedule: constant
@@ -15,6 +16,7 @@ all_reduce_epochs: 0.0  # initial epochs in which workers average after every st
 group_size: 1  # workers with neighbouring ranks that average among themselves; 1 for no groups
 group_rounds: 4  # every n-th average is over all workers; the others are within groups
 outer_learning_rate: 0.7  # learning rate of the outer optimizer (section 3)
+evaluate: mean  # the model that is evaluated and saved: mean (of the replicas) or outer (the weights of the last outer step)
 accumulate: 1  # gradient accumulation: number of micro-batches that a worker's batch is split into
 max_grad_norm: null  # clip the gradient of each step to this global norm; null for no clipping
 autocast: null  # mixed precision: bfloat16 runs forward passes under torch.autocast

@@ -1,6 +1,7 @@
 # Elastic averaging (EASGD): asynchronous workers are pulled towards a centre model on a server (Zhang et al., 2015).
 defaults:
   - compression: none
+  - inner: none
   - optimizer: sgd
   - schedule: constant
   - _self_

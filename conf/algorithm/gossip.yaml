@@ -2,6 +2,7 @@
 # no compression: averages of compressed models do not converge, use algorithm=choco_sgd, which compresses differences
 defaults:
   - mixing: ring
+  - inner: none
   - optimizer: sgd
   - schedule: constant
   - _self_

@@ -1,7 +1,9 @@
 # Parameter servers: push gradients, pull weights; synchronous, asynchronous, bounded staleness (Li et al., 2014).
 defaults:
   - compression: none
+  - inner: none
   - optimizer: sgd
+  - schedule: constant
   - _self_
 
 _target_: algorithms.parameter_server.ParameterServer

@@ -1,5 +1,6 @@
 """Finds the output shapes and the cost of the layers of a chain, once for all workers."""
 
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +14,7 @@ from harness.problems.base import Problem
 from harness.problems.chain import chain_of
 from harness.problems.fake_models import assume_whole_sequences, copy_of
 from harness.problems.trial_model import cached_on_problem, first_samples, trial_model
+from harness.state.parameters import Slot, layout_of
 
 if TYPE_CHECKING:
     from harness.problems.layered import Layered
@@ -40,6 +42,25 @@ class Outline:
 def shapes_of(problem: Problem) -> Any:
     """Return the model on the device "meta", which has shapes and no values."""
     return copy_of(_template(problem)) if problem.is_fake else _built_on_meta(problem)
+
+
+@cached_on_problem
+def whole_layout(problem: Problem) -> list[Slot]:
+    """Return where each trainable parameter lies in the flat vector of the unsplit model."""
+    with _any_model(problem) as model:
+        return layout_of(model)
+
+
+def tied_names(problem: Problem) -> list[str]:
+    """Return the further names of trainable parameters that several modules share."""
+    with _any_model(problem) as model:
+        named, first = model.named_parameters(remove_duplicate=False), dict(model.named_parameters())
+        return [name for name, parameter in named if parameter.requires_grad and name not in first]
+
+
+def _any_model(problem: Problem) -> AbstractContextManager[nn.Module]:
+    """Return a context with a model to look at. Not every user's model can be built on the device "meta"."""
+    return nullcontext(_template(problem)) if problem.is_fake else trial_model(problem)
 
 
 def _built_on_meta(problem: Problem) -> nn.Module:

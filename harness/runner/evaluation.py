@@ -116,7 +116,8 @@ def averaged(observations: Sequence[Observation], num_workers: int) -> tuple[lis
     """Return the observed states of the run's model, and how far the workers' models were apart.
 
     If every worker observes its own model, the run's model is their average at each milestone. If every worker observes
-    its part of a split model, the parts are joined. If a worker observes several models, in rows of one tensor, the
+    its part of a split model, the parts are joined, and then averaged over replicas. If a
+    worker observes several models, in rows of one tensor, the
     models of all workers form an ensemble.
 
     Returns:
@@ -154,15 +155,28 @@ def joined(point: Point) -> tuple[Observation, dict[str, float]]:
     return replace(stamp_of(own), parameters=parameters, buffers=_buffers_of_all(own)), spread
 
 
-def _joined(own: Sequence[Observation]) -> torch.Tensor:
-    """Return the flat parameters of a model that was observed in parts."""
+def _joined(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
+    """Return the flat parameters of a model that was observed in parts, or the mean of several such replicas."""
     parts = [(seen.part, seen.parameters) for seen in own if seen.part is not None and len(seen.part)]
     chunks = [pair for part, values in parts for pair in zip(part.split(CHUNK), values.split(CHUNK), strict=True)]
     length = 1 + max(int(_read(part).max()) for part, _ in chunks)
     whole = parts[0][1].new_full((length,), torch.nan)
     for part, values in chunks:
         whole[_read(part)] = _read(values)
-    return whole
+    if not own[0].of_replica:
+        return whole, {}
+    # Differences from one replica are summed, so that the mean of equal replicas is exact, also in 16 bits.
+    counts = torch.zeros(length, dtype=torch.int32)
+    shift, squares = torch.zeros(length, dtype=torch.promote_types(whole.dtype, torch.float32)), 0.0
+    for part, values in chunks:
+        indices = _read(part)
+        shift[indices] += _read(values).to(shift.dtype) - whole[indices]
+        counts[indices] += 1
+    mean = shift.div_(counts).add_(whole)
+    for part, values in chunks:
+        indices = _read(part)
+        squares += float(((_read(values) - mean[indices]).abs().double().square() / counts[indices]).sum())
+    return mean.to(whole.dtype), {"stat/consensus_distance": squares}
 
 
 def _read(chunk: torch.Tensor) -> torch.Tensor:
@@ -175,7 +189,7 @@ def _read(chunk: torch.Tensor) -> torch.Tensor:
 def _of_all(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
     """Return the joined parts, the whole ensemble, or the average model with its consensus distance."""
     if own[0].part is not None:
-        return _joined(own), {}
+        return _joined(own)
     if own[0].parameters.dim() == 2:
         return torch.cat([seen.parameters for seen in own]), {}
     average, distances = torch.empty_like(own[0].parameters), torch.zeros(len(own), dtype=torch.float64)
@@ -192,7 +206,7 @@ def _buffers_of_all(own: Sequence[Observation]) -> dict[int, Buffers]:
     for seen in own:
         for seed, buffers in seen.buffers.items():
             by_seed.setdefault(seed, []).append(buffers)
-    if own[0].part is not None:
+    if own[0].part is not None and not own[0].of_replica:
         return {seed: {name: each[name] for each in ranks[::-1] for name in each} for seed, ranks in by_seed.items()}
     if own[0].parameters.dim() == 1 and by_seed:  # workers may have begun with different seeds
         return {next(iter(by_seed)): mean_buffers([each for ranks in by_seed.values() for each in ranks])}

@@ -269,13 +269,15 @@ def changed(setup: Setup) -> dict[str, Any]:
     given = given_settings(setup.algorithm)
     for key, value in (asdict(setup.algorithm) | given).items():
         part = getattr(setup.algorithm, key)
+        if key not in given and key not in usual:  # an optional setting that the YAML file leaves out
+            continue
         if is_dataclass(part):
             changed |= _changed_part(
                 setup.invocation.sources, key, {"_target_": class_path(part), **value}, _usual(usual, key)
             )
         elif isinstance(value, dict):
             changed |= {f"{key}.{name}": each for name, each in _differing(value, _usual(usual, key) or {}).items()}
-        elif _usual(usual, key) != value and (key in given or key in usual):
+        elif _usual(usual, key) != value:
             changed[key] = value
     return changed
 

@@ -44,7 +44,7 @@ def with_parts(path: Path, group: str) -> DictConfig:
     node, parts = _inherited(path, group)
     for name, option in parts.items():
         part_group, _, place = name.partition("@")  # such as "optimizer@outer"
-        key, within = place or part_group, f"{group}/{part_group}"
+        key, within = place or part_group, part_group[1:] if part_group.startswith("/") else f"{group}/{part_group}"
         loaded = with_parts(file, within) if (file := _file(within, option)) else None
         node[key] = OmegaConf.merge(loaded, node[key]) if loaded and node.get(key) else loaded  # _self_ comes last
     return node

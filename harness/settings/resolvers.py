@@ -45,6 +45,15 @@ def of_device(name: str, default: Any, *, _root_: Any) -> Any:
     return default if said is None else said
 
 
+def workers_together(default: int, *, _root_: Any) -> int:
+    """Return the workers of a simulated site or host, if the run has several of them, else a default."""
+    host, hosts = (
+        OmegaConf.select(_root_, f"hardware.network.{key}") for key in ("devices_per_host", "hosts_per_site")
+    )
+    workers, sizes = OmegaConf.select(_root_, "hardware.num_workers") or 0, ((host or 1) * (hosts or 1), host or 1)
+    return next((size for size in sizes if 1 < size < workers and workers % size == 0), default)
+
+
 def calibrated(name: str, default: Any = None) -> Any:
     """Return a constant of this machine that `python -m harness.calibrate` has measured, or a default without it.
 
@@ -58,5 +67,14 @@ def calibrated(name: str, default: Any = None) -> Any:
 
 def register() -> None:
     """Make OmegaConf know these names."""
-    for resolver in (per_worker, unless_limited, folder, if_recorded, of_device, calibrated, job_folder):
+    for resolver in (
+        per_worker,
+        unless_limited,
+        folder,
+        if_recorded,
+        of_device,
+        workers_together,
+        calibrated,
+        job_folder,
+    ):
         OmegaConf.register_new_resolver(resolver.__name__, resolver, replace=True)

@@ -35,10 +35,10 @@ class ForwardState:
             _set(present, python, numpy)
 
 
-def check_checkpointing(kind: bool | str) -> None:
-    """Refuse an unknown value of `algorithm.checkpointing`."""
+def check_checkpointing(kind: bool | str, field: str = "algorithm.checkpointing") -> None:
+    """Refuse an unknown kind of activation checkpointing."""
     rule = "must be true, false, selective or attention"
-    require(kind in (True, False, "selective", "attention"), "algorithm.checkpointing", rule, kind)
+    require(kind in (True, False, "selective", "attention"), field, rule, kind)
 
 
 def checkpoint_(blocks: Iterable[nn.Module], trace: Trace, kind: bool | str = True, early_stop: bool = True) -> None:

@@ -13,7 +13,7 @@ lambda_2 is then that of their product, per step.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache, reduce
 from typing import Literal
@@ -42,6 +42,11 @@ class Row:
     own: float
     receives: dict[int, float]
     sends: tuple[int, ...]
+
+    def between(self, rank_of: Callable[[int], int]) -> "Row":
+        """Return the row with a rank in place of each node of the graph."""
+        receives = {rank_of(node): weight for node, weight in self.receives.items()}
+        return Row(self.own, receives, tuple(map(rank_of, self.sends)))
 
 
 @dataclass(frozen=True)
@@ -133,13 +138,14 @@ class Exchange:
         self._buffers = {rank: torch.empty_like(vector) for rank in row.receives}
         self._works = begin_messages(dict.fromkeys(row.sends, vector), self._buffers)
 
-    def finish(self) -> None:
-        """Wait, and write sum_j W[i, j] vector_j into the vector."""
+    def finish(self) -> torch.Tensor:
+        """Wait, write sum_j W[i, j] vector_j into the vector, and return it."""
         for work in self._works:
             work.wait()
         self._vector *= self._row.own
         for rank, buffer in self._buffers.items():
             self._vector.add_(buffer, alpha=self._row.receives[rank])
+        return self._vector
 
 
 def begin_messages(sent: dict[int, torch.Tensor], received: dict[int, torch.Tensor]) -> list[dist.Work]:

@@ -31,6 +31,7 @@ class Server(Stateful):
         weights: the initial weights of this shard, shape (parameters,). They are written in place.
         layout: where each parameter lies in them.
         num_shards: the number of servers that have a shard.
+        push_epochs: the fraction of an epoch that is behind one push, for the learning rate schedule.
     """
 
     stateful = ("_weights", "_flat_optimizer", "_unused_by", "_version", "_pulled", "_pushes")
@@ -42,8 +43,10 @@ class Server(Stateful):
         weights: torch.Tensor,
         layout: Sequence[Slot] | None = None,
         num_shards: int = 1,
+        push_epochs: float = 0.0,
     ) -> None:
         self._algorithm, self._worker, self._weights = algorithm, worker, weights
+        self._ranks, self._push_epochs = algorithm.leaders(worker.num_workers), push_epochs  # the workers that push
         self._compressor = messages(algorithm.compression, "parameter_server")
         self._gradient = torch.zeros_like(weights)
         self._flat_optimizer = FlatOptimizer(
@@ -51,12 +54,12 @@ class Server(Stateful):
         )
         self._names = [slot.name for slot in layout or ()]
         self._servers = range(worker.num_workers, worker.num_workers + num_shards)
-        self._unused_by = {rank: set[str]() for rank in range(worker.num_workers)}  # as each worker listed them last
+        self._unused_by = {rank: set[str]() for rank in self._ranks}  # as each worker listed them last
         self._unused = set[str]()  # the parameters that no push of the next step has used
         size = weights.element_size() + self._compressor.num_bytes(weights)
         self._workers = Correspondence(worker, weights.new_empty(size, dtype=torch.uint8))
         self._parts: dict[torch.Tensor, tuple[torch.Tensor, torch.Tensor]] = {}  # views of each inbox, see `_read`
-        self._present = set(range(worker.num_workers))
+        self._present = set(self._ranks)
         self._version = 0  # steps taken
         self._pulled = dict.fromkeys(self._present, 0)  # version of the weights that each worker has
         self._pushes = dict.fromkeys(self._present, 0)
@@ -66,7 +69,7 @@ class Server(Stateful):
 
     def run(self) -> None:
         """Serve until all workers have left."""
-        by_rounds, self._present = self._algorithm.by_rounds, set(range(self._worker.num_workers))
+        by_rounds, self._present = self._algorithm.by_rounds, set(self._ranks)
         for _ in self._present:
             self._workers.expect()
         while self._workers.expected:
@@ -110,11 +113,12 @@ class Server(Stateful):
         self._gradient.copy_(self._compressor.decode(payload, self._weights))
         self._unused = self._unused_by[source]
         divisor = max(1, staleness) if self._algorithm.staleness_aware else 1
-        self._step(self._algorithm.learning_rate / divisor)
+        self._step(self._algorithm.learning_rate / divisor, pushes=1)
 
     def _collect(self, source: int, payload: torch.Tensor) -> None:
         """Add a push to its round, or drop one that comes too late."""
         staleness = self._version - self._pulled[source]
+        self._pushes[source] += 1
         if self._algorithm.consistency == "backup_workers":
             self._worker.measure("async/dropped", int(staleness > 0))
         if staleness == 0:
@@ -126,13 +130,13 @@ class Server(Stateful):
     def _end_round(self) -> None:
         """Take a step along the average gradient of the round, if enough workers have pushed."""
         backups = self._algorithm.backups if self._algorithm.consistency == "backup_workers" else 0
-        enough = min(self._worker.num_workers - backups, len(self._present))
+        enough = min(len(self._ranks) - backups, len(self._present))
         if self._round and self._round >= enough:
             self._gradient /= self._round
-            self._round = 0
+            pushes, self._round = self._round, 0
             if self._algorithm.max_grad_norm is not None:
                 clip_([self._gradient], self._algorithm.max_grad_norm, self._total_norm())
-            self._step(self._algorithm.learning_rate)
+            self._step(self._algorithm.learning_rate, pushes)
             self._gradient.zero_()
 
     def _total_norm(self) -> torch.Tensor:
@@ -146,8 +150,11 @@ class Server(Stateful):
             work.wait()
         return torch.cat([*squares.values()]).sum().sqrt()
 
-    def _step(self, learning_rate: float) -> None:
-        self._flat_optimizer.step(learning_rate, self._unused)
+    def _step(self, learning_rate: float, pushes: int) -> None:
+        """Take a step along the gradient of the last pushes, at the scheduled learning rate before them."""
+        epochs = (sum(self._pushes.values()) - pushes) * self._push_epochs
+        factor = self._algorithm.schedule.factor(epochs, self._worker.sampler.total_epochs)
+        self._flat_optimizer.step(learning_rate * factor, self._unused)
         self._version += 1
 
     def _answerable(self, by_rounds: bool) -> Iterator[int]:

@@ -54,6 +54,7 @@ class Observation:
         buffers: the buffers that training has changed, by the seed of their model; an ensemble has a seed for each row.
         is_probe: whether it was taken only to locate the target; `milestone` is then the number of the probe.
         in_flight: the samples that other workers are estimated to have processed, and have not counted yet.
+        of_replica: whether `part` is that of one of several models, which are averaged.
     """
 
     time_s: float
@@ -67,6 +68,7 @@ class Observation:
     buffers: Mapping[int, Buffers] = field(default_factory=dict)
     is_probe: bool = False
     in_flight: int = 0
+    of_replica: bool = False
 
 
 class Place(ABC):

@@ -72,9 +72,9 @@ class Preflight:
 
     @property
     def replica_size(self) -> int:
-        """The number of neighbouring workers that train one model together: those inside the axis "replica"."""
-        is_outer = bool(self.axes) and self.axes[0].name == "replica"
-        return prod(axis.size for axis in self.axes[1:]) if is_outer else 1
+        """The number of neighbouring workers that train one model together: those inside the axes "replica"."""
+        inside = [axis.size for axis in self.axes if axis.name != "replica"]
+        return prod(inside) if len(inside) < len(self.axes) else 1
 
     def batch_of(self, rank: int, num_workers: int) -> tuple[int, int]:
         """Return which batch of a step a worker trains on, counted from 0, and how many different ones a step has.

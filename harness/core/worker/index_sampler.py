@@ -10,6 +10,7 @@ import torch
 
 from harness.core.contract.interleaving import Decisions
 from harness.core.contract.rows import PermutedRows, Rows, StoredRows, within_epochs
+from harness.core.worker.lockstep import Lockstep
 from harness.core.worker.program import Program
 from harness.errors import UserError
 from harness.kernels.base import Kernel
@@ -65,6 +66,7 @@ class IndexSampler:
         self._cut = 0  # where the last interval was cut: in the run's samples, or in an asynchronous worker's own order
         self._claim_left: tuple[int, int, int] | None = None  # the part of a batch that reaches into the next epoch
         self._epoch = 0  # the epoch that `epochs` has reached
+        self.lockstep: Lockstep | None = None  # the workers that claim their batches together with this one
 
     def state_dict(self) -> dict[str, Any]:
         """Return how far the worker and its pool have come, between two intervals."""
@@ -113,6 +115,8 @@ class IndexSampler:
         share = self._share(num_samples, self._index)
         if self._synchronous:
             return self._rounds(share, num_samples, batch_size, is_due)
+        if self.lockstep is not None:
+            return self._claims_together(self.lockstep, share, batch_size, is_due)
         return self._claims(share, batch_size, is_due)
 
     def epochs(self, num_samples: int, is_due: IsDue) -> Iterator[int]:
@@ -230,6 +234,26 @@ class IndexSampler:
             start, position, size = claim
             self._cut += size
             yield start / share.extent, position, size
+
+    def _claims_together(
+        self, workers: Lockstep, share: Share, batch_size: int, is_due: IsDue
+    ) -> Iterator[tuple[float, int, int]]:
+        """Yield equal batches of the steps that the first worker claims for all. The last one is rounded up."""
+        while True:
+            if self._place.rank == workers.ranks[0]:
+                claim = None if is_due(0.0) else self._claim(share, batch_size * workers.batches, self._cut)
+                workers.send(start := None if claim is None else claim[0])
+            else:
+                start = workers.receive()
+            if start is None:
+                return
+            size, own = min(batch_size, -(-(share.budget - start) // workers.batches)), self._cut
+            self._cut += size
+            yield (
+                start / share.extent,
+                own if share.workers == 1 else start + self._index % workers.batches * size,
+                size,
+            )
 
     def _claim(self, share: Share, batch_size: int, own: int) -> tuple[int, int, int] | None:
         """Claim the next batch: the replayed one, or the first that no worker has claimed.

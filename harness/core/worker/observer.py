@@ -39,7 +39,7 @@ class Observer:
         self._decides = not (self._synchronous or program.algorithm.needs_shared_memory)  # by timing
         self._counts = Decisions("counts", "observes its model", place.rank, place.interleaving, program.replay)
         self._seen, self._reached = (0, 0), 0  # samples and updates; milestones
-        self._fake = program.problem.is_fake
+        self._fake, self._decentralised = program.problem.is_fake, program.algorithm.decentralised
         self._sum: torch.Tensor | None = None  # the sum of all parameters at the last check, on the CPU
         self._model: Observed | None = None  # the last one observed
         self._part: torch.Tensor | None = None
@@ -163,7 +163,7 @@ class Observer:
             is_copy = isinstance(self._model, nn.Module)
             parameters = _flat(self._model).detach().to("cpu", copy=not is_copy)
             part = None if self._part is None else self._part.cpu()
-            rest = changed_buffers(), is_probe, self._in_flight(time_s)
+            rest = changed_buffers(), is_probe, self._in_flight(time_s), self._decentralised
             self._place.report(Observation(time_s, host_s, samples, updates, parameters, member, number, part, *rest))
             if not (
                 is_probe or math.isfinite(parameters.sum()) or parameters.isfinite().all()

@@ -1,11 +1,12 @@
 """`worker.sampler`: how far the workers are in their budget, and other ways to draw batches than `worker.batches`."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import torch
 
 from harness.core.contract.place import Place
 from harness.core.worker.index_sampler import IndexSampler
+from harness.core.worker.lockstep import Lockstep
 from harness.core.worker.program import Program
 from harness.core.worker.state import State
 from harness.problems.base import Problem
@@ -28,7 +29,7 @@ class Sampler:
         self._place, self._indices, self.budget = place, IndexSampler(place, program), program.budget_samples
         self.total_epochs, self.elapsed_epochs = program.budget_samples / program.problem.num_samples, 0.0
         self.epoch = self.position = 0
-        self._data, self._stream = program.data, None
+        self._data, self._stream, self._sees_values = program.data, None, not program.problem.is_fake
         is_worker = place.rank < program.workers(place.num_workers)
         self._state = state
         self._is_due = state._is_due_for_all if program.algorithm.synchronous else lambda epochs: state.is_due()
@@ -78,6 +79,15 @@ class Sampler:
         for batch in samples.to(self._place.device).split(batch_size):
             self._place.dealt(len(batch))
             yield batch
+
+    def claim_together(self, ranks: Sequence[int], batches: int) -> None:
+        """Let these workers of an asynchronous algorithm take equally many steps, as those of one replica must.
+
+        Args:
+            ranks: neighbouring workers, all of which call this before their first batch.
+            batches: the number of different batches in one of their steps, as `Preflight.axes` has it.
+        """
+        self._indices.lockstep = Lockstep(ranks, batches, self._place.device, self._sees_values)
 
     def _batches(self, problem: Problem, batch_size: int) -> Iterator[Samples]:
         self._indices.check_unmoved()

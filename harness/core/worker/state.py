@@ -24,6 +24,7 @@ from harness.errors import UserError
 from harness.state.stateful import is_in_place, load_, plain, state_of
 
 POLL_S = 0.1  # host seconds between two checks whether the run is asked to stop
+EARLIER_NAMES = {"optimizer": "inner"}  # what earlier checkpoints of local SGD call its state
 
 
 class State:
@@ -201,9 +202,10 @@ class State:
         if not self.is_resumed:
             return
         saved = self._load()[section]
+        saved_as = next((each for each in (name, EARLIER_NAMES.get(name)) if each in saved), name)
         try:
             with self._uncharged(), _disable_current_modes():
-                load_(value, saved.pop(name))
+                load_(value, saved.pop(saved_as))
         except (LookupError, ValueError, RuntimeError, TypeError) as error:
             reason = f"{type(error).__name__}: {error}"
             fix = "resume with the code that wrote it, or start a new run"

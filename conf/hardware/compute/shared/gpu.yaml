@@ -1,6 +1,6 @@
 # The settings of all GPUs, unless a GPU's own file has others. docs/gpu_costs.md names the sources in full.
 streams: true                          # an accelerator: the host queues operators on streams, which run asynchronously
-fused: ${oc.select:algorithm.fused,false}  # true prices norms, rotary embeddings, activations, losses and optimizers as fused kernels, in time and memory, as with torch.compile or Megatron-LM; false as eager PyTorch
+fused: ${oc.select:algorithm.fused,${oc.select:algorithm.inner.fused,false}}  # true prices norms, rotary embeddings, activations, losses and optimizers as fused kernels, in time and memory, as with torch.compile or Megatron-LM; false as eager PyTorch
 kernel_latency_s: 1.7e-6               # s; measured on an H200, an addition to one element; assumed for other GPUs
 attention_efficiency: null             # fraction of flops_per_s that attention reaches at any shape; null: as `kernels` says
 gpu:                                   # properties of the simulated CUDA device (docs/simulated_cuda.md)

@@ -1,0 +1,130 @@
+"""Asynchronous DiLoCo with delayed Nesterov momentum (Liu et al., arXiv:2401.09135, Algorithm 3 with c = 0).
+
+    replica:  loop:  w <- x, as the server has sent it;  take H inner steps;  send the pseudogradient d = x - w
+    server:   for each d, as it arrives:  x <- x - eta d / N
+              at every N-th one also:     u <- beta u + the mean of the last N;  x <- x - eta beta u
+              answer with x
+
+No replica waits for another. If N pseudogradients arrive from the same x, their updates add up to DiLoCo's step with
+Nesterov momentum. The server's x is evaluated. At the end of the run, and before a checkpoint, a replica sends what it
+has learnt in the steps since its last exchange. Pseudogradients may be compressed; x is sent uncompressed. The paper's
+periods that depend on a replica's speed are not implemented.
+"""
+
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
+from typing import ClassVar
+
+import torch
+import torch.distributed as dist
+from typing_extensions import override
+
+from algorithms.base import Preflight
+from algorithms.flat import flat_parameters
+from algorithms.parts.compression.bits import joined
+from algorithms.parts.compression.compressor import Compression, messages
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.replica.outer import OuterAlgorithm
+from algorithms.parts.servers.buffers import SentBuffers
+from algorithms.parts.servers.correspondence import Correspondence
+from harness.core.contract.headers import announce
+from harness.core.worker import Worker
+from harness.problems.base import Problem
+from harness.rules import BelowOne, Count, Positive
+
+HEADER_BYTES = 16  # two int64: the samples behind a pseudogradient, and whether it is the replica's last one
+
+
+@dataclass(frozen=True)
+class AsyncDiLoCo(OuterAlgorithm):
+    """Replicas send their pseudogradients to a server, each at its own pace.
+
+    Args:
+        period: the steps of a replica between two exchanges, H.
+        outer_learning_rate: the learning rate of the server, eta.
+        outer_momentum: its momentum, beta.
+        buffer_size: the pseudogradients between two updates of the momentum, N; None for the number of replicas.
+        compression: how pseudogradients are compressed.
+        optimizer: updates the model of each replica.
+        schedule: the learning rate schedule of these steps.
+    """
+
+    synchronous: ClassVar[bool] = False
+    is_sgd: ClassVar[bool] = False
+    tracks_state: ClassVar[bool] = True
+
+    period: Count
+    outer_learning_rate: Positive
+    outer_momentum: BelowOne
+    buffer_size: Count | None
+    compression: Compression
+    optimizer: Optimizer
+    schedule: Schedule
+
+    @override
+    def servers(self) -> int:
+        return 1
+
+    @override
+    def train(self, worker: Worker, problem: Problem) -> None:
+        replica, server = self.replica(worker, problem), worker.num_workers
+        compressor, buffers = messages(self.compression, "async_diloco"), SentBuffers(replica.module)
+        common, sender = replica.gather(replica.weights.read()).clone(), compressor.sender(worker.generator)
+        worker.state.track(sender=sender)
+        for _ in worker.state.intervals():
+            batches, leaves = replica.batches(), False
+            while not leaves:
+                steps = samples = 0
+                for batch in islice(batches, self.period):
+                    replica.train(batch)
+                    steps, samples = steps + 1, samples + replica.samples(batch)
+                weights, leaves = replica.gather(replica.weights.read()), steps < self.period
+                if replica.is_leader:
+                    nothing = partial(common.new_zeros, compressor.num_bytes(common), dtype=torch.uint8)
+                    payload = sender.encode(common - weights) if samples else nothing()
+                    header = torch.tensor([samples, leaves], device=worker.device)
+                    answer = dist.irecv(common, server) if samples else None  # gloo only sends to waiting ranks
+                    dist.send(announce(buffers.attach(joined(header, payload)), samples, leaves), server)
+                    if answer is not None:
+                        answer.wait()
+                if samples:
+                    replica.weights.write(replica.scatter(common))
+
+    @override
+    def serve(self, worker: Worker, problem: Problem) -> None:
+        model, leaders = problem.build_model(worker.device, worker.seed), self.leaders(worker.num_workers)
+        common, buffers = flat_parameters(model), self.buffers_at_server(model, worker.num_workers)
+        momentum, mean, size = torch.zeros_like(common), torch.zeros_like(common), self.buffer_size or len(leaders)
+        compressor, done, pulled = messages(self.compression, "async_diloco"), {"updates": 0}, dict.fromkeys(leaders, 0)
+        num_bytes = HEADER_BYTES + compressor.num_bytes(common) + buffers.nbytes
+        replicas = Correspondence(worker, common.new_empty(num_bytes, dtype=torch.uint8))
+        worker.state.track(common=common, momentum=momentum, mean=mean, buffers=buffers, done=done, pulled=pulled)
+        for _ in worker.state.intervals():
+            for _ in leaders:
+                replicas.expect()
+            while replicas.expected:
+                source, message = replicas.receive()
+                samples, leaves = replicas.read(message[:HEADER_BYTES].view(torch.int64))
+                if samples:
+                    pseudogradient = compressor.decode(buffers.blend(message, 1 / len(leaders))[HEADER_BYTES:], common)
+                    common.sub_(pseudogradient, alpha=self.outer_learning_rate / size)
+                    mean.add_(pseudogradient, alpha=1 / size)
+                    worker.measure("async/staleness", done["updates"] - pulled[source])
+                    pulled[source] = done["updates"] = done["updates"] + 1
+                    if done["updates"] % size == 0:
+                        momentum.mul_(self.outer_momentum).add_(mean)
+                        common.sub_(momentum, alpha=self.outer_learning_rate * self.outer_momentum)
+                        mean.zero_()
+                    replicas.send(source, common.clone())
+                    buffers.commit()
+                    worker.observe(common, int(samples))
+                if not leaves:
+                    replicas.expect()
+            replicas.close()
+
+    @override
+    def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
+        messages(self.compression, "async_diloco")
+        return Preflight(period=self.period)

@@ -1,0 +1,9 @@
+"""What a replica does in a step, apart from what replicas do with each other.
+
+outer       the base class of algorithms over replicas, such as local SGD, gossip and parameter servers
+replica     all that such an algorithm sees of its replica, and the replica of a single worker
+inner       the base class of `algorithm/inner`, which says how a replica trains; `algorithms/inner.py` has the rest
+split       a replica of several workers
+weights     a worker's shard of its replica's weights, as a vector
+fragments   cuts a model into fragments that are synchronized at different steps
+"""

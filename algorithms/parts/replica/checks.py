@@ -1,0 +1,45 @@
+"""Refuses settings of an outer algorithm that would give a wrong model over replicas of several workers."""
+
+from collections.abc import Sequence
+
+from algorithms.base import Axis
+from algorithms.parts.compression.compressor import Compression
+from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.split_models.trace import trace_of
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.errors import UserError, require
+from harness.problems.base import Problem
+from harness.problems.outline import tied_names, whole_layout
+
+
+def check_composition(algorithm: GradientAlgorithm, problem: Problem, axes: Sequence[Axis], cuts_flat: bool) -> None:
+    """Refuse an outer algorithm that cannot work on the shards of a replica with these axes.
+
+    Args:
+        cuts_flat: whether a distributed optimizer cuts the flat weights of each worker.
+    """
+    whole_layout(problem)  # is cached on the problem, which carries it to the workers
+    used = {axis.name for axis in axes if axis.size > 1}
+    if algorithm.servers():  # they get whole models, by way of each replica's leader
+        for name in trace_of(problem).changed_buffers if "pipeline" in used else ():
+            fix = "set algorithm.inner.mesh.pipeline=1, or use algorithm=local_sgd"
+            raise UserError(f"the buffer {name} of a pipeline stage would not reach the server's model: {fix}")
+        return
+    for name, setting in vars(algorithm).items() if used else ():
+        if isinstance(setting, Optimizer) and name != "optimizer":
+            rule = "must be elementwise, as sgd, nesterov and adam are, since each worker updates a shard with it"
+            require(setting.is_elementwise, f"algorithm.{name}", rule, type(setting).__name__)
+        if isinstance(setting, Compression) and not setting.is_exact:
+            _check_copies(f"algorithm/{name}", problem, used, cuts_flat)
+
+
+def _check_copies(field: str, problem: Problem, used: set[str], cuts_flat: bool) -> None:
+    """Refuse lossy compression where two workers of a replica would compress the same weights."""
+    effect = f"{field} would make the copies of"
+    for name in tied_names(problem) if "pipeline" in used else ():
+        raise UserError(
+            f"{effect} the tied parameter {name} differ: set algorithm.inner.mesh.pipeline=1, or {field}=none"
+        )
+    if cuts_flat and {"tensor", "data"} <= used:
+        fix = "set algorithm.inner.shard_data=true in place of algorithm.inner.distributed_optimizer=true"
+        raise UserError(f"{effect} parameters that tensor parallelism does not split differ: {fix}")

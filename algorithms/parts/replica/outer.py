@@ -1,0 +1,139 @@
+"""The base class of algorithms that say what replicas do with each other, and leave the step to `algorithm/inner`.
+
+This is all of local SGD. It runs over single workers, FSDP or 3D parallelism, with any optimizer, and is predicted:
+
+    @dataclass(frozen=True)
+    class Averaged(OuterAlgorithm):
+        synchronous: ClassVar[bool] = True
+        decentralised: ClassVar[bool] = True
+
+        period: int
+
+        def train(self, worker, problem):
+            replica = self.replica(worker, problem)
+            for step, batch in enumerate(replica.batches(), start=1):
+                replica.train(batch)
+                if step % self.period == 0:
+                    weights = replica.weights.read()
+                    dist.all_reduce(weights, group=replica.group)
+                    replica.weights.write(weights / replica.count)
+                replica.observe(batch)
+
+Fields named `optimizer` and `schedule` are those of the inner step. Without them it is SGD at a constant learning rate.
+"""
+
+from abc import ABC
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import ClassVar
+
+from torch import nn
+from typing_extensions import override
+
+from algorithms.base import Axis, KnownSettings, Preflight
+from algorithms.parts.replica.inner import Inner, SingleWorker
+from algorithms.parts.replica.replica import Replica
+from algorithms.parts.servers.buffers import SentBuffers
+from algorithms.parts.split_models.worker_mesh import WorkerMesh
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.worker import Worker
+from harness.problems.base import Problem
+from harness.rules import optional, shared_settings
+
+
+@dataclass(frozen=True)
+class OuterAlgorithm(GradientAlgorithm, ABC):
+    """An algorithm over replicas of a model.
+
+    Args:
+        inner: how the workers of one replica train it.
+    """
+
+    supports_fake_tensors: ClassVar[bool] = True
+
+    inner: Inner = optional(SingleWorker())
+
+    @property
+    @override
+    def splits_model(self) -> bool:  # type: ignore[override]
+        """Whether workers observe shards. With servers, whole models are observed."""
+        return not (isinstance(self.inner, SingleWorker) or self.servers())
+
+    @property
+    @override
+    def known_settings(self) -> KnownSettings:
+        inner = shared_settings(self.inner, KnownSettings)
+        own = super().known_settings
+        return replace(own, micro_batches=inner.micro_batches, param_dtype=inner.param_dtype, balance=inner.balance)
+
+    def replica(self, worker: Worker, problem: Problem, steps: bool = True) -> Replica:
+        """Build this worker's part of its replica, and track its weights and optimizer for checkpoints.
+
+        Args:
+            steps: False if servers update the weights, so that the replica needs no optimizer.
+        """
+        size = self.inner.size(worker.num_workers)
+        axes = [Axis(worker.num_workers // size, name="replica"), *self.inner.axes(self, size)]
+        return self.inner.replica(self, WorkerMesh(axes, worker.rank), worker, problem, steps)
+
+    def num_replicas(self, num_workers: int) -> int:
+        """Return the number of replicas that these workers form."""
+        return num_workers // self.inner.size(num_workers)
+
+    def leaders(self, num_workers: int) -> range:
+        """Return the rank of each replica's first worker."""
+        return range(0, num_workers, self.inner.size(num_workers))
+
+    def step_samples(self, num_workers: int) -> int:
+        """Return the samples of one step of one replica."""
+        size = self.inner.size(num_workers)
+        return self.batch_size * Preflight(self.inner.axes(self, size)).batch_of(0, size)[1]
+
+    def steps_of_replica(self, problem: Problem, num_workers: int, epochs: float) -> int:
+        """Return the steps that each replica takes in these epochs, if all are equally fast."""
+        of_all = self.step_samples(num_workers) * self.num_replicas(num_workers)
+        return -(-round(epochs * problem.num_samples) // of_all)
+
+    def buffers_at_server(self, model: nn.Module, num_workers: int) -> SentBuffers:
+        """Return the server's side of `SentBuffers(replica.module)`. The leader of a pipeline sends no buffers."""
+        return SentBuffers(nn.Module() if self.inner.has_stages(self, self.inner.size(num_workers)) else model)
+
+    def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
+        """Check the outer algorithm's own settings, and describe it as if each replica were one worker.
+
+        Its `axes` and `direct_pairs` are those of replicas. `Axis(replicas, alike=True)` lets a prediction simulate one
+        replica for all, if they communicate only by collectives.
+        """
+        return Preflight()
+
+    @override
+    def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
+        size = self.inner.size(num_workers)
+        outer, inner = (
+            self.outer_preflight(problem, num_workers, epochs),
+            self.inner.preflight(self, problem, size, epochs),
+        )
+        across = [replace(axis, name="replica") for axis in outer.axes or [Axis(num_workers // size)]]
+        inside = [replace(axis, alike=axis.alike and not self.servers()) for axis in inner.axes]
+        return replace(
+            outer,
+            axes=[*across, *inside],
+            metrics={**inner.metrics, **outer.metrics},
+            notes=[*outer.notes, *inner.notes, *self._notes_of_size(size, num_workers)],
+            compute_dtype=inner.compute_dtype,
+            direct_pairs=_pairs_of_workers(outer, inner, size, self.leaders(num_workers)),
+        )
+
+    def _notes_of_size(self, size: int, num_workers: int) -> list[str]:
+        if size < num_workers or size == 1 or self.servers():
+            return []
+        fix = "set more hardware.num_workers, or fewer algorithm.inner.num_workers"
+        return [f"algorithm.inner.num_workers={size} makes one replica of all workers, with no other to average: {fix}"]
+
+
+def _pairs_of_workers(
+    outer: Preflight, inner: Preflight, size: int, leaders: Sequence[int]
+) -> frozenset[tuple[int, int]]:
+    """Return the workers that hold the same shard in a pair of replicas, and the pairs inside each replica."""
+    across = {(one * size + at, other * size + at) for one, other in outer.direct_pairs for at in range(size)}
+    return frozenset(across | {(first + one, first + other) for one, other in inner.direct_pairs for first in leaders})

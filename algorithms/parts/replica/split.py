@@ -1,0 +1,114 @@
+"""A replica of several workers, which take the step of `all_reduce`, `fsdp` or `parallel_3d` among themselves."""
+
+from collections.abc import Collection
+from contextlib import AbstractContextManager, nullcontext
+from math import prod
+
+import torch
+import torch.distributed as dist
+from typing_extensions import override
+
+from algorithms.parts.replica.replica import Replica, Vector
+from algorithms.parts.replica.weights import Piece, Weights
+from algorithms.parts.split_models.local_weights import SplitStep
+from algorithms.parts.split_models.worker_mesh import WorkerMesh
+from algorithms.parts.step.gradient import GradientAlgorithm
+from algorithms.parts.step.unused import still_marked
+from harness.core.worker import Worker
+from harness.problems.base import Problem
+from harness.problems.batch import Samples
+from harness.problems.outline import whole_layout
+from harness.state.random_streams import RandomStream
+
+
+class SplitReplica(Replica):
+    """A replica whose workers divide its batch, its model or both.
+
+    Args:
+        step: this worker's part of the model, built on the mesh.
+    """
+
+    def __init__(
+        self, algorithm: GradientAlgorithm, mesh: WorkerMesh, worker: Worker, problem: Problem, step: SplitStep
+    ) -> None:
+        super().__init__(algorithm, mesh, worker, problem)
+        self._step, self._local, self.module = step, step.local, step.model
+        inside = [axis for axis in mesh.axes if axis.name != "replica"]
+        self._batches = prod(axis.size for axis in inside if axis.own_batches)
+        worker.state.track(shards=step.local)
+        with worker.clock.paused():
+            self.group, self._inside = mesh.group("replica"), mesh.group(*(axis.name for axis in inside))
+            self.whole_layout, self._dtype = whole_layout(problem), step.local.flat().dtype
+            groups = [group for group in (mesh.group_or_none("tensor"), *step.local.data_groups) if group is not None]
+            pieces = [Piece.of(parameter, held, groups) for parameter, held in step.local.held()]
+            self.weights = Weights(pieces, torch.empty(0, device=worker.device), step.local.reload)
+            self._part = self.weights.indices() if worker.sees_values else None
+        self._stream = None
+        if mesh.size("tensor") > 1:  # these workers share one random stream, so that their copies stay equal
+            self._stream = RandomStream.of_rank(worker.seed, mesh.ranks("tensor")[0])
+            worker.state.track(tensor_stream=self._stream)
+        if not algorithm.synchronous:
+            worker.sampler.claim_together(mesh.ranks(*(axis.name for axis in inside)), self._batches)
+
+    @override
+    def backward(self, batch: Samples) -> None:
+        with self._drawing():
+            self._step.backward(batch)
+
+    @override
+    def step(self) -> None:
+        self._local.step(self._learning_rate(), self._step.sum_partial)
+
+    @override
+    def gradient(self) -> tuple[torch.Tensor, Collection[str]]:
+        gradients, marked = self._local.reduce(self._step.sum_partial)
+        pairs = zip(self.weights.layout, gradients, strict=True)
+        whole = self.gather(self.weights.join([each if slot.name in marked else each + 0.0 for slot, each in pairs]))
+        if not (self.is_leader and self._worker.sees_values):
+            return whole, []
+        return whole, still_marked([slot.name for slot in self.whole_layout], whole, self.whole_layout)
+
+    @override
+    def zero_grad(self) -> None:
+        self._local.zero_grad()
+
+    @override
+    def observe(self, batch: Samples, weights: Vector | None = None) -> None:
+        def vector() -> torch.Tensor:
+            given = self.weights.read if weights is None else weights
+            return (given if isinstance(given, torch.Tensor) else given()).to(self._dtype)
+
+        self._worker.observe(vector, len(batch), part=self._part)
+
+    @override
+    def gather(self, vector: torch.Tensor) -> torch.Tensor:
+        """Gather one parameter after the other within each stage. The first worker of a stage passes it on."""
+        stages = self.mesh.ranks("pipeline")
+        passes_on = stages[0] == self.index * self.size
+        length = self.whole_layout[-1].stop if passes_on else 0
+        whole = torch.full((length,), -0.0, dtype=getattr(torch, self._problem.dtype), device=self._worker.device)
+        for piece, rows in zip(self.weights.pieces, self.weights.split(vector), strict=True):
+            parameter, full = piece.parameter, piece.parameter.gather(piece.gather(rows))
+            if passes_on and parameter.tied_ranks[:1] in ((), (self._worker.rank,)):
+                whole[parameter.offset : parameter.offset + full.numel()] = full.flatten()
+        if passes_on and len(stages) > 1:  # adding -0.0 changes no value
+            dist.reduce(whole, stages[0], group=self.mesh.group("pipeline"))
+        return whole if self.is_leader else whole.new_empty(0)
+
+    @override
+    def scatter(self, whole: torch.Tensor) -> torch.Tensor:
+        """Broadcast one parameter after the other, so that only the leader needs memory for all of them."""
+        pieces, shards = {piece.parameter.name: piece for piece in self.weights.pieces}, {}
+        for slot in self.whole_layout:
+            full = slot.view(whole) if self.is_leader else whole.new_empty(slot.shape)
+            dist.broadcast(full, self.index * self.size, group=self._inside)
+            if piece := pieces.get(slot.name):
+                shards[slot.name] = piece.parameter.take(full).to(piece.held.dtype, copy=True)
+        return self.weights.join([shards[name] for name in pieces])
+
+    @override
+    def samples(self, batch: Samples) -> int:
+        return len(batch) * self._batches
+
+    def _drawing(self) -> AbstractContextManager[None]:
+        return nullcontext() if self._stream is None else self._problem.traits.drawing_from(self._stream)

@@ -1,0 +1,118 @@
+"""A worker's shard of its replica's weights, which an outer algorithm reads and writes as one vector.
+
+Workers of one replica may hold the same parameter: data parallel ones hold all, and tensor-parallel ones the norms.
+Each of them then gets other rows of it, and a write all-gathers the rows. So a replica sends each weight once over the
+slow links between replicas, and lossy compression cannot make its copies differ.
+"""
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, replace
+from itertools import accumulate
+
+import torch
+import torch.distributed as dist
+
+from algorithms.parts.split_models.local_parameters import DimShard, FlatShard, LocalParameter
+from harness.state.parameters import Slot
+
+
+@dataclass(frozen=True)
+class Piece:
+    """The elements of one parameter that a worker answers for.
+
+    Args:
+        parameter: the place of `held` in the unsplit model.
+        held: the tensor that the worker's optimizer updates.
+        cuts: how that tensor is divided among the workers that also hold it.
+    """
+
+    parameter: LocalParameter
+    held: torch.Tensor
+    cuts: Sequence[DimShard] = ()
+
+    @classmethod
+    def of(cls, parameter: LocalParameter, held: torch.Tensor, groups: Sequence[dist.ProcessGroup]) -> "Piece":
+        """Divide a tensor among the workers of each of these groups that does not shard it yet."""
+        piece = cls(parameter, held)
+        is_flat = any(isinstance(shard, FlatShard) for shard in parameter.shards)  # its length differs among workers
+        for group in () if is_flat else groups:
+            if all(shard.group is not group for shard in parameter.shards) and held.numel():
+                piece = replace(piece, cuts=[*piece.cuts, DimShard(group, 0, len(piece.take(torch.atleast_1d(held))))])
+        return piece
+
+    def take(self, held: torch.Tensor) -> torch.Tensor:
+        """Return this worker's rows of a tensor like `held`, as a view."""
+        for cut in self.cuts:
+            held = cut.take(torch.atleast_1d(held))
+        return held
+
+    def gather(self, rows: torch.Tensor) -> torch.Tensor:
+        """Return a tensor like `held`, from the rows of all workers that hold it."""
+        for cut in reversed(self.cuts):
+            rows = cut.gather(rows) if cut.length else rows
+        return rows.view(self.held.shape)
+
+
+class Weights:
+    """Some or all of a worker's weights. Workers at the same place in other replicas have the same elements.
+
+    Args:
+        reload: is called with the names of the parameters that a write has changed.
+        flat: the vector whose views the pieces are, if there is one.
+
+    Attributes:
+        layout: where each parameter, or its shard, lies in the vector.
+        shapes: the shape of each of them.
+    """
+
+    def __init__(
+        self,
+        pieces: Sequence[Piece],
+        empty: torch.Tensor,
+        reload: Callable[[Collection[str]], None] = lambda names: None,
+        flat: torch.Tensor | None = None,
+    ) -> None:
+        self.pieces, self._empty, self._reload, self._flat = pieces, empty, reload, flat
+        self.shapes = [piece.take(piece.held).shape for piece in pieces]
+        ends = accumulate(shape.numel() for shape in self.shapes)
+        self.layout = [
+            Slot(piece.parameter.name, piece.parameter.shape, end - shape.numel(), end)
+            for piece, shape, end in zip(pieces, self.shapes, ends, strict=True)
+        ]
+
+    def read(self) -> torch.Tensor:
+        """Return the weights, shape (elements,). It may be the model's own vector: clone it to keep it."""
+        return self.join([piece.held for piece in self.pieces]) if self._flat is None else self._flat
+
+    def write(self, vector: torch.Tensor) -> None:
+        """Give the model these weights. All workers of the replica call it, also after changing what `read` gave."""
+        if self._flat is not None:
+            if vector is not self._flat:
+                self._flat.copy_(vector)
+        elif self.pieces:
+            for piece, rows in zip(self.pieces, self.split(vector), strict=True):
+                piece.held.copy_(piece.gather(rows))
+            self._reload({slot.name for slot in self.layout})
+
+    def select(self, names: Collection[str]) -> "Weights":
+        """Return the weights of those of these parameters that the worker holds."""
+        return Weights([piece for piece in self.pieces if piece.parameter.name in names], self._empty, self._reload)
+
+    def join(self, tensors: Sequence[torch.Tensor]) -> torch.Tensor:
+        """Return a new vector of this worker's rows of tensors like the held ones, such as their gradients."""
+        rows = [piece.take(tensor).flatten() for piece, tensor in zip(self.pieces, tensors, strict=True)]
+        return torch.cat(rows) if rows else self._empty
+
+    def split(self, vector: torch.Tensor) -> list[torch.Tensor]:
+        """Return a view of each parameter's rows in a vector."""
+        return [
+            vector[slot.start : slot.stop].view(shape) for slot, shape in zip(self.layout, self.shapes, strict=True)
+        ]
+
+    def indices(self) -> torch.Tensor:
+        """Return the index of each element in the unsplit flat model, int64."""
+        found = [torch.arange(0)]
+        for piece in self.pieces:
+            whole = torch.arange(piece.parameter.shape.numel()).view(piece.parameter.shape) + piece.parameter.offset
+            found.append(piece.take(piece.parameter.take(whole)).flatten())
+        return torch.cat(found)

@@ -1,0 +1,83 @@
+"""The worker's side of parameter servers (`parameter_server.py`): it pushes to all servers, and pulls from all."""
+
+from collections.abc import Collection, Sequence
+
+import torch
+import torch.distributed as dist
+
+from algorithms.parts.compression.bits import joined
+from algorithms.parts.compression.compressor import Compressor
+from algorithms.parts.servers.server import GOES_ON, LEAVES, LISTS_UNUSED, UNUSED_TAG
+from harness.core.contract.headers import announce
+from harness.core.worker import Worker
+from harness.state.parameters import Slot, layout_of_shard
+
+Works = list[dist.Work | None]
+
+
+class Client:
+    """Begins the messages of one worker. A push also tells the servers which parameters its batch has not used.
+
+    Args:
+        weights: the vector into which the servers' answers are written.
+        shards: the shard of each server.
+    """
+
+    def __init__(
+        self,
+        worker: Worker,
+        compressor: Compressor,
+        weights: torch.Tensor,
+        layout: Sequence[Slot],
+        shards: Sequence[slice],
+    ) -> None:
+        self._compressor, self._layout, self._shards = compressor, layout, dict(enumerate(shards, worker.num_workers))
+        self._weights = {server: weights[shard] for server, shard in self._shards.items()}
+        self._senders = {server: compressor.sender(worker.generator) for server in self._shards}
+        self._headers = {code: weights.new_full((1,), code) for code in (LEAVES, GOES_ON, LISTS_UNUSED)}
+        self._sent: dict[str, list[str]] = {}  # from the first step on, "unused": the parameters last listed
+        self._gradient, self._parts = weights, self._weights  # the last gradient, and each server's view of it
+        worker.state.track(sent=self._sent, **{f"sender{server}": each for server, each in self._senders.items()})
+
+    def pull(self) -> Works:
+        """Begin to receive each server's shard of the weights. Call it first: gloo only sends to waiting ranks."""
+        return [dist.irecv(part, server) for server, part in self._weights.items()]
+
+    def push(self, gradient: torch.Tensor, unused: Collection[str]) -> Works:
+        """Begin to send each server a copy of its shard of a gradient."""
+        if gradient is not self._gradient:
+            self._gradient, self._parts = gradient, {server: gradient[each] for server, each in self._shards.items()}
+        listed = self._sent.get("unused", [])
+        is_delayed = bool(self._sent) and not self._compressor.is_exact  # compression delays parts of earlier gradients
+        self._sent["unused"] = unused = [name for name in unused if name in listed or not is_delayed]
+        code = GOES_ON if unused == listed else LISTS_UNUSED
+        works = [self._send(code, self._senders[server].encode(part), server) for server, part in self._parts.items()]
+        return works if unused == listed else works + self._list(unused)
+
+    def leave(self) -> Works:
+        """Begin the last push, which has the usual size. It bypasses the senders, so that error feedback stays."""
+        return [self._send(LEAVES, self._filler(part), server) for server, part in self._weights.items()]
+
+    def _send(self, code: int, payload: torch.Tensor, server: int) -> dist.Work | None:
+        return dist.isend(announce(joined(self._headers[code], payload), code), server)
+
+    def _filler(self, part: torch.Tensor) -> torch.Tensor:
+        return (
+            part if self._compressor.is_exact else part.new_zeros(self._compressor.num_bytes(part), dtype=torch.uint8)
+        )
+
+    def _list(self, unused: Collection[str]) -> Works:
+        """Begin to send each server a flag for each parameter of its shard: whether this worker has not used it."""
+        works = []
+        for server, shard in self._shards.items():
+            flags = [slot.name in unused for slot in layout_of_shard(self._layout, shard.start, shard.stop)]
+            message = announce(self._gradient.new_tensor(flags, dtype=torch.uint8), *flags)
+            works.append(dist.isend(message, server, tag=UNUSED_TAG))
+        return works
+
+
+def wait(works: Works) -> None:
+    """Wait until these messages have been sent and received."""
+    for work in works:
+        assert work is not None  # None only for a rank outside the group
+        work.wait()

@@ -1,0 +1,149 @@
+"""Streaming DiLoCo: DiLoCo whose fragments are synchronized in turn (Douillard et al., arXiv:2501.18512, Algorithm 2).
+
+The model is cut into P fragments. Each has outer weights x and an outer optimizer of its own, and is due every H steps:
+fragment p = 0, 1, ... at the steps (p + 1) H / P mod H, rounded down. After each inner step, on a replica's weights w:
+
+    tau steps before a fragment is due:  begin to average its pseudogradient x - w over the replicas
+    when it is due:                      wait for the average;  x <- step of the outer optimizer along it
+                                         w <- alpha w + (1 - alpha) x
+
+So a link carries 1 / P of the model at a time, and training goes on meanwhile. With P = 1, tau = 0 and alpha = 0 this
+is `diloco`. A fragment that is due within the first tau steps skips that round.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import ClassVar, Literal
+
+import torch
+from typing_extensions import override
+
+from algorithms.base import Axis, Preflight
+from algorithms.parts.compression.compressor import Compression
+from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.replica.fragments import fragments_of
+from algorithms.parts.replica.outer import OuterAlgorithm
+from algorithms.parts.replica.replica import Replica
+from algorithms.parts.replica.weights import Weights
+from harness.core.worker import Worker
+from harness.errors import require
+from harness.problems.base import Problem
+from harness.problems.outline import whole_layout
+from harness.rules import BelowOne, Count, Natural, Positive
+from harness.state.stateful import Stateful
+
+
+@dataclass(frozen=True)
+class StreamingDiLoCo(OuterAlgorithm):
+    """Synchronize one fragment of the model after the other, concurrently with the inner steps.
+
+    Args:
+        period: the steps between two synchronizations of a fragment, H.
+        fragments: the number of fragments, P.
+        strided: whether a fragment has every P-th block of the model, and not successive ones.
+        delay: the steps during which an average is in flight, tau.
+        mixing: the fraction of its own weights that a replica keeps, alpha.
+        evaluate: whether the outer weights are evaluated, or the mean of the replicas.
+        compression: how pseudogradients are compressed.
+        optimizer: updates the model of each replica.
+        schedule: the learning rate schedule of these steps.
+        outer: updates x with the average pseudogradient.
+        outer_learning_rate: its learning rate.
+    """
+
+    synchronous: ClassVar[bool] = True
+    is_sgd: ClassVar[bool] = False
+    tracks_state: ClassVar[bool] = True
+
+    period: Count
+    fragments: Count
+    strided: bool
+    delay: Natural
+    mixing: BelowOne
+    evaluate: Literal["outer", "mean"]
+    compression: Compression
+    optimizer: Optimizer
+    schedule: Schedule
+    outer: Optimizer
+    outer_learning_rate: Positive
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        rule = (
+            f"must be less than algorithm.period={self.period}, so that an average arrives before the next one begins"
+        )
+        require(self.delay < self.period, "algorithm.delay", rule, self.delay)
+
+    @property
+    @override
+    def decentralised(self) -> bool:  # type: ignore[override]
+        return self.evaluate == "mean"
+
+    @override
+    def train(self, worker: Worker, problem: Problem) -> None:
+        replica, done = self.replica(worker, problem), {"steps": 0}
+        names = fragments_of([slot.name for slot in replica.whole_layout], self.fragments, self.strided)
+        fragments = [_Fragment(self, replica, replica.weights.select(each), worker) for each in names]
+        worker.state.track(done=done, **{f"fragment{number}": each for number, each in enumerate(fragments)})
+        evaluated = partial(_outer_weights, fragments, replica.weights) if self.evaluate == "outer" else None
+        for _ in worker.state.intervals():
+            for batch in replica.batches():
+                replica.train(batch)
+                done["steps"] += 1
+                for number, fragment in enumerate(fragments, start=1):
+                    since_due = done["steps"] - number * self.period // len(fragments)
+                    if (since_due + self.delay) % self.period == 0:
+                        fragment.begin_average()
+                    if since_due % self.period == 0 and fragment.has_begun:
+                        fragment.outer_step()
+                replica.observe(batch, evaluated)
+            for fragment in fragments:
+                fragment.wait()  # nothing may be in flight at a checkpoint, or at the end
+
+    @override
+    def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
+        notes, count = [], len(fragments_of([slot.name for slot in whole_layout(problem)], self.fragments, True))
+        if count < self.fragments:
+            notes.append(f"algorithm.fragments={self.fragments}: the model has only {count} blocks, each a fragment")
+        if (steps := self.steps_of_replica(problem, num_workers, epochs)) < self.period and not problem.is_fake:
+            late = f"budget.epochs={epochs:g} ends after {steps} steps, before the last fragment is synchronized"
+            notes.append(f"algorithm.period={self.period}: {late}")
+        axes = [Axis(self.num_replicas(num_workers), alike=True)]
+        return Preflight(axes, notes=notes, period=self.period, startup_steps=self.period + 1)
+
+
+class _Fragment(Stateful):
+    """A worker's shard of one fragment, with its outer weights x."""
+
+    stateful = ("common", "has_begun", "_pseudogradient", "_outer", "_averaging")
+
+    def __init__(self, algorithm: StreamingDiLoCo, replica: Replica, weights: Weights, worker: Worker) -> None:
+        self.weights, self.common, self.has_begun, self._alpha = weights, weights.read(), False, algorithm.mixing
+        self._pseudogradient = torch.zeros_like(self.common)
+        self._outer = FlatOptimizer(
+            algorithm.outer, self.common, self._pseudogradient, algorithm.outer_learning_rate, weights.layout
+        )
+        self._averaging = algorithm.compression.averaging_of(weights.shapes, worker, replica.group)
+        self._finish: Callable[[], None] | None = None
+
+    def begin_average(self) -> None:
+        torch.sub(self.common, self.weights.read(), out=self._pseudogradient)
+        self._finish, self.has_begun = self._averaging.begin(self._pseudogradient), True
+
+    def wait(self) -> None:
+        if self._finish is not None:
+            self._finish()
+        self._finish = None
+
+    def outer_step(self) -> None:
+        self.wait()
+        self._outer.step()
+        self.weights.write(self.common.lerp(self.weights.read(), self._alpha) if self._alpha else self.common)
+
+
+def _outer_weights(fragments: list[_Fragment], weights: Weights) -> torch.Tensor:
+    """Return the outer weights of all fragments, in the layout of `weights`."""
+    found = {slot.name: each.common[slot.start : slot.stop] for each in fragments for slot in each.weights.layout}
+    return torch.cat([found[slot.name] for slot in weights.layout]) if found else weights.read()

@@ -1,0 +1,24 @@
+# The workers of a replica form a mesh of data, tensor and pipeline parallelism, as in algorithm=parallel_3d
+defaults:
+  - /algorithm/pipeline_schedule@pipeline_schedule: one_f_one_b  # another: algorithm/pipeline_schedule@algorithm.inner.pipeline_schedule=gpipe
+  - _self_
+
+_target_: algorithms.inner.InnerParallel3D
+num_workers: ${workers_together:2}  # workers of one replica; by default those of a simulated site, else of a simulated host, else 2
+mesh:  # size of each mesh axis; one may be null, and is then inferred from the number of workers
+  _target_: algorithms.parts.split_models.mesh.Mesh
+  data: null  # data parallel size: workers that train on different batches
+  tensor: 1  # tensor parallel size: workers that split each layer; they have neighbouring ranks
+  pipeline: 1  # pipeline parallel size: workers that hold successive stages; their ranks are far apart
+sequence_parallel: false  # shard activations along the sequence dimension where layers are not split (Korthikanti et al., 2022); auto: if the model allows it
+tensor_overlap: none  # collectives of tensor parallelism that overlap matmuls: none; backward (those of the backward pass); all (needs sequence_parallel)
+shard_data: false  # shard the model along the data axis (FSDP2); false replicates it
+checkpointing: false  # activation checkpointing: true recomputes each block in the backward pass; selective keeps attention and every second matmul; attention recomputes only attention
+checkpoint_early_stop: true  # stop recomputing a block once the backward pass has all that it needs
+distributed_optimizer: false  # without shard_data, shard master weights and optimizer state along the data axis (ZeRO-1)
+master_weights: false  # with problem.dtype=bfloat16, the optimizer updates a float32 copy of the weights
+float32_gradients: false  # with problem.dtype=bfloat16, gradients are accumulated and reduced in float32
+fused: false  # the default of hardware.compute.fused: simulated GPUs are timed as if kernels were fused; no effect on values or real runs
+micro_batches: 1  # micro-batches of one run of the pipeline schedule
+balance: flops  # the cost by which stages are balanced: layers (embedding, norms and head count as one each), blocks (embedding and head count little), parameters or flops (of matmuls)
+shard_frozen: false  # with shard_data, shard frozen parameters too: less memory, but each pass gathers them
