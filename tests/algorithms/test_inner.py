@@ -1,0 +1,190 @@
+"""Outer algorithms over replicas of several workers train as their published rules do on whole models."""
+
+from itertools import product
+
+import plain_outer
+import pytest
+import torch
+from cases import only
+from own_models import GLOBAL_BATCH, LEARNING_RATE, OPTIMIZERS, assert_equal, by_pytorch, checked, executed, job
+from split_models import PLAN, hard_chain, made, with_batch_norm, with_dropout
+
+from algorithms.parts.replica.fragments import fragments_of
+from harness.errors import UserError
+from harness.runner.evaluation import averaged
+
+CLIP = 0.3
+
+
+def mesh(data, tensor, stages, *more):
+    shape = f"algorithm.inner.mesh={{data: {data}, tensor: {tensor}, pipeline: {stages}}}"
+    chosen = "algorithm/inner=parallel_3d", "algorithm.inner.balance=layers", f"algorithm.inner.micro_batches={stages}"
+    return (*chosen, shape, *(f"algorithm.inner.{each}" for each in more)), data * tensor * stages, data
+
+
+INNER = {  # the settings, the workers of a replica, and the batches of its step
+    "none": ((), 1, 1),
+    "all_reduce": (("algorithm/inner=all_reduce",), 3, 3),
+    "fsdp": (("algorithm/inner=fsdp",), 2, 2),
+    "hsdp": (("algorithm/inner=fsdp", "algorithm.inner.shard_size=3"), 6, 6),
+    "tensor": mesh(1, 2, 1),
+    "pipeline": mesh(1, 1, 2),
+    "3d": mesh(2, 2, 2),
+    "3d_sharded": mesh(2, 2, 2, "shard_data=true"),
+    "zero1": mesh(2, 2, 1, "distributed_optimizer=true"),
+}
+
+
+def run(function, problem, inner, *more, replicas=2, optimizer="groups"):
+    settings, size, batches = INNER[inner]
+    sized = [f"algorithm.inner.num_workers={size}"] if settings else []
+    own = OPTIMIZERS[optimizer] or ["algorithm/optimizer=sgd"]
+    chosen = *settings, *sized, *own, f"algorithm.max_grad_norm={CLIP}", *more
+    return function(problem, *chosen, workers=replicas * size, replicas=replicas * batches)
+
+
+def trained(*arguments, **options):
+    """The execution, and the trainable weights of the model that is evaluated at its end."""
+    execution, (model,) = run(executed, *arguments, **options)
+    return execution, {name: each.detach() for name, each in model.named_parameters() if each.requires_grad}
+
+
+def plain(problem, count=2, optimizer="groups"):
+    model, batches = job(problem)
+    return [plain_outer.PlainReplica(model, optimizer, LEARNING_RATE, CLIP) for _ in range(count)], batches
+
+
+@pytest.mark.parametrize("inner", only(["fsdp", "3d"], INNER))
+def test_diloco_evaluates_the_mean_of_its_replicas(inner):
+    problem = made(hard_chain, PLAN)
+    replicas, batches = plain(problem)
+    plain_outer.streaming_diloco(replicas, batches, period=2, rate=0.7)
+    execution, found = trained(problem, inner, "algorithm=diloco", "algorithm.period=2")
+    assert_equal(found, mean := plain_outer.mean([each.weights for each in replicas]))
+    distance = sum(float((each.weights[name] - mean[name]).square().sum()) for each in replicas for name in mean) / 2
+    spread = averaged(execution.observations, len(execution.workers))[1][-1]
+    assert distance > 0
+    assert spread["stat/consensus_distance"] == pytest.approx(distance, rel=1e-6)
+
+
+@pytest.mark.parametrize(
+    ("inner", "optimizer"), only([("none", "sgd")], product(["none", "fsdp"], ["sgd", "adafactor"]))
+)
+def test_diloco_can_evaluate_its_outer_weights(inner, optimizer):
+    problem, chosen = made(hard_chain, PLAN), ["algorithm=diloco", "algorithm.period=2", "algorithm.evaluate=outer"]
+    expected = plain_outer.streaming_diloco(*plain(problem, optimizer=optimizer), period=2, rate=0.7)
+    assert_equal(trained(problem, inner, *chosen, optimizer=optimizer)[1], expected)
+
+
+@pytest.mark.parametrize(
+    ("inner", "hardware"),
+    only(
+        [("none", "sim_ethernet"), ("all_reduce", "sim_ethernet")],
+        [
+            *product(INNER, ["sim_ethernet"]),
+            ("fsdp", "sim_dgx"),
+            ("3d", "sim_dgx"),
+            ("fsdp", "cpu"),
+            ("pipeline", "cpu"),
+        ],
+    ),
+)
+def test_streaming_diloco_equals_its_rule(inner, hardware):
+    problem = made(hard_chain, PLAN)
+    replicas, batches = plain(problem)
+    fragments = fragments_of([*replicas[0].weights], 3, strided=True)
+    expected = plain_outer.streaming_diloco(replicas, batches * 3, 7, 0.4, fragments, delay=1, alpha=0.5)
+    chosen = "algorithm=streaming_diloco", "algorithm.period=7", "algorithm.fragments=3", "budget.epochs=3"
+    assert_equal(trained(problem, inner, *chosen, f"hardware={hardware}")[1], expected)
+
+
+@pytest.mark.parametrize(
+    ("inner", "overlap"), only([("fsdp", True)], product(["fsdp", "tensor", "pipeline"], [True, False]))
+)
+def test_gossip_mixes_the_same_shards_of_neighbours(inner, overlap):
+    problem, star = made(hard_chain, PLAN), [[1 / 3, 1 / 3, 1 / 3], [1 / 3, 2 / 3, 0], [1 / 3, 0, 2 / 3]]
+    chosen = "algorithm=gossip", "algorithm/mixing=star", f"algorithm.overlap={overlap}"
+    assert_equal(trained(problem, inner, *chosen, replicas=3)[1], plain_outer.gossip(*plain(problem, 3), star, overlap))
+
+
+@pytest.mark.slow
+def test_groups_of_replicas_average_as_groups_of_workers_do():
+    problem = made(hard_chain, PLAN)
+    chosen = "algorithm=local_sgd", "algorithm.period=1", "algorithm.group_size=2", "algorithm.group_rounds=3"
+    assert_equal(*(trained(problem, inner, *chosen, replicas=3)[1] for inner in ("fsdp", "none")))
+
+
+@pytest.mark.parametrize(
+    ("inner", "hardware"), only([("fsdp", "sim_ethernet")], [*product(INNER, ["sim_ethernet"]), ("fsdp", "cpu")])
+)
+def test_synchronous_servers_take_the_step_of_the_global_batch(inner, hardware):
+    problem = made(hard_chain, PLAN)
+    chosen = "algorithm=parameter_server", "algorithm.consistency=synchronous", "algorithm.num_servers=2"
+    found = trained(problem, inner, *chosen, f"hardware={hardware}")[1]
+    expected = by_pytorch(problem, "groups", max_grad_norm=CLIP)
+    assert_equal(found, {name: expected[name] for name in found})
+
+
+def test_servers_follow_the_schedule_of_all_reduce():
+    problem, schedule = made(hard_chain), ["algorithm/schedule=cosine", "algorithm.schedule.warmup_epochs=0.3"]
+    found = trained(problem, "none", "algorithm=parameter_server", "algorithm.consistency=synchronous", *schedule)[1]
+    assert_equal(found, trained(problem, "none", "algorithm=all_reduce", *schedule)[1])
+
+
+@pytest.mark.parametrize(
+    ("name", "inner", "hardware"),
+    only(
+        [("async_diloco", "none", "sim_ethernet"), ("elastic_averaging", "fsdp", "sim_ethernet")],
+        [
+            *product(["async_diloco", "elastic_averaging"], ["none", "all_reduce", "fsdp", "3d"], ["sim_ethernet"]),
+            ("async_diloco", "fsdp", "cpu"),
+        ],
+    ),
+)
+def test_asynchronous_replicas_equal_their_rule_in_the_order_of_their_messages(name, inner, hardware):
+    problem, size = made(hard_chain, PLAN), INNER[inner][1]
+    slow = ["hardware.stragglers={0:3.0}"] if hardware != "cpu" else []
+    chosen = f"algorithm={name}", "algorithm.period=2", "budget.epochs=2", f"hardware={hardware}", *slow
+    execution, found = trained(problem, inner, *chosen)
+    *workers, server = execution.interleavings
+    rows = [[slice(start % 60, start % 60 + GLOBAL_BATCH // 2) for start in each.claims] for each in workers[::size]]
+    batches = [[[column[each] for column in problem.data] for each in own] for own in rows]
+    assert sum(map(len, batches)) == 20
+    assert len(batches[0]) < len(batches[1]) or not slow
+    given = plain(problem)[0], batches, [source // size for source in server.sources], 2
+    if name == "async_diloco":
+        assert_equal(found, plain_outer.async_diloco(*given, rate=0.7, size=2))
+    else:
+        assert_equal(found, plain_outer.elastic_averaging(*given, alpha=0.45))
+
+
+@pytest.mark.parametrize("inner", only(["all_reduce"], ["all_reduce", "fsdp", "tensor"]))
+def test_a_replica_sends_each_weight_once(inner):
+    problem = made(hard_chain, PLAN)
+    execution, found = trained(problem, inner, "algorithm=local_sgd")
+    parts = torch.cat([seen.part for seen in execution.observations if seen.member < INNER[inner][1]])
+    assert parts.sort().values.tolist() == [*range(sum(each.numel() for each in found.values()))]
+
+
+@pytest.mark.slow
+def test_statistics_of_batch_norm_are_averaged_over_replicas():
+    problem, chosen = made(with_batch_norm), ["algorithm=local_sgd", "algorithm.period=2"]
+    staged = run(executed, problem, "pipeline", *chosen, optimizer="sgd")[1][0].state_dict()
+    assert_equal(
+        staged, run(executed, problem, "none", *chosen, "algorithm.accumulate=2", optimizer="sgd")[1][0].state_dict()
+    )
+
+
+@pytest.mark.parametrize(
+    ("make", "inner", "settings", "message"),
+    [
+        (with_dropout, "fsdp", "algorithm.inner.num_workers=3", "inner.num_workers must divide hardware.num_workers=4"),
+        (with_dropout, "fsdp", "algorithm.inner.shard_size=3", "inner.shard_size must divide algorithm.inner.num_work"),
+        (with_dropout, "fsdp", "algorithm/optimizer@algorithm.outer=muon", "algorithm.outer must be elementwise"),
+        (hard_chain, "pipeline", "algorithm/compression=top_k", "copies of the tied parameter 3.up.weight differ"),
+        (with_batch_norm, "pipeline", "algorithm=async_diloco", "pipeline stage would not reach the server's model"),
+    ],
+)
+def test_compositions_that_would_train_another_model_are_refused(make, inner, settings, message):
+    with pytest.raises(UserError, match=message):
+        run(checked, made(make, PLAN), inner, *([] if "algorithm=" in settings else ["algorithm=diloco"]), settings)
