@@ -13,6 +13,7 @@ from typing_extensions import override
 
 from hardware.simulated.prediction.replay.blocks import Blocks
 from hardware.simulated.prediction.replay.kernel_ends import end_before
+from hardware.simulated.prediction.replay.steps import ReplayedSteps
 from hardware.simulated.prediction.replay.tape import Recording, Tape
 from hardware.simulated.prediction.replay.tensors import Like, storage_key
 from hardware.simulated.prediction.replay.trial import without_python_randomness
@@ -27,12 +28,13 @@ class ReplayedPasses(Repeats):
         in_pass: whether a declared pass is running.
         replays_blocks: whether its blocks may be replayed.
         replayed: the number of passes that were replayed.
+        steps: replays whole steps.
     """
 
     def __init__(self, blocks: Blocks) -> None:
         self.blocks, self.player = blocks, blocks.player
         self.in_pass, self.replays_blocks, self.replayed = False, False, 0
-        self._done = 0, 0.0
+        self.steps, self._done = ReplayedSteps(self.player, blocks.replays), (0, 0.0)
         self._tapes: dict[Hashable, Tape | str] = {}  # or why there is none
 
     @property
@@ -70,6 +72,11 @@ class ReplayedPasses(Repeats):
     @override
     def stage(self, num_micro_batches: int, splits_backward: bool) -> StagePasses:
         return _ReplayedStage(self, num_micro_batches, splits_backward)
+
+    @override
+    def step(self, owner: Hashable, take: Callable[[], object]) -> None:
+        self.steps.take(owner, take)
+        self.advance(1.0)
 
     @contextmanager
     def running(self, replays_blocks: bool = True) -> Iterator[None]:

@@ -84,6 +84,7 @@ class Replay:
     def metrics(self) -> dict[str, int]:
         """Return what was replayed, by key of docs/metrics.md."""
         return {
+            "sim/replayed_steps": sum(each.steps.replayed for each in self.ranks),
             "sim/replayed_passes": sum(each.replayed for each in self.ranks),
             "sim/replayed_blocks": sum(each.blocks.replayed for each in self.ranks),
         }
