@@ -13,6 +13,7 @@ theirs.
 """
 
 from dataclasses import dataclass
+from functools import partial
 from typing import ClassVar
 
 import numpy as np
@@ -23,10 +24,15 @@ from typing_extensions import override
 from algorithms.base import Preflight
 from algorithms.parts.mixing.matrices import Mixing, require_symmetric, spectral_gap
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.servers.correspondence import read
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.contract.headers import announce
+from harness.core.contract.repeats import equal_step
 from harness.core.worker import Worker
+from harness.environment.torch_private import unset_fake_temporarily
 from harness.problems.base import Problem
+from harness.problems.batch import Samples
 
 REQUEST, ANSWER = 1, 2  # tags
 
@@ -43,6 +49,7 @@ class ADPSGD(GradientAlgorithm):
     synchronous: ClassVar[bool] = False
     decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
+    supports_fake_tensors: ClassVar[bool] = True
 
     mixing: Mixing
     optimizer: Optimizer
@@ -58,7 +65,7 @@ class ADPSGD(GradientAlgorithm):
         note = f"{left_out} of {len(joined)} {edges} and are left out"
         gap = spectral_gap([expected_exchange(matrix)])
         notes = [*self.mixing.notices(num_workers), *[note] * bool(left_out)]
-        return Preflight(metrics={"mixing/spectral_gap": gap}, notes=notes)
+        return Preflight(metrics={"mixing/spectral_gap": gap}, notes=notes, period=1)
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
@@ -67,14 +74,20 @@ class ADPSGD(GradientAlgorithm):
         pair = Averager(worker, known.clone(), self.mixing)
         flat_optimizer = FlatOptimizer(self.optimizer, pair.weights, gradient, self.learning_rate)
         worker.state.track(weights=pair.weights, known=known, optimizer=flat_optimizer)
-        for batch in worker.batches(problem, self.batch_size):
-            pair.ask(known)
+        unused: list[str] = []
+
+        def compute_gradient(batch: Samples) -> None:
             model.backward(batch)
             model.clip()
+            unused[:] = model.unused.names()
+
+        for batch in worker.batches(problem, self.batch_size):
+            pair.ask(known)
+            equal_step((model, len(batch)), partial(compute_gradient, batch))
             pair.wait()
             with worker.asynchronous.turn():
                 pair.move(known)
-                flat_optimizer.step(unused=model.unused.names())
+                flat_optimizer.step(unused=unused)
                 known.copy_(pair.weights)
             model.zero_grad()
             worker.observe(known, samples=len(batch))
@@ -100,7 +113,8 @@ class Averager:
         others = [int(rank) for rank in np.flatnonzero(matrix[worker.rank]) if side[rank] != side[worker.rank]]
         passive = side[worker.rank] == 0
         self._asked, self._asking = ([], others) if passive else (others, [])
-        self._chances = torch.from_numpy(matrix[worker.rank, others])
+        with unset_fake_temporarily():
+            self._chances = torch.from_numpy(matrix[worker.rank, others])
         self._answer = torch.empty_like(weights)
         self._works: list[dist.Work | None] = []
         if self._asking:
@@ -109,9 +123,10 @@ class Averager:
     def ask(self, known: torch.Tensor) -> None:
         """Send the weights to a random neighbour and start receiving its weights, if this worker is active."""
         if self._asked:
-            drawn = int(torch.multinomial(self._chances, 1, generator=self._worker.generator))
+            with unset_fake_temporarily():  # the draw needs values
+                drawn = int(torch.multinomial(self._chances, 1, generator=self._worker.generator))
             peer = self._asked[drawn]
-            request = torch.cat([known, known.new_ones(1)])
+            request = announce(torch.cat([known, known.new_ones(1)]), 1)
             self._works = [dist.irecv(self._answer, peer, tag=ANSWER), dist.isend(request, peer, tag=REQUEST)]
 
     def wait(self) -> None:
@@ -127,7 +142,7 @@ class Averager:
 
     def leave(self) -> None:
         """Notify the neighbours that this worker will send no more requests."""
-        goodbye = torch.cat([self.weights, self.weights.new_zeros(1)])
+        goodbye = announce(torch.cat([self.weights, self.weights.new_zeros(1)]), 0)
         for peer in self._asked:
             dist.send(goodbye, peer, tag=REQUEST)
 
@@ -137,7 +152,7 @@ class Averager:
         present = set(self._asking)
         while present:
             source = self._worker.asynchronous.receive(request, tag=REQUEST)
-            if request[-1] == 0:
+            if (request[-1] == 0) if self._worker.sees_values else read(self._worker, request[-1:], request) == [0]:
                 present.remove(source)
                 continue
             with self._worker.asynchronous.turn():

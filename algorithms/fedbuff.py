@@ -27,6 +27,7 @@ from algorithms.parts.federation.tasks import GOODBYE, Task, message
 from algorithms.parts.optimizers.built_in import FlatOptimizer
 from algorithms.parts.servers.buffers import SentBuffers
 from algorithms.parts.servers.correspondence import Correspondence
+from harness.core.contract.preflight import Rounds
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
@@ -47,6 +48,7 @@ class FedBuff(WithClients):
     """
 
     tracks_state: ClassVar[bool] = True
+    supports_fake_tensors: ClassVar[bool] = True
 
     buffer_size: Count
     staleness_exponent: NonNegative
@@ -58,10 +60,12 @@ class FedBuff(WithClients):
         remembers = self.compression.remembers
         require(not remembers, "algorithm.compression.error_feedback", rule, remembers)
         changes = epochs * self.num_clients / self.local_epochs  # if all clients have equally many samples
+        rounds = Rounds(self.mean_work(problem), self.buffer_size)
         if changes >= self.buffer_size:
-            return Preflight()
+            return Preflight(period=num_workers, rounds=rounds)
         never = f"algorithm.buffer_size={self.buffer_size} exceeds the run's roughly {changes:.0f} client updates"
-        return Preflight(notes=[f"{never}: the server takes one step, when budget.epochs={epochs:g} has ended"])
+        note = f"{never}: the server takes one step, when budget.epochs={epochs:g} has ended"
+        return Preflight(notes=[note], period=num_workers, rounds=rounds)
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

@@ -33,6 +33,7 @@ from algorithms.parts.federation.clients import Clients, ClientTrainer, WithClie
 from algorithms.parts.federation.tasks import Task, answers, dismiss
 from algorithms.parts.optimizers.built_in import FlatOptimizer
 from algorithms.parts.servers.buffers import SentBuffers
+from harness.core.contract.preflight import Rounds
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
@@ -54,6 +55,7 @@ class Federated(WithClients):
     """
 
     tracks_state: ClassVar[bool] = True
+    supports_fake_tensors: ClassVar[bool] = True
 
     participation: Fraction
     dropout: BelowOne
@@ -83,10 +85,11 @@ class Federated(WithClients):
         plain = self.optimizer.is_plain or not self.control_variates
         require(plain, "algorithm.control_variates", rule, self.control_variates)
         stay = self.sampled * (1 - self.dropout)
+        rounds = Rounds(max(1.0, stay) * self.mean_work(problem))
         if stay >= 0.99:
-            return Preflight()
+            return Preflight(period=1, rounds=rounds)
         few = f"algorithm.dropout={self.dropout:g} leaves {stay:.2g} of {self.sampled} sampled clients on average"
-        return Preflight(notes=[f"{few}: one always takes part, so that there is a round"])
+        return Preflight(notes=[f"{few}: one always takes part, so that there is a round"], period=1, rounds=rounds)
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

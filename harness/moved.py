@@ -337,6 +337,8 @@ MOVED = {
     "harness.run": "harness.runner.run",
     "harness.runner.goodput": "harness.terminal.goodput",
     "harness.runner.progress": "harness.terminal.progress",
+    "harness.runner.setup:FAKE_STEPS": "harness.runner.prediction:FAKE_STEPS",
+    "harness.runner.setup:FAKE_STEPS_IF_SPLIT": "harness.runner.prediction:FAKE_STEPS_IF_SPLIT",
     "harness.runner.summary": "harness.terminal.summary",
     "harness.samples": "harness.sampling",
     "harness.samples.batch": "harness.problems.batch",

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from functools import cache, partial
 from operator import itemgetter
 from typing import Any, ClassVar, Literal
@@ -27,10 +27,12 @@ from hardware.simulated.execution.simulation import Simulation
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.protocol import Nccl, Protocol
 from hardware.simulated.place import SimulatedPlace
+from hardware.simulated.prediction.known_error import is_slow
 from hardware.simulated.prediction.replay.device import TapedDevice
 from hardware.simulated.prediction.replay.run import Replay, can_replay
 from hardware.simulated.prediction.steps import Predicted
-from hardware.simulated.prediction.symmetry import Symmetry
+from hardware.simulated.prediction.symmetry import HINT, Symmetry
+from hardware.simulated.prediction.windows import longer
 from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.shared_models import SharedModels
 from hardware.simulated.torch_backend.fake_tensors import FakeTensors
@@ -170,6 +172,15 @@ class Simulated(Hardware):
 
     @override
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
+        execution = self._replayed(program, progress)
+        if program.algorithm.decentralised and HINT in str(execution.failure) and self.collapse == "auto":
+            return replace(self, collapse="none").execute(program, progress)
+        more = None if execution.failure else longer(program, execution.metrics, self.workers_offered)
+        return (
+            execution if more is None else self.execute(more, lambda done: progress(min(done, program.budget_samples)))
+        )
+
+    def _replayed(self, program: Program, progress: Callable[[int], None]) -> Execution:
         replay = Replay(program.problem.is_fake and all(map(can_replay, self.devices)), self.replay_equal_work)
         execution = self._execute(program, progress, replay)
         while more_careful := replay.more_careful(execution.failure):
@@ -198,6 +209,8 @@ class Simulated(Hardware):
         simulation = hardware.simulation(program.seed, named, symmetry, num_servers, replay.applies)
         machine = simulation.machine
         machine.fake, machine.monitor = fake is not None, Monitor.of(progress)
+        machine.is_asynchronous = not program.algorithm.synchronous
+        machine.has_rounds = machine.fake and program.preflight.rounds is not None
         machine.values, machine.repeats = RealValues(1 if machine.fake else self.values_on), repeats
         if machine.values.num_threads > 1:
             machine.engine.use_all_cores()
@@ -228,7 +241,7 @@ class Simulated(Hardware):
         if execution.failure is None:
             execution.interleavings = [place.interleaving for place in simulation.places]
         if machine.fake and execution.failure is None and any(place.steps.begins for place in simulation.places):
-            self._predict(simulation, program, execution)
+            _predict(simulation, self.network, program, execution)
             execution.metrics |= replay.metrics()
         accounts = {place.rank: place.timelines.account for place in simulation.places}
         name_of = partial(program.name_of, num_ranks=self.workers_offered)
@@ -241,35 +254,26 @@ class Simulated(Hardware):
             execution.facts["links"] = {name: asdict(carried) for name, carried in traffic.items()}
         return execution
 
-    def _predict(self, simulation: "Simulation", program: Program, execution: Execution) -> None:
-        assert isinstance(self.compute, Roofline)
-        machine = simulation.machine
-        places = [place for place in simulation.places if place.steps.begins]
-        samples = machine.counters["samples"] / max(1, machine.counters["updates"])
-        steps = {place.rank: place.steps for place in places}
-        predicted = Predicted(
-            steps, [place.finish_s for place in places], machine.num_ranks, samples, machine.compute_of
-        )
-        execution.metrics |= predicted.metrics(program)
-        execution.failure = predicted.shortage(program)
-
     @override
     def check_alike(self, axes: Sequence[Axis]) -> None:
-        if not self._collapses(axes):
-            return
-        for field_name, differs in {
+        if self._collapses(axes) and self._uneven:
+            raise UserError(
+                f"hardware.{self._uneven} makes ranks differ that collapse would simulate as one: set "
+                "hardware.collapse=none, or leave it out"
+            )
+
+    @property
+    def _uneven(self) -> str:
+        """The first setting that makes symmetric ranks differ; "" if there is none."""
+        settings = {
             "stragglers": self.stragglers,
             "slowdowns": self.slowdowns,
             "deaths": self.deaths,
             "network.background": self.network.background,
             "network.changes": self.network.changes,
             "compute.jitter": any(each.jitter != "none" for each in self.devices),
-        }.items():
-            if differs:
-                raise UserError(
-                    f"hardware.{field_name} makes ranks differ that collapse would simulate as one: set "
-                    "hardware.collapse=none, or leave it out"
-                )
+        }
+        return next((name for name, differs in settings.items() if differs), "")
 
     def _collapses(self, axes: Sequence[Axis]) -> bool:
         is_possible = any(axis.alike and axis.size > 1 for axis in axes) and keeps_kinds(axes, self.compute_from_rank)
@@ -277,8 +281,8 @@ class Simulated(Hardware):
 
     def _symmetry(self, program: Program) -> Symmetry | None:
         """Return the symmetry of the ranks, if one rank is simulated for each set of symmetric ranks."""
-        axes = program.preflight.axes if program.problem.is_fake else ()
-        return Symmetry(axes) if self._collapses(axes) else None
+        axes = program.preflight.axes if program.problem.is_fake and not program.servers() else ()
+        return Symmetry(axes) if self._collapses(axes) and not self._uneven else None
 
     def simulation(
         self,
@@ -318,6 +322,30 @@ class Simulated(Hardware):
             if self.cores is None:
                 factor *= self.memory.oversubscription(rank, self.workers_offered - num_servers)
         return Pace(factor, slowdowns, device_of(rank, self.compute, self.compute_from_rank).jitter, (seed, rank))
+
+
+def _predict(simulation: Simulation, network: Network, program: Program, execution: Execution) -> None:
+    """Add the prediction to an execution with fake tensors, which fails if a worker lacks memory."""
+    machine, num_workers = simulation.machine, program.workers(simulation.machine.num_ranks)
+    samples: float = program.algorithm.batch_size * program.preflight.batch_of(0, num_workers)[1]
+    if program.algorithm.synchronous and program.preflight.period is None:  # a small budget may cut the last batch
+        samples = machine.counters["samples"] / max(1, machine.counters["updates"])
+    workers = [place for place in simulation.places if place.rank < num_workers]
+    for place in workers:
+        place.steps.sent.cut()
+    servers = range(num_workers, num_workers + program.algorithm.servers())
+    predicted = Predicted(
+        {place.rank: place.steps for place in workers},
+        [place.finish_s for place in workers],
+        machine.num_ranks,
+        samples,
+        machine.compute_of,
+        {place.rank: place.steps for place in simulation.places if place.rank in servers},
+        machine.fabric.symmetry,
+        is_slow(network.wires(machine.num_ranks), simulation.traffic()),
+    )
+    execution.metrics |= predicted.metrics(program)
+    execution.failure = predicted.shortage(program)
 
 
 def _deaths(machine: Machine, budget_samples: int) -> dict[str, Any]:

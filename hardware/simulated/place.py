@@ -16,7 +16,7 @@ from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.engine.clock import VirtualClock
 from hardware.simulated.execution.run_state import Machine, SharedTensor
-from hardware.simulated.prediction.steps import Steps
+from hardware.simulated.prediction.steps import Report, Steps
 from hardware.simulated.shared_memory.landing import Landing
 from hardware.simulated.torch_backend import torch_world
 from hardware.simulated.torch_backend.process_group import BACKEND, SimulatedGroup
@@ -46,7 +46,7 @@ class SimulatedPlace(Place):
         self._machine = machine
         self.finish_s = 0.0  # when the body of `live` ended, also after an error
         self._world = torch_world.RankWorld(machine.fabric, device)
-        self.timelines, self.steps = device, Steps(device)
+        self.timelines, self.steps = device, Steps(device, machine.fabric.sent[rank])
         self._helpers: list[Signal] = []
         gpu, hosts = getattr(machine.compute_of(rank), "gpu", None), machine.fabric.hosts
         if isinstance(device, StreamDevice) and gpu and machine.memory is None and (hosts == hosts[0]).all():
@@ -105,7 +105,11 @@ class SimulatedPlace(Place):
 
     @override
     def count(self, samples: int, updates: int, alone: bool) -> tuple[int, int]:
-        return self.add("samples", samples), self.add("updates", updates)  # no time passes between the two
+        before = self.add("samples", samples), self.add("updates", updates)  # no time passes between the two
+        if self._machine.has_rounds:
+            sent_bytes = sum(self._machine.fabric.sent_bytes)
+            self.steps.reports.append(Report(self.timelines.mark(), before[0] + samples, sent_bytes))
+        return before
 
     def shared(self, name: str, tensor: torch.Tensor, node: int | None) -> torch.Tensor:
         """Return one tensor that all ranks see; handing it out costs no virtual time.
@@ -321,9 +325,15 @@ class SimulatedPlace(Place):
             with engine.uncharged():
                 self._machine.pause.wait()
         if self._machine.fake:
-            if not self.steps.begins:
+            if not (self.steps.begins or self._machine.has_rounds):
                 self._begin_together()
             self.steps.begin()
+            if (
+                self._machine.is_asynchronous
+                and len(self.steps.begins) > 1
+                and isinstance(self.timelines, StreamDevice)
+            ):
+                self.timelines.block(self.steps.begins[-2])  # or a host would claim all batches, far ahead of its GPU
         if self._machine.models is not None:
             engine.sync()
         if self._helpers:

@@ -52,6 +52,8 @@ def global_batch(run: Run) -> int | None:
 
 def step_samples(summary: Summary) -> float | None:
     """Return the samples that all workers together take in the time of a step; None if they are unknown."""
+    if "predicted/step_samples" in summary:  # earlier versions did not record it
+        return summary["predicted/step_samples"]
     samples, updates = (summary.get(f"progress/{name}") for name in ("sample", "update"))
     if not samples or not updates:
         return None
@@ -60,10 +62,10 @@ def step_samples(summary: Summary) -> float | None:
 
 
 def tokens_per_s(summary: Summary) -> float | None:
-    """Return the predicted tokens a second of all workers; None unless they take their steps together."""
+    """Return the predicted tokens a second of all workers; None if its steps do not show them."""
     each = summary.get("predicted/tokens_per_s_per_device")
     is_together = summary.get("progress/update", 0) <= summary.get("predicted/steps", 0) + 1
-    return each * summary["run/num_workers"] if each and is_together else None
+    return each * summary["run/num_workers"] if each and (is_together or "predicted/period" in summary) else None
 
 
 def period(cell: Cell) -> str:

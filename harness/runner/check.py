@@ -65,7 +65,8 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
     setup.data.parts(setup.problem, setup.num_workers, setup.settings.seed)
     notices += [*setup.problem.notices(), *_notices_of_room(setup), *check_model(setup)]
     if setup.problem.is_fake:
-        setup.machine.check_alike(setup.preflight.axes)
+        if not (setup.algorithm.decentralised or setup.num_servers):  # all their ranks are simulated if they differ
+            setup.machine.check_alike(setup.preflight.axes)
         notices += _notices_of_memory(setup)
     notices += [*_notices_of_settings(setup), *_notices_of_steps(setup), *setup.preflight.notes]
     return setup, [

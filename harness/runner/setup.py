@@ -29,6 +29,7 @@ from harness.records.tracking import Tracking
 from harness.rules import Component, Natural, given_settings
 from harness.runner.budget import Budget
 from harness.runner.faults import Faults
+from harness.runner.prediction import first_samples, most_samples
 from harness.runner.probing import usual_chunk, with_kernel_probes, with_probes
 from harness.sampling.policies import DataPolicy
 from harness.settings.build import build, class_path, instantiate
@@ -40,9 +41,6 @@ from harness.state.weights import FILE as WEIGHTS
 from harness.target import Target
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
-
-FAKE_STEPS = 3  # steps to simulate with fake tensors; the first is not measured, and DDP rebuilds buckets in the second
-FAKE_STEPS_IF_SPLIT = 2  # the same for a sharded or split model, whose later steps all equal the second
 
 
 @dataclass(frozen=True)
@@ -185,10 +183,8 @@ class Setup:
         limits, target = self.settings.budget, self.settings.target
         budget = max(1, round(self.epochs * self.problem.num_samples))
         if self.problem.is_fake:
-            batches = self.preflight.batch_of(0, self.num_workers)[1]
-            steps = FAKE_STEPS_IF_SPLIT if self.algorithm.splits_model and self.algorithm.synchronous else FAKE_STEPS
-            steps = max(steps, self.preflight.startup_steps + (self.preflight.period or 1))
-            budget = min(budget, steps * self.algorithm.batch_size * batches)
+            most = most_samples(self, budget)
+            budget = min(most, first_samples(self))
         milestones = limits.milestones(budget, self.stride)
         replay = self._replay() if self.settings.replay else ()
         parts = self.algorithm, self.problem, self.data
@@ -196,7 +192,7 @@ class Setup:
         if self.problem.is_fake:  # real workers would import all algorithms that the advice knows
             from algorithms.parts.advice.memory import savings  # noqa: PLC0415 - and that takes a second
 
-            return replace(program, savings=partial(savings, self.algorithm, self.problem))
+            return replace(program, savings=partial(savings, self.algorithm, self.problem), most_samples=most)
         if limits.may_end_early:
             program = replace(program, ending=Ending(limits.seconds or math.inf, limits.until_target, self.stop_epochs))
         if not probes or self.problem.is_fake or target.level is None or target.resolution is None:

@@ -19,6 +19,7 @@ from harness.runner.budget import Budget
 from harness.runner.curves import Curves
 from harness.runner.evaluation import averaged, evaluate, joined
 from harness.runner.live import Live
+from harness.runner.prediction import with_predicted_rates
 from harness.runner.setup import Setup
 from harness.runner.warning import warning
 from harness.state.weights import FILE as WEIGHTS
@@ -72,7 +73,7 @@ def execute(
     if found := warning(setup, summary, rows, (total or 0) if is_whole else None):
         summary["run/warning"] = found
     if problem.is_fake:
-        summary |= setup.presumed()
+        summary = with_predicted_rates(summary, problem.num_samples) | setup.presumed()
     silence = (_silence(execution) or missing(execution.observations, setup.num_workers)) if trains else None
     diverged = _divergence(live.diverged, problem.num_samples) or _fruitless(setup, summary)
     failure = execution.failure or cut or silence or diverged or _without_loss(setup, rows, target)

@@ -15,19 +15,55 @@ def predicted(summary: dict[str, Any]) -> str:
     if "predicted/step_s" not in summary:
         return ""
     found = {key.removeprefix("predicted/"): value for key, value in summary.items()}
-    parts = [f"{seconds(found['step_s'], summary)} a step"]
+    parts = [f"{seconds(found['step_s'], summary)} a step" + " on average" * (found.get("period", 1) > 1)]
     if "tokens_per_s_per_device" in found:
         parts.append(f"{written(found['tokens_per_s_per_device'], digits=4)} tokens/s a device")
     if "mfu" in found:
         above = " (above 100%: what causal attention skips counts as work, but takes no time)" * (found["mfu"] > 1)
         parts.append(f"MFU {100 * found['mfu']:.3g}%{above}")
-    for key, words in (("exposed_comm_frac", "exposed communication"), ("bubble_frac", "bubble")):
+    waits = "idle" if "period" in found and "pipeline/bubble_frac" not in summary else "bubble"
+    for key, words in (("exposed_comm_frac", "exposed communication"), ("bubble_frac", waits)):
         if found.get(key, 0) >= 0.0005:
             parts.append(f"{words} {100 * found[key]:.3g}%")
     if "pipeline/bubble_frac" in summary and found.get("bubble_frac", 0) >= 0.0005:
         parts[-1] += f" ({100 * summary['pipeline/bubble_frac']:.3g}% by the closed form of equal stages)"
     parts.append(f"peak memory {found['peak_memory_bytes_max'] / 2**30:.4g} GiB")
     return ", ".join(parts) + _presumed(found)
+
+
+def period(summary: dict[str, Any]) -> str:
+    """Return what a period or a federated round consists of, and how much of it workers compute.
+
+    >>> found = {"period": 100, "step_s": 3.0, "inner_step_s": 1.0, "exchange_s": 200.0, "compute_frac": 0.331}
+    >>> period({f"predicted/{key}": value for key, value in found.items()} | {"time/clock": "virtual"})
+    '100 steps of 1 virtual s, and 200 virtual s more for the exchange; compute utilisation 33.1%'
+    """
+    found = {key.removeprefix("predicted/"): value for key, value in summary.items() if key.startswith("predicted/")}
+    if "round_s" in found:
+        sent = f"{written(found['round_bytes'] / 1e9)} GB sent"
+        parts = f"a round of {seconds(found['round_s'], summary)} with {sent} (mean of {found['rounds']:.3g} rounds)"
+    elif "exchange_s" in found:
+        inner, exchange = (seconds(found[key], summary) for key in ("inner_step_s", "exchange_s"))
+        parts = f"{found['period']} steps of {inner}, and {exchange} more for the exchange"
+    elif "period" in found:
+        parts = "1 step"
+    else:
+        return ""
+    return f"{parts}; compute utilisation {100 * found['compute_frac']:.3g}%"
+
+
+def server(summary: dict[str, Any]) -> str:
+    """Return the predicted memory of the fullest server, and whether it fits.
+
+    >>> server({"predicted/server_memory_bytes_max": 2**34, "predicted/server_free_bytes": 1})
+    'peak memory 16 GiB'
+    """
+    if "predicted/server_memory_bytes_max" not in summary:
+        return ""
+    peak = f"peak memory {summary['predicted/server_memory_bytes_max'] / 2**30:.4g} GiB"
+    if (missing_bytes := -summary.get("predicted/server_free_bytes", 0)) <= 0:
+        return peak
+    return f"{peak}, {missing_bytes / 2**30:.4g} GiB more than its device has: the times assume that it fits"
 
 
 def known_error(summary: dict[str, Any]) -> str:

@@ -10,7 +10,7 @@ from rich.text import Text
 from harness.target import Target, is_rough
 from harness.terminal.goodput import goodput
 from harness.terminal.numbers import seconds, written
-from harness.terminal.predicted import known_error, pipeline, predicted
+from harness.terminal.predicted import known_error, period, pipeline, predicted, server
 
 KEY = (  # explains the table of primitives; the last line is for virtual time only
     "  each time is that of the slowest worker; in push and pull worker 0 serves the others one by one (sync)",
@@ -41,6 +41,8 @@ def show(console: Console, title: str, summary: dict[str, Any], files: str, trac
         ("network", _network(summary)),
         ("messages", _messages(summary)),
         ("predicted", predicted(summary)),
+        ("period", period(summary)),
+        ("server", server(summary)),
         ("accuracy", known_error(summary)),
         ("pipeline", pipeline(summary)),
         ("statistics", _statistics(summary)),
@@ -121,6 +123,16 @@ def _metrics(summary: dict[str, Any]) -> str:
 def _hardware(summary: dict[str, Any]) -> str:
     if "perf/time_per_epoch_s" not in summary:
         return ""
+    if "predicted/period" in summary:  # the fractions of the whole run are not those of whole periods
+        summary = {key: value for key, value in summary.items() if not key.endswith("_frac")} | {
+            f"perf/{ours}_frac": summary[f"predicted/{theirs}_frac"]
+            for ours, theirs in (
+                ("compute", "compute"),
+                ("comm", "exposed_comm"),
+                ("idle", "bubble"),
+                ("other", "host"),
+            )
+        }
     rate = f"{written(summary['perf/samples_per_s'])} samples/s"
     return f"{seconds(summary['perf/time_per_epoch_s'], summary)} an epoch, {rate}: {time_fractions(summary)}"
 

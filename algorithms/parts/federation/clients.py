@@ -11,6 +11,7 @@ the worker's time is stretched, for real or in virtual time. A client's connecti
 from abc import ABC
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, ClassVar
 
 import numpy as np
@@ -28,6 +29,7 @@ from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.servers.buffers import SentBuffers
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.contract.repeats import equal_step
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
@@ -84,6 +86,10 @@ class WithClients(GradientAlgorithm, ABC):
             UserError: if the compression can only average over all workers.
         """
         return messages(self.compression, type(self).__name__.lower())
+
+    def mean_work(self, problem: Problem) -> float:
+        """Return the mean number of samples that a client processes each time it is sampled."""
+        return self.local_epochs * problem.num_samples / self.num_clients
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
@@ -162,7 +168,8 @@ class ClientTrainer:
             self.weights.copy_(common)
             learning_rate, steps = self._clients.learning_rate(task.left), 0
             flat_optimizer = FlatOptimizer(algorithm.optimizer, self.weights, model.gradient, learning_rate)
-            for batch in self._clients.batches(task):
+
+            def take_step(batch: torch.Tensor) -> None:
                 model.backward(batch)
                 model.clip()
                 if algorithm.proximal:
@@ -172,6 +179,12 @@ class ClientTrainer:
                 is_corrected = algorithm.proximal or drift is not None  # then every parameter has a gradient
                 flat_optimizer.step(unused=() if is_corrected else model.unused.names())
                 model.zero_grad()
+
+            for batch in self._clients.batches(task):
+                if steps:  # the first step of a client creates its optimizer's state
+                    equal_step((self, len(batch), drift is None), partial(take_step, batch))
+                else:
+                    take_step(batch)
                 steps += 1
             entropy = np.random.SeedSequence((seed, _NOISE, task.number, task.client))
             self._noise.manual_seed(int(entropy.generate_state(1)[0]))

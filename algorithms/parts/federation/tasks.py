@@ -14,6 +14,8 @@ import torch
 import torch.distributed as dist
 
 from algorithms.parts.compression.bits import joined, split
+from algorithms.parts.servers.correspondence import read
+from harness.core.contract.headers import announce
 from harness.core.worker import Worker
 
 
@@ -35,7 +37,7 @@ GOODBYE = Task(0, 0, 0, 0)
 
 def message(vector: torch.Tensor, task: Task) -> torch.Tensor:
     """Return a message with a copy of a vector and its task, uint8."""
-    return joined(vector, torch.tensor(task, dtype=torch.int64, device=vector.device))
+    return announce(joined(vector, torch.tensor(task, dtype=torch.int64, device=vector.device)), *task)
 
 
 def do_tasks(worker: Worker, like: torch.Tensor, play: Callable[[torch.Tensor, Task], torch.Tensor]) -> None:
@@ -50,7 +52,7 @@ def do_tasks(worker: Worker, like: torch.Tensor, play: Callable[[torch.Tensor, T
     while True:
         wait([coming])
         vector, numbers = split(inbox, like.nbytes)
-        task = Task(*numbers.view(torch.int64).tolist())
+        task = Task(*map(int, read(worker, numbers.view(torch.int64), inbox)))
         if not task.samples:
             return wait(sending)
         coming = dist.irecv(inbox, server)

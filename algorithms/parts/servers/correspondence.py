@@ -10,6 +10,17 @@ from harness.core.contract.headers import announced
 from harness.core.worker import Worker
 
 
+def read(worker: Worker, part: torch.Tensor, message: torch.Tensor) -> list[float]:
+    """Return the values of a small part of a received message, shape (n,). The host waits for its device.
+
+    With fake tensors they are the values that the sender has given to `announce`.
+    """
+    if worker.sees_values:
+        return [part.item()] if len(part) == 1 else part.tolist()
+    worker.timing.synchronize()
+    return announced(message)
+
+
 class Correspondence:
     """A server's non-blocking sends and receives, which are in flight to and from all workers at once.
 
@@ -50,19 +61,14 @@ class Correspondence:
         return source, message
 
     def read(self, part: torch.Tensor, message: torch.Tensor | None = None) -> list[float]:
-        """Return the values of a small part of a message, such as its header. The host waits for its device.
-
-        With fake tensors they are the values that the sender has given to `announce`.
+        """Return the values of a small part of a message, such as its header; see the function `read`.
 
         Args:
             message: the tensor that received it; None for the message that `receive` returned last.
         """
-        if self._worker.sees_values:
-            return [part.item()] if len(part) == 1 else part.tolist()
-        self._worker.timing.synchronize()
         message = self._last_inbox if message is None else message
         assert message is not None
-        return announced(message)
+        return read(self._worker, part, message)
 
     def send(self, rank: int, message: torch.Tensor) -> None:
         """Begin to send a message. The tensor must not change any more."""

@@ -6,6 +6,7 @@ from itertools import accumulate, zip_longest
 from typing import NamedTuple
 
 from hardware.base import Execution
+from harness.core.contract.periods import Sent
 
 
 class Logged(NamedTuple):
@@ -27,6 +28,7 @@ class Attempt(Execution):
         start_s: when it started, on the run's clock.
         end_s: when its last rank ended, or when it failed.
         steps_s: when the last rank ended each step.
+        sent: by rank, what it has sent in each step; empty if that is not known.
         logged: what the first rank that uses W&B has logged.
         notes: sentences about what was not done as on a real machine.
     """
@@ -34,6 +36,7 @@ class Attempt(Execution):
     start_s: float = 0.0
     end_s: float = 0.0
     steps_s: list[float] = field(default_factory=list)
+    sent: list[list[Sent]] = field(default_factory=list)
     logged: list[Logged] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 

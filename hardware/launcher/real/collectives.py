@@ -16,6 +16,7 @@ import torch
 import torch.distributed as dist
 
 from hardware.real.timing.meter import ANYONE, Log, Meter
+from harness.core.contract.periods import Group, SentLog
 
 OPERATORS = {  # torch's name -> the name in a timeline, and the position of the tensors that a rank gives
     "allreduce_": ("all_reduce", 0),
@@ -49,12 +50,16 @@ class Collectives:
         meter: takes the records.
         rank: the rank of this process.
         on_gpu: is called with the tensors of each operation on a GPU, before it is recorded.
+
+    Attributes:
+        sent: what the rank has sent, and to which ranks.
     """
 
     def __init__(self, meter: Meter, rank: int, on_gpu: Callable[[Any], None]) -> None:
         self._meter, self._on_gpu, self._unknown = meter, on_gpu, f"other waits of rank {rank}"
         self._entries: WeakKeyDictionary[dist.Work, tuple[Log, int]] = WeakKeyDictionary()
         self._latest: dist.Work | None = None  # kept, so that the caller of its operator gets the same Python object
+        self.sent, self._ranks = SentLog(), dict[str, tuple[list[int], Group]]()
         self._wait = dist.Work.wait
         self.attach()
 
@@ -98,11 +103,14 @@ class Collectives:
                 route = (group.rank(), peer) if kind == "send" else (peer, group.rank())
                 described = kind, size_bytes, group.group_name, arguments[at["tag"]], *route
                 place = meter.start(log, size_bytes if kind == "send" else 0, described)
+                if kind == "send":
+                    self.sent.add(size_bytes, frozenset(self._ranks_of(group)[0][each] for each in route))
             else:
                 if kind in _ROOT_GIVES and (arguments[at["root_rank"]] == group.rank()) != _ROOT_GIVES[kind]:
                     size_bytes = 0
                 log = self._log(group.group_name)
                 place = meter.start(log, size_bytes if group.size() > 1 else 0, (kind, size_bytes))
+                self.sent.add(size_bytes if group.size() > 1 else 0, self._ranks_of(group)[1])
             result = kernel.call_boxed(keys, *arguments)
             work = self._latest = dist.Work.unbox(result[-1] if isinstance(result, tuple) else result)
             if work is None:  # NCCL returns no handle for an operation on the caller's own stream, or in a batch
@@ -134,6 +142,17 @@ class Collectives:
         """Record a wait for a handle that no operator has returned, such as that of a batch of NCCL's messages."""
         log = self._log(self._unknown)
         return log, self._meter.start(log, 0, ("wait", 0))
+
+    def _ranks_of(self, group: dist.ProcessGroup) -> tuple[list[int], Group]:
+        """Return the global ranks of a group, in its order and as a set."""
+        name = group.group_name
+        if name not in self._ranks or len(self._ranks[name][0]) != group.size():
+            try:
+                ranks = dist.get_process_group_ranks(group)
+            except (KeyError, ValueError):  # torch does not list a group that the script has built itself
+                ranks = [*range(group.size())]
+            self._ranks[name] = ranks, frozenset(ranks)
+        return self._ranks[name]
 
     def _log(self, group: str) -> Log:
         return self._meter.collectives.get(group) or self._meter.collectives.setdefault(group, Log())

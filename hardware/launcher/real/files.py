@@ -64,10 +64,12 @@ class RankFiles:
     Attributes:
         journal: a line of JSON for each event, written as it happens.
         ledger: the pickled `Ledger`, written when the script has ended well.
+        sent: the pickled list of what it has sent in each step, written then too.
     """
 
     def __init__(self, folder: Path, attempt: int, rank: int) -> None:
-        self.journal, self.ledger = (folder / f"{attempt}.{rank}.{name}" for name in ("journal", "ledger"))
+        names = "journal", "ledger", "sent"
+        self.journal, self.ledger, self.sent = (folder / f"{attempt}.{rank}.{name}" for name in names)
 
     def events(self) -> Events:
         """Return the events of the journal's whole lines."""
@@ -99,6 +101,7 @@ def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
             attempt.failure = _failure(events, *statuses[number])
         elif all(each["finished"] for each in events):
             attempt.metrics["comm/bytes_total"] = sum(each["finished"][0][1] for each in events)
+            attempt.sent = [pickle.loads(each.sent.read_bytes()) for each in files]
             _add_ledgers(attempt, [pickle.loads(each.ledger.read_bytes()) for each in files], start_s)
         attempts.append(attempt)
     return attempts

@@ -123,6 +123,7 @@ class Recorder:
         self._ends.append(self._stopwatch.now())
         self._last = time.thread_time(), self._meter.sent_bytes
         self._collectives.release()
+        self._collectives.sent.cut()
         os.write(self._journal, b'["stepped", %.9f]\n' % time.perf_counter())
 
     def finish(self) -> None:
@@ -146,6 +147,7 @@ class Recorder:
             details=Details(self._kept, seconds(np.array(self._ends)), None, calls, meter.messages.calls, []),
             cores=self._cores.usage(),
         )
+        self._files.sent.write_bytes(pickle.dumps(self._collectives.sent.steps))
         self._files.ledger.write_bytes(pickle.dumps(ledger))
         self.write("finished", meter.sent_bytes)
 

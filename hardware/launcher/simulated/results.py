@@ -26,6 +26,7 @@ def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) 
         failure=simulation.failure,
         end_s=max(place.finish_s for place in places),
         steps_s=last_of_all([[end.at_s for end, _ in proxy.steps if end.happened] for proxy in proxies]),
+        sent=[simulation.machine.fabric.sent[place.rank].steps for place in places],
         logged=next((proxy.logged for proxy in proxies if proxy.logged), []),
         timeline=partial(timeline.write, accounts=[place.timelines.account for place in places]),
         notes=[*dict.fromkeys(note for each in told for note in each.get("notes", ()))],

@@ -29,6 +29,7 @@ from hardware.simulated.network.protocol import Nccl, Protocol
 from hardware.simulated.prediction.replay.links import ReservedLinks
 from hardware.simulated.prediction.symmetry import HINT, Symmetry
 from hardware.simulated.torch_backend.values import Call, described, nbytes, unwatched
+from harness.core.contract.periods import SentLog
 from harness.errors import UserError, WorkerFailed
 
 ROOTED = ("broadcast", "reduce", "gather", "scatter")  # collectives with a root rank
@@ -45,6 +46,7 @@ class Fabric:
     Attributes:
         links: the network links that carry the plans.
         sent_bytes: payload that each rank has handed in for others.
+        sent: the same by rank and step, for ranks whose steps are counted.
         host_bytes: the part of it that has passed from a GPU through the host.
         direct_pairs: the ranks whose messages go over NCCL, while others pass through the host; None if there is no
             such choice, as between CPUs and in a user's script.
@@ -55,6 +57,7 @@ class Fabric:
     ) -> None:
         self.engine, self.protocol, self.symmetry = engine, protocol, symmetry
         self.sent_bytes, self.host_bytes = [0] * num_ranks, [0] * num_ranks
+        self.sent = defaultdict[int, SentLog](SentLog)
         self.direct_pairs: Pairs | None = None
         self.links: Links | ReservedLinks
         if symmetry is None:
@@ -81,6 +84,11 @@ class Fabric:
         number = self.protocol.collectives_at_once
         channel.members[rank] = None if number is None else GlooThreads(number)
         return channel
+
+    def count_sent(self, rank: int, size_bytes: int, group: frozenset[int] | None) -> None:
+        """Count payload that a rank hands in; see `SentLog.add`."""
+        self.sent_bytes[rank] += size_bytes
+        self.sent[rank].add(size_bytes, group)
 
     def simulated(self, ranks: np.ndarray) -> np.ndarray:
         """Return the simulated ranks of a group, as ranks in the group."""
@@ -248,7 +256,7 @@ class Channel:
         self._places = {
             rank: place for place, rank in enumerate(simulated.tolist())
         }  # among them, by rank in the group
-        self._words = listed(ranks)
+        self._words, self._group = listed(ranks), frozenset(ranks)
         self._meetings: dict[int, _Meeting] = {}
         self._mailbox = Mailbox(fabric, ranks)
 
@@ -311,7 +319,7 @@ class Channel:
         if call.operation != "monitored_barrier":  # its caller executes it
             part.threads = self.members[rank]
         if len(self.ranks) > 1:
-            fabric.sent_bytes[self.ranks[rank]] += size_bytes
+            fabric.count_sent(self.ranks[rank], size_bytes, self._group)
         if len(meeting.calls) == len(self._simulated):
             del self._meetings[number]
             meeting.exchange.has_values = not any(each.is_fake for each in meeting.calls.values())
@@ -359,8 +367,8 @@ class Channel:
         name = "send" if sends else "receive"
         words = f"{name} {described(tensor)} {'to' if sends else 'from'} {other}, tag {tag}"
         size_bytes = tensor.nbytes
-        if sends:
-            fabric.sent_bytes[self.ranks[rank]] += size_bytes
+        if sends and device is not None:
+            fabric.count_sent(self.ranks[rank], size_bytes, frozenset((self.ranks[rank], device)))
             fabric.host_bytes[self.ranks[rank]] += size_bytes * (route == "host")
         lane = self if route == "group" else (self, peer) if route == "pair" else (self, sends, peer)
         part = Part(name, size_bytes, words, lane, self._mailbox.why, fabric.breaks, gives=sends, peer=device)

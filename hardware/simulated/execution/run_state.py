@@ -56,6 +56,8 @@ class Machine:
     tensors: dict[str, SharedTensor] = field(default_factory=dict)
     rows: dict[str, Kernel] = field(default_factory=dict)  # copies of rows, by name
     fake: bool = False  # whether tensors have no values
+    is_asynchronous: bool = False  # whether workers claim their batches from a common counter
+    has_rounds: bool = False  # whether a server hands out the work, so that workers do not begin together
     placement: dict[str, dict[str, object]] = field(default_factory=dict)  # NUMA placement, for the manifest
     observations: list[Observation] = field(default_factory=list)
     values: RealValues = field(default_factory=RealValues)

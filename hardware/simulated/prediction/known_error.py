@@ -1,9 +1,12 @@
 """The measured errors of predicted step times, by the kind of a prediction. docs/measurements.md has their tables."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple
 
+from hardware.simulated.network.base import Wires
 from harness.core.contract.preflight import Axis
+from harness.core.worker.program import Program
+from twinclock_imports.users_modules import is_ours
 
 
 class KnownError(NamedTuple):
@@ -21,16 +24,39 @@ _HOPPER = KnownError(0.10, 0.23, "22 published steps of FSDP on H100s, all predi
 _BLACKWELL = KnownError(0.10, 0.26, "24 published steps of Megatron-LM on B200s, all predicted too fast")
 _BY_GPU = {"H100": _HOPPER, "H200": _HOPPER, "B200": _BLACKWELL}  # by a part of the GPU's name
 _HOST_FRAC = 0.2  # of a step in which the device waits for its host, from which the host's speed decides
+_SLOW_BYTES_PER_S, _SLOW_LATENCY_S = 1e10, 1e-4  # the measured runs had the links of a cluster for training
 
 
-def known_error(devices: Sequence[Any], axes: Sequence[Axis], host_frac: float) -> dict[str, Any]:
+def is_slow(wires: Wires, used: Collection[str]) -> bool:
+    """Return whether one of the used links is slower than all those of the measured runs."""
+    slow = (wires.bandwidth_bytes_per_s < _SLOW_BYTES_PER_S) | (wires.latency_s > _SLOW_LATENCY_S)
+    return any(wires.names[link] in used for link in slow.nonzero()[0])
+
+
+def why_unchecked(program: Program, period: float, has_slow_links: bool) -> str:
+    """Return what a run has that none of the measured runs had; "" if they were like it."""
+    algorithm, compression = program.algorithm, getattr(program.algorithm, "compression", None)
+    found = {
+        "an algorithm of your own": not is_ours(type(algorithm).__module__),
+        "servers": algorithm.servers() > 0,
+        "local SGD or gossip": not algorithm.servers() and (algorithm.decentralised or period > 1),
+        "compression": not getattr(compression, "is_exact", True),
+        "slow links": has_slow_links,
+    }
+    return " or ".join(what for what, applies in found.items() if applies)
+
+
+def known_error(devices: Sequence[Any], axes: Sequence[Axis], host_frac: float, unchecked: str = "") -> dict[str, Any]:
     """Return the known error of a prediction, by key of docs/metrics.md.
 
     Args:
         devices: the `Roofline` of each simulated rank.
         axes: the mesh of the workers.
         host_frac: the fraction of a step in which devices wait for their hosts to issue work.
+        unchecked: the result of `why_unchecked`.
     """
+    if unchecked:
+        return {"predicted/error_basis": f"unknown: no prediction with {unchecked} was compared with measurements"}
     if not all(each.kernels and each.gpu for each in devices):
         return {"predicted/error_basis": "no prediction for such a device was compared with measurements"}
     is_split = any(axis.size > 1 and not axis.own_batches for axis in axes)

@@ -1,21 +1,29 @@
-"""The prediction from a run with fake tensors: the time of a step, and the memory that it needs.
-
-Steps are distinguished on the device: a step begins when the device has finished all work that it was given before the
-step's batch was sampled. The first step is left out, because in it optimizers create their state, and stages of a
-pipeline exchange shapes.
-"""
+"""The prediction from a run with fake tensors: the mean time of a step, and the memory that it needs."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from typing import Any
+from dataclasses import dataclass, field
+from itertools import pairwise
+from statistics import fmean, harmonic_mean
+from typing import Any, NamedTuple
 
 from hardware.simulated.account import Split
 from hardware.simulated.devices.device import Device
 from hardware.simulated.engine.activity import Signal
-from hardware.simulated.prediction.known_error import known_error
+from hardware.simulated.prediction.known_error import known_error, why_unchecked
+from hardware.simulated.prediction.symmetry import Symmetry
+from hardware.simulated.prediction.windows import Unknown, Window, period_of, windows_of
 from harness.core.contract.memory_use import GIB, MemoryUse
+from harness.core.contract.periods import SentLog
 from harness.core.worker.program import Program
 from harness.errors import UserError
+
+
+class Report(NamedTuple):
+    """A server's call of `observe`: when its device got there, and the samples and bytes of the run until then."""
+
+    reached: Signal
+    samples: int
+    sent_bytes: int
 
 
 class Steps:
@@ -23,11 +31,14 @@ class Steps:
 
     Attributes:
         begins: a signal for the beginning of each step.
+        sent: what it has sent before its first step, and in each.
+        reports: those of a server.
     """
 
-    def __init__(self, device: Device) -> None:
-        self.device = device
+    def __init__(self, device: Device, sent: SentLog | None = None) -> None:
+        self.device, self.sent = device, sent or SentLog()
         self.begins: list[Signal] = []
+        self.reports: list[Report] = []
 
     def begin(self) -> None:
         """Begin a step, after its batch has been sampled."""
@@ -36,12 +47,21 @@ class Steps:
         else:
             self.device.memory.step()
         self.begins.append(self.device.mark())
+        self.sent.cut()
 
     def after_the_first(self, finish_s: float) -> tuple[float, Split]:
         """Return when the second step begins (or the only one), and how time was spent from then on."""
         begin_s = self.begins[min(1, len(self.begins) - 1)].at_s
-        whole, before = (self.device.account.split(until_s) for until_s in (finish_s, begin_s))
-        return begin_s, whole.since(before)
+        return begin_s, self.split(Window(begin_s, finish_s, 0))
+
+    def split(self, window: Window) -> Split:
+        """Return how the time of a window was spent."""
+        return self.device.account.split(window.end_s).since(self.device.account.split(window.begin_s))
+
+    def fastest_s(self, window: Window) -> float:
+        """Return the time of the fastest step in a window."""
+        times_s = [begin.at_s for begin in self.begins if window.begin_s <= begin.at_s <= window.end_s]
+        return min(end_s - begin_s for begin_s, end_s in pairwise(times_s))
 
 
 @dataclass(frozen=True)
@@ -49,11 +69,14 @@ class Predicted:
     """The simulated steps of all ranks.
 
     Args:
-        steps: the steps of every simulated rank, by rank.
+        steps: the steps of every simulated worker, by rank.
         finish_s: the end of each of them, in the same order.
         num_ranks: the number of ranks of the run.
-        samples: samples of a step, over all ranks.
+        samples: samples of a step, over all workers.
         device_of: returns the description of a rank's device.
+        servers: the steps of the algorithm's servers, by rank.
+        symmetry: that of the ranks, if not all were simulated.
+        has_slow_links: whether bytes have passed a link that is slower than those of the measured runs.
     """
 
     steps: dict[int, Steps]
@@ -61,41 +84,104 @@ class Predicted:
     num_ranks: int
     samples: float
     device_of: Callable[[int], Any]
+    servers: dict[int, Steps] = field(default_factory=dict)
+    symmetry: Symmetry | None = None
+    has_slow_links: bool = False
 
     def metrics(self, program: Program) -> dict[str, Any]:
         """Return the predictions, by key of docs/metrics.md."""
-        problem = program.problem
-        splits = [steps.after_the_first(end_s) for steps, end_s in zip(self.steps.values(), self.finish_s, strict=True)]
-        measured = max(1, len(next(iter(self.steps.values())).begins) - 1)
-        span_s = max(self.finish_s) - max(begin_s for begin_s, _ in splits)
-        if span_s <= 0:
+        found = {"predicted/simulated_ranks": len(self.steps) + len(self.servers)} | self._memory()
+        try:
+            windows, times = self._of_rounds(program) if program.preflight.rounds else self._of_steps(program)
+        except Unknown as reason:
+            return found | {"predicted/unknown": str(reason)}
+        if not times:
             return {}
-        step_s, rank_s = span_s / measured, len(splits) * span_s
-        found = {
-            "predicted/step_s": step_s,
-            "predicted/steps": measured,
-            "predicted/simulated_ranks": len(splits),
-            "predicted/exposed_comm_frac": sum(split.exposed_s for _, split in splits) / rank_s,
-            "predicted/bubble_frac": max(0.0, sum(split.idle_s for _, split in splits) / rank_s),  # rounding
-            "predicted/host_frac": round(sum(split.issuing_s for _, split in splits) / rank_s, 12) + 0.0,
-            "predicted/peak_memory_bytes_max": max(steps.device.memory.peak_bytes for steps in self.steps.values()),
+        found |= times | self._fractions(windows, program) | self._rates(times["predicted/step_s"], program)
+        unchecked = why_unchecked(program, times.get("predicted/period", 1), self.has_slow_links)
+        devices = [*map(self.device_of, self.steps)]
+        return found | known_error(devices, program.preflight.axes, found["predicted/host_frac"], unchecked)
+
+    def _of_steps(self, program: Program) -> tuple[list[Window], dict[str, Any]]:
+        """Return the window of each worker, and the times in them; no times if steps take none."""
+        steps = [*self.steps.values()]
+        period = period_of(steps, program, self.num_ranks, self.symmetry)
+        windows = windows_of(steps, self.finish_s, period, program)
+        count = min(each.steps for each in windows)
+        if program.algorithm.synchronous:
+            step_s = (max(each.end_s for each in windows) - max(each.begin_s for each in windows)) / count
+        else:  # the workers' rates add up
+            step_s = harmonic_mean([(each.end_s - each.begin_s) / each.steps for each in windows])
+        found: dict[str, Any] = {"predicted/step_s": step_s, "predicted/steps": count}
+        if program.preflight.period is not None or period > 1:
+            found["predicted/period"] = period
+        if period > 1:
+            fastest_s = [each.fastest_s(window) for each, window in zip(steps, windows, strict=True)]
+            inner_s = max(fastest_s) if program.algorithm.synchronous else harmonic_mean(fastest_s)
+            found |= {"predicted/inner_step_s": inner_s, "predicted/exchange_s": max(0.0, period * (step_s - inner_s))}
+        return windows, found if step_s > 0 else {}
+
+    def _of_rounds(self, program: Program) -> tuple[list[Window], dict[str, Any]]:
+        """Return the same for a server's rounds. The first period is left out, and the last, which the budget cuts."""
+        rounds, period = program.preflight.rounds, program.preflight.period or 1
+        assert rounds is not None
+        reports = next(iter(self.servers.values())).reports
+        ends = reports[period - 1 : len(reports) - period : period]
+        if len(ends) < 2:
+            needs = f"it needs about {round(3 * period * rounds.report_samples):,} samples"
+            raise Unknown(f"no round is predicted: {needs}: raise the budget, or leave it out")
+        first, last, count = ends[0], ends[-1], (len(ends) - 1) * period / rounds.reports
+        span_s, steps = last.reached.at_s - first.reached.at_s, (last.samples - first.samples) / self.samples
+        return [Window(first.reached.at_s, last.reached.at_s, round(steps))] * len(self.steps), {
+            "predicted/step_s": span_s / steps,
+            "predicted/steps": round(steps),
+            "predicted/period": steps / count,
+            "predicted/round_s": span_s / count,
+            "predicted/rounds": count,
+            "predicted/round_bytes": (last.sent_bytes - first.sent_bytes) / count,
         }
+
+    def _fractions(self, windows: Sequence[Window], program: Program) -> dict[str, float]:
+        """Return how the workers spent their time."""
+        spans_s = [each.end_s - each.begin_s for each in windows]
+        if program.algorithm.synchronous:  # stages of a pipeline begin and end their steps at different times
+            spans_s = [max(each.end_s for each in windows) - max(each.begin_s for each in windows)] * len(windows)
+        splits = [steps.split(window) for steps, window in zip(self.steps.values(), windows, strict=True)]
+
+        def mean(name: str) -> float:
+            return fmean(getattr(split, name) / span_s for split, span_s in zip(splits, spans_s, strict=True))
+
+        return {
+            "predicted/compute_frac": min(1.0, mean("compute_s")),
+            "predicted/exposed_comm_frac": mean("exposed_s"),
+            "predicted/bubble_frac": max(0.0, mean("idle_s")),  # rounding
+            "predicted/host_frac": round(mean("issuing_s"), 12) + 0.0,
+        }
+
+    def _rates(self, step_s: float, program: Program) -> dict[str, float]:
+        """Return the samples of a step, and the tokens and FLOPs of a worker in a second."""
+        problem, found = program.problem, {"predicted/step_samples": self.samples}
+        samples_per_s = self.samples / step_s / program.workers(self.num_ranks)
         if problem.tokens_per_sample is not None:
-            tokens = problem.tokens_per_sample * self.samples
-            found["predicted/tokens_per_s_per_device"] = tokens / step_s / self.num_ranks
-        devices = [*map(self.device_of, self.steps)]  # each stands for equally many ranks
+            found["predicted/tokens_per_s_per_device"] = problem.tokens_per_sample * samples_per_s
+        devices = map(self.device_of, self.steps)  # each stands for equally many ranks
         peaks = [each.peak(each.matmul_precision or program.compute_dtype) for each in devices]
         if problem.flops_per_sample is not None and None not in peaks:
-            peak = sum(peaks) / len(peaks)
-            found["predicted/mfu"] = problem.flops_per_sample * self.samples / step_s / self.num_ranks / peak
-        return found | self._memory() | known_error(devices, program.preflight.axes, found["predicted/host_frac"])
+            found["predicted/mfu"] = problem.flops_per_sample * samples_per_s / fmean(peaks)
+        return found
 
     def _memory(self) -> dict[str, Any]:
-        """Return the memory of the fullest device by kind, if its algorithm has declared its passes."""
+        """Return the peaks, and the memory of the fullest worker by kind, if its algorithm has declared its passes."""
         memory, held = self.steps[self._fullest].device.memory, self.device_of(self._fullest).memory_bytes
         kinds = getattr(memory, "kinds", {})
         kinds = kinds and kinds | {"activations": memory.peak_bytes - sum(kinds.values())}
         found = {f"predicted/memory/{kind}_bytes": nbytes for kind, nbytes in kinds.items()}
+        found["predicted/peak_memory_bytes_max"] = max(steps.device.memory.peak_bytes for steps in self.steps.values())
+        if self.servers:
+            rank = max(self.servers, key=lambda rank: self.servers[rank].device.memory.peak_bytes)
+            found["predicted/server_memory_bytes_max"] = peak_bytes = self.servers[rank].device.memory.peak_bytes
+            if (server_bytes := self.device_of(rank).memory_bytes) is not None:
+                found["predicted/server_free_bytes"] = int(server_bytes) - peak_bytes
         return found | ({} if held is None else {"predicted/memory/free_bytes": int(held) - memory.peak_bytes})
 
     @property
@@ -113,5 +199,5 @@ class Predicted:
         use = MemoryUse(memory.peak_bytes, memory.kept_bytes, held, memory.kept_bytes - memory.begun_bytes)
         needs = f"{memory.peak_bytes / GIB:.4g} GiB, of which {memory.kept_bytes / GIB:.4g} GiB stay from step to step"
         has = f"{use.missing_bytes / GIB:.4g} GiB more than hardware.compute.memory_bytes, {held / GIB:.4g} GiB"
-        advice = use.advice(program.savings(self.num_ranks, use))
+        advice = use.advice(program.savings(program.workers(self.num_ranks), use))
         return UserError(f"out of modelled memory: rank {rank} needs {needs}, {has}: {advice}")

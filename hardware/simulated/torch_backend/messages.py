@@ -54,11 +54,17 @@ class Messages:
     def post(self, sends: bool, tensor: torch.Tensor, peer: int | None, tag: int) -> dist.Work:
         """Begin to send or to receive."""
         end_kernel(tensor)
-        device, route = self._device, self._route(tensor, peer, tag)
+        return self.post_on(sends, tensor, peer, tag, self._route(tensor, peer, tag), bool(self._batch))
+
+    def post_on(
+        self, sends: bool, tensor: torch.Tensor, peer: int | None, tag: int, route: Route, joins: bool
+    ) -> dist.Work:
+        """Begin to send or to receive on a route; `joins` says whether in one batch with the message before."""
+        device = self._device
         if route == "host":
             self._copy(tensor)  # a receiver's too, since the message may fill only a part of it
         kept = device.handed(tensor) if sends else tensor
-        post = self._channel.post(sends, self._rank, peer, tag, kept, route, bool(self._batch))
+        post = self._channel.post(sends, self._rank, peer, tag, kept, route, joins)
 
         def source() -> int:
             return self._rank if sends or post.peer is None else post.peer

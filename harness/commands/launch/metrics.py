@@ -4,13 +4,13 @@ import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
-from statistics import fmean, median
+from statistics import fmean
 
 from hardware.launcher.common.attempt import Attempt, Logged, measured
 from hardware.launcher.common.options import Options
+from harness.commands.launch.step_time import STEP, step_time
 from harness.records.metrics import Row, Summary, baseline_entries, finite, worker_metrics
 
-STEP = "perf/step_s"
 LOSSES = {  # our key -> the keys under which scripts log it; the first that a script uses counts
     "train/loss": ("train/loss", "train_loss", "loss", "train_loss_step", "loss/train", "loss_metrics/global_avg_loss"),
     "eval/loss": ("eval/loss", "val/loss", "eval_loss", "val_loss", "valid/loss", "validation/loss", "loss/val"),
@@ -65,7 +65,10 @@ def summary(attempts: Sequence[Attempt], rows: Sequence[Row], options: Options, 
     if not found["comm/bytes_total"]:
         del found["comm/bytes_total"]
     if steps_s := [row[STEP] for row in rows if STEP in row]:
-        found |= {STEP: median(steps_s), f"{STEP}_mean": fmean(steps_s), f"{STEP}_max": max(steps_s)}
+        del found[STEP]  # that of the last row
+        found |= step_time(steps_s, last, is_cut=len(last.steps_s) == options.steps)
+        if STEP in found:
+            found |= {f"{STEP}_mean": fmean(steps_s), f"{STEP}_max": max(steps_s)}
     if options.fake:
         found.pop("mem/worker_peak_bytes_max", None)  # meaningless: fake tensors take no memory
         predicted = {"predicted/step_s": STEP, "predicted/peak_memory_bytes_max": "mem/device_peak_bytes_max"}

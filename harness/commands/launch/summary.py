@@ -6,7 +6,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from harness.commands.launch.metrics import STEP
+from harness.commands.launch.step_time import MEAN_OF, PERIOD, STEP
 from harness.compare.table import BYTES
 from harness.records.metrics import Summary
 from harness.terminal.summary import is_disturbed, seconds, show_lines, time_fractions, written
@@ -77,7 +77,12 @@ def _steps(summary: Summary) -> str:
         whole += f" ({summary['time/wall_s']:.3g} s of this machine)"
     if STEP not in summary:
         return f"{count or 'no'} optimizer step{'s' * (count != 1)} in {whole}"
-    return f"{seconds(summary[STEP], summary)} a step (median, without the first); {count:,} steps in {whole}"
+    kind = "median, without the first"
+    if PERIOD in summary:
+        kind = f"mean of {summary[MEAN_OF] // summary[PERIOD]} periods of {summary[PERIOD]} steps"
+    elif MEAN_OF in summary:
+        kind = f"mean of {summary[MEAN_OF]:,}, whose communication differs"
+    return f"{seconds(summary[STEP], summary)} a step ({kind}); {count:,} steps in {whole}"
 
 
 def _sent(summary: Summary) -> str:

@@ -30,6 +30,19 @@ class Axis:
         require(self.size >= 1, "Axis.size", "must be >= 1", self.size)
 
 
+@dataclass(frozen=True)
+class Rounds:
+    """The rounds of a server that hands out the work, and that calls `observe` for each result (a report).
+
+    Args:
+        report_samples: the mean number of samples in a report.
+        reports: the number of reports in a round, after which the server takes a step.
+    """
+
+    report_samples: float
+    reports: int = 1
+
+
 def ring_pairs(num_workers: int, stride: int = 1) -> frozenset[tuple[int, int]]:
     """Return the pairs of ranks that are `stride` apart on a ring, as the stages of a pipeline are.
 
@@ -55,6 +68,7 @@ class Preflight:
         period: the steps of a worker after which its communication repeats. A prediction is the mean over whole
             periods. None if it is not known: a prediction then looks for it in the steps that it runs.
         startup_steps: the first steps, which differ from those of later periods and which a prediction leaves out.
+        rounds: those of a federated server. A prediction is then of its rounds, and `period` counts its reports.
     """
 
     axes: Sequence[Axis] = ()
@@ -65,6 +79,7 @@ class Preflight:
     direct_pairs: frozenset[tuple[int, int]] = frozenset()
     period: int | None = None
     startup_steps: int = 1
+    rounds: Rounds | None = None
 
     def __post_init__(self) -> None:
         require(self.period is None or self.period >= 1, "Preflight.period", "must be >= 1 or None", self.period)

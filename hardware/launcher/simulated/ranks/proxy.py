@@ -139,6 +139,7 @@ class Proxy:
     def _on_step(self) -> None:
         account, ended = self._device.account, self._device.mark()
         self.steps.append((ended, self._fabric.sent_bytes[self._place.rank]))
+        self._fabric.sent[self._place.rank].cut()
         if len(account.steps) < account.events_kept:
             account.steps.append(ended)
 

@@ -1,6 +1,7 @@
 """Records equal work on fake tensors once, and replays it: the times and memory stay, the host's work goes.
 
     tape, device    what a rank tells its device, and a device that records and plays it
+    steps           replays whole steps, which algorithms declare equal
     passes          replays whole passes over micro-batches, which algorithms declare equal
     blocks, trial   replay the equal blocks of a model inside the other passes; `signature` says which are equal
     bursts, links   evaluate a tape in one loop, with the collectives that have their links to themselves

@@ -16,7 +16,18 @@ from hardware.simulated.devices.pace import Pace
 from hardware.simulated.devices.streams import Stream, StreamDevice, Task
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.engine.engine import Engine
-from hardware.simulated.prediction.replay.tape import Charge, Collective, Follow, Record, Recording, Start, Tape, Wait
+from hardware.simulated.prediction.replay.tape import (
+    Charge,
+    Collective,
+    Follow,
+    Message,
+    Post,
+    Record,
+    Recording,
+    Start,
+    Tape,
+    Wait,
+)
 from hardware.simulated.prediction.replay.tensors import storage_key
 
 
@@ -55,7 +66,10 @@ class TapedMemory(DeviceMemory):
 
     @override
     def step(self) -> None:
+        before_bytes = self.kept_bytes
         super().step()
+        if self.kinds:  # a replayed step does not call `sort`, and an outer optimizer creates its state late
+            self.kinds["optimizer"] += self.kept_bytes - before_bytes
         self.steps, self._kept = self.steps + 1, dict(self._sizes)
 
     def play(self, tape: Tape) -> None:
@@ -124,10 +138,11 @@ class TapedDevice(StreamDevice):
         self.memory, self.engine, self.launch_s = TapedMemory(), engine, launch_s
 
     @contextmanager
-    def recording(self, is_trial: bool = False) -> Iterator[Recording]:
+    def recording(self, is_trial: bool = False, is_step: bool = False) -> Iterator[Recording]:
         """Record the work of a block. A trial leaves no trace on the clock, in the memory or in another recording."""
         before, peak_bytes, known = self.writing, self.memory.peak_bytes, {*self.memory._sizes} if is_trial else set()
-        self.writing = self.memory.recording = recording = Recording(is_trial)
+        self.writing = self.memory.recording = recording = Recording(is_trial, is_step)
+        begun_bytes = self.memory.now_bytes
         try:
             yield recording
             if recording.pending:
@@ -140,6 +155,8 @@ class TapedDevice(StreamDevice):
                     self.memory._change(key, 0)
                 self.memory.recording = before
                 self.memory.peak_bytes = peak_bytes
+            elif before is not None:
+                before.include(recording, self.memory.now_bytes - begun_bytes)
 
     @contextmanager
     def unrecorded(self) -> Iterator[None]:
@@ -150,17 +167,22 @@ class TapedDevice(StreamDevice):
         finally:
             self.writing = before
 
-    def start(self, collective: Collective, tensors: Sequence[torch.Tensor], call: Callable[[], Any]) -> dist.Work:
-        """Record a collective that fills `tensors`, and `call` it unless this is a trial."""
+    def start(
+        self, collective: Collective | Message, tensors: Sequence[torch.Tensor], call: Callable[[], Any]
+    ) -> dist.Work:
+        """Record a collective or a message that fills `tensors`, and `call` it unless this is a trial."""
         recording = self.writing
         assert recording is not None
-        recording.tape.entries.append(Start(self._recorded_stream(), collective))
+        stream = self._recorded_stream()
+        recording.tape.entries.append(
+            Post(stream, collective) if isinstance(collective, Message) else Start(stream, collective)
+        )
         recording.pending.add(collective)
         with self.unrecorded():
             work = None if recording.is_trial else call()
         return _RecordedWork(self, collective, tensors, work)
 
-    def wait(self, collective: Collective) -> None:
+    def wait(self, collective: Collective | Message) -> None:
         """Record that the current stream waits for a collective."""
         if (recording := self.writing) is not None:
             recording.tape.entries.append(Wait(self._recorded_stream(), collective))
@@ -220,7 +242,11 @@ class _RecordedWork(dist.Work):
     """A recorded collective. Like a real one, it keeps its tensors alive."""
 
     def __init__(
-        self, device: TapedDevice, collective: Collective, tensors: Sequence[torch.Tensor], work: dist.Work | None
+        self,
+        device: TapedDevice,
+        collective: Collective | Message,
+        tensors: Sequence[torch.Tensor],
+        work: dist.Work | None,
     ) -> None:
         super().__init__()
         self._device, self._collective, self._tensors, self._work = device, collective, tensors, work

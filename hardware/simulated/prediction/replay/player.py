@@ -13,9 +13,21 @@ from hardware.simulated.prediction.replay.bursts import Burst, compiled
 from hardware.simulated.prediction.replay.device import TapedDevice
 from hardware.simulated.prediction.replay.kernel_ends import end_before
 from hardware.simulated.prediction.replay.links import Alone, ReservedLinks
-from hardware.simulated.prediction.replay.tape import Charge, Collective, Entry, Record, Start, Tape, Wait
+from hardware.simulated.prediction.replay.tape import (
+    Charge,
+    Collective,
+    Entry,
+    Message,
+    Pass,
+    Post,
+    Record,
+    Start,
+    Tape,
+    Wait,
+)
 from hardware.simulated.prediction.replay.tensors import Like
 from hardware.simulated.torch_backend import values
+from hardware.simulated.torch_backend.messages import Messages
 from hardware.simulated.torch_backend.process_group import SimulatedGroup
 from hardware.simulated.torch_backend.torch_world import RankWorld
 
@@ -52,6 +64,17 @@ class Player:
         collective = Collective(position, kept, kind, payload_bytes, root[0] if root else 0)
         return self.device.start(collective, call.outputs, partial(meet, group, *arguments))
 
+    def post(
+        self, post: Callable[..., dist.Work], messages: Messages, sends: bool, tensor: Any, *rest: Any
+    ) -> dist.Work:
+        """Record a call of `Messages.post_on`, which is `post`."""
+        call, recording = partial(post, messages, sends, tensor, *rest), self.device.writing
+        groups: Any = self._world.pg_map
+        position = next((number for number, each in enumerate(groups) if each._messages is messages), None)
+        if recording is None or not recording.is_step or position is None or not values.is_fake(tensor):
+            return call()  # the device spoils the recording
+        return self.device.start(Message(position, (sends, Like.of(tensor).new(), *rest)), [tensor], call)
+
     def new(self, like: Like) -> torch.Tensor:
         """Return a new tensor that the device's memory counts."""
         self.device.memory.seen(tensor := like.new())
@@ -68,7 +91,9 @@ class Player:
         if not tape.entries:
             return
         current, recording = device.current_stream(), device.writing
-        if recording is not None:
+        if recording is not None and is_pass:
+            recording.tape.entries.append(Pass(current, tape))
+        elif recording is not None:
             recording.tape.entries += [type(entry)(entry[0] or current, *entry[1:]) for entry in tape.entries]
         device.writing = None
         try:
@@ -98,6 +123,10 @@ class Player:
                 each = entry.collective
                 arguments = each.call, values.nothing, each.kind, each.payload_bytes, each.root
                 begun[each] = self._group(each)._meet(*arguments, dense=False)
+            elif isinstance(entry, Post):
+                begun[entry.message] = self._group(entry.message)._messages.post_on(*entry.message.arguments)
+            elif isinstance(entry, Pass):
+                self._issue(self._compiled(entry.tape, self._reserves), stream)
             elif isinstance(entry, Wait):
                 begun[entry.collective].wait()
             elif isinstance(entry, Record):
@@ -110,7 +139,7 @@ class Player:
         host_s = engine.current.now()
         engine.current.charge(burst.host_s)
         self.device.account.issuing.add(host_s, engine.current.local_s)
-        fabric.sent_bytes[self._rank] += burst.sent_bytes
+        fabric.count_sent(self._rank, burst.sent_bytes, None)
 
         def run(stream: Stream) -> None:
             burst.evaluate(stream, host_s, fabric._numbers)
@@ -119,7 +148,7 @@ class Player:
 
         stream.put(run)
 
-    def _group(self, collective: Collective) -> Any:
+    def _group(self, collective: Collective | Message) -> Any:
         return [*self._world.pg_map][collective.group]
 
     def _alone(self, collective: Collective) -> Alone | None:

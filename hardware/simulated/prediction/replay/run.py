@@ -1,7 +1,7 @@
 """Switches replay on for the ranks of one run.
 
 Replaced, for the threads of these ranks: `nn.Module.__call__`, which finds the blocks of a model, and
-`SimulatedGroup._meet`, through which all collectives go.
+`SimulatedGroup._meet` and `Messages.post_on`, through which all collectives and messages go.
 """
 
 import gc
@@ -19,6 +19,7 @@ from hardware.simulated.prediction.replay.blocks import Blocks, Library
 from hardware.simulated.prediction.replay.links import ReservedLinks
 from hardware.simulated.prediction.replay.passes import ReplayedPasses
 from hardware.simulated.prediction.replay.player import Player
+from hardware.simulated.torch_backend.messages import Messages
 from hardware.simulated.torch_backend.process_group import SimulatedGroup
 from hardware.simulated.torch_backend.replaced import replaced
 from hardware.simulated.torch_backend.torch_world import current_world
@@ -77,7 +78,7 @@ class Replay:
         done = self._machine.counters["samples"]
         if not self.ranks:
             return done
-        step = program.algorithm.batch_size * program.preflight.batch_of(0, self._machine.num_ranks)[1]
+        step = program.algorithm.batch_size * program.preflight.batch_of(0, program.workers(self._machine.num_ranks))[1]
         steps = sum(each.steps_done for each in self.ranks) / len(self.ranks)
         return min(program.budget_samples, max(done, int(step * steps)))
 
@@ -98,7 +99,7 @@ class Replay:
             return
         if isinstance(links := machine.fabric.links, ReservedLinks):
             links.reserves = self._replays and self._reserves
-        call, meet, thread = nn.Module.__call__, SimulatedGroup._meet, self._thread
+        call, meet, post, thread = nn.Module.__call__, SimulatedGroup._meet, Messages.post_on, self._thread
 
         def is_outermost() -> bool:
             passes = getattr(thread, "passes", None)
@@ -121,7 +122,11 @@ class Replay:
         def recorded(group: SimulatedGroup, /, *args: Any, **kwargs: Any) -> Any:
             return thread.passes.player.meet(meet, group, *args, **kwargs)
 
+        def posted(messages: Messages, /, *args: Any) -> Any:
+            return thread.passes.player.post(post, messages, *args)
+
         with (
+            replaced(Messages, {"post_on": posted}, is_recording),
             replaced(nn.Module, {"__call__": outermost}, is_outermost),
             replaced(SimulatedGroup, {"_meet": recorded}, is_recording),
             _rare_full_collections(),

@@ -44,9 +44,8 @@ class ReplayedSteps:
         self._taken[owner] += 1
 
     def _record(self, owner: Hashable, take: Callable[[], object]) -> None:
-        with self._player.device.recording() as recording, without_python_randomness(recording):
+        with self._player.device.recording(is_step=True) as recording, without_python_randomness(recording):
             take()
             end_before()
-        print("REC", repr(recording.spoiled), recording.tape.net_bytes, len(recording.tape.entries))
         if not (recording.spoiled or recording.tape.net_bytes):
             self._tapes[owner] = recording.tape

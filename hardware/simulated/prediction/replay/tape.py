@@ -26,6 +26,14 @@ class Collective:
     root: int
 
 
+@dataclass(frozen=True, eq=False)
+class Message:
+    """The arguments of a send or a receive, with a tensor that takes no memory; `group` is that of `Collective`."""
+
+    group: int
+    arguments: tuple
+
+
 class Charge(NamedTuple):
     """An operator. In all entries, the stream None stands for the one that is current when the tape is played."""
 
@@ -41,11 +49,18 @@ class Start(NamedTuple):
     collective: Collective
 
 
-class Wait(NamedTuple):
-    """A stream waits for a collective."""
+class Post(NamedTuple):
+    """The call of a send or a receive. Only the tape of a step has these."""
 
     stream: Stream | None
-    collective: Collective
+    message: Message
+
+
+class Wait(NamedTuple):
+    """A stream waits for a collective or a message."""
+
+    stream: Stream | None
+    collective: Collective | Message
 
 
 class Record(NamedTuple):
@@ -62,7 +77,14 @@ class Follow(NamedTuple):
     event: object
 
 
-Entry = Charge | Start | Wait | Record | Follow
+class Pass(NamedTuple):
+    """The tape of a pass is played. Only the tape of a step has these."""
+
+    stream: Stream | None
+    tape: "Tape"
+
+
+Entry = Charge | Start | Post | Wait | Record | Follow | Pass
 
 
 @dataclass(eq=False)
@@ -91,6 +113,7 @@ class Recording:
 
     Args:
         is_trial: whether the work only goes onto the tape, and not to the device as well.
+        is_step: whether the work is a whole step, in which passes may be recorded and played.
 
     Attributes:
         made: the counted bytes of the storages that were made meanwhile and still exist, by their key.
@@ -99,10 +122,10 @@ class Recording:
         spoiled: why the tape cannot be played; "" if it can.
     """
 
-    def __init__(self, is_trial: bool) -> None:
-        self.tape, self.is_trial = Tape(), is_trial
+    def __init__(self, is_trial: bool, is_step: bool = False) -> None:
+        self.tape, self.is_trial, self.is_step = Tape(), is_trial, is_step
         self.made: dict[int, int] = {}
-        self.pending: set[Collective] = set()
+        self.pending: set[Collective | Message] = set()
         self.events: dict[object, object] = {}
         self.spoiled = ""
 
@@ -121,6 +144,14 @@ class Recording:
         elif self.is_trial:
             return
         self.tape.hold(after_bytes - before_bytes)
+
+    def include(self, inner: "Recording", net_bytes: int) -> None:
+        """Append a recording that was made during this one, and whose work has kept this much memory."""
+        self.tape.entries += inner.tape.entries
+        self.events |= inner.events
+        self.spoiled = self.spoiled or inner.spoiled
+        self.tape.hold(inner.tape.peak_bytes)
+        self.tape.hold(net_bytes - inner.tape.peak_bytes)
 
     def hand_over(self, key: int) -> bool:
         """Take a storage off the tape, whose player makes a tensor in its place; return whether it was made here."""

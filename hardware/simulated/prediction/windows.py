@@ -1,0 +1,118 @@
+"""Chooses the stretch of a run with fake tensors whose mean step is the prediction: whole periods, after the start.
+
+    step     1   2   3   4   5   6        a period of 4, with an exchange (x) after step 4
+             |---|---|---|---x---|---|
+                 [    window     ]
+
+A step begins when the device has finished all work that it was given before the step's batch was sampled. The first
+step is left out, because in it optimizers create their state, and stages of a pipeline exchange shapes.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import numpy as np
+
+from hardware.simulated.prediction.symmetry import Symmetry
+from harness.core.contract.periods import are_connected, find_period, groups_in
+from harness.core.worker.program import Program
+
+if TYPE_CHECKING:
+    from hardware.simulated.prediction.steps import Steps
+
+GROWTH = 4  # a run whose steps show no period is repeated with this many times as many
+MOST_WORK = 600  # unless its simulated ranks would together run more steps than this
+REPLAYED_WORK = 0.03  # the host's time for a replayed step, as a fraction of that for one that is run
+
+
+class Unknown(Exception):
+    """The steps that were run do not show the mean step. The message says why, and what would help."""
+
+
+class Window(NamedTuple):
+    """Whole periods of one rank, in virtual time."""
+
+    begin_s: float
+    end_s: float
+    steps: int
+
+
+def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmetry: Symmetry | None) -> int:
+    """Return the period that the algorithm states, or else the one that its steps show.
+
+    Args:
+        steps: those of each simulated worker.
+
+    Raises:
+        Unknown: if there is neither.
+    """
+    if program.preflight.period is not None:
+        return program.preflight.period
+    count = min(len(each.begins) for each in steps)
+    first = min(program.preflight.startup_steps, max(0, count - 1))
+    sent = [each.sent.steps[first + 1 : len(each.begins) + 1] for each in steps]  # entry 0 precedes the first step
+    groups = groups_in(one for of_rank in sent for one in of_rank)
+    if symmetry is not None:
+        groups = [_with_translations(group[0], symmetry) for group in groups]
+    if not are_connected(groups, program.workers(num_ranks), num_ranks):
+        seen = "some workers sent nothing to the others"
+    elif period := _common_period(sent, program.algorithm.synchronous):
+        return period
+    else:
+        seen = "the communication did not repeat"
+    fix = "raise the budget to two periods, or " * (program.budget_samples >= program.most_samples)
+    fix += "return Preflight(period=...) from the algorithm's `preflight` (1 if all steps are equal)"
+    raise Unknown(f"no step time is predicted: in the {count} steps that were run {seen}: {fix}")
+
+
+def _common_period(sent: Sequence[Sequence[Any]], is_synchronous: bool) -> int | None:
+    if is_synchronous:
+        return find_period([*zip(*sent, strict=False)])
+    periods = [find_period([one.size_bytes for one in of_rank]) for of_rank in sent]  # peers may be drawn at random
+    return None if None in periods else int(np.lcm.reduce([each or 1 for each in periods]))
+
+
+def _with_translations(group: np.ndarray, symmetry: Symmetry) -> np.ndarray:
+    if len(group) == 2:
+        return symmetry.translated(group[None, :], np.arange(symmetry.size)[:, None])
+    return symmetry.siblings(group)
+
+
+def windows_of(steps: Sequence["Steps"], finish_s: Sequence[float], period: int, program: Program) -> list[Window]:
+    """Return the whole periods of each simulated worker.
+
+    A period ends when the step after it begins, since a run may end with messages of its own. Only equal steps of an
+    algorithm without servers that states no period are measured until the end.
+
+    Raises:
+        Unknown: if a worker has not taken a whole period.
+    """
+    first, windows = program.preflight.startup_steps, []
+    to_the_end = program.preflight.period is None and period == 1 and not program.algorithm.servers()
+    for each, end_s in zip(steps, finish_s, strict=True):
+        times_s = [begin.at_s for begin in each.begins] + [end_s] * to_the_end
+        start = min(first, max(0, len(each.begins) - 1)) if to_the_end else first
+        count = (len(times_s) - 1 - start) // period * period
+        if count <= 0:
+            needs = f"a period of {period} needs {first + period + 1} steps, and a worker took {len(each.begins)}"
+            is_spent = program.budget_samples >= program.most_samples
+            fix = "raise the budget, or leave it out" if is_spent else "the others are too much faster"
+            raise Unknown(f"no step time is predicted: {needs}: {fix}")
+        windows.append(Window(times_s[start], times_s[start + count], count))
+    return windows
+
+
+def longer(program: Program, metrics: dict[str, Any], num_ranks: int) -> Program | None:
+    """Return the program with more steps if those of its run gave no prediction, and more can be afforded."""
+    if "predicted/unknown" not in metrics or program.budget_samples >= program.most_samples:
+        return None
+    step_samples = program.algorithm.batch_size * program.preflight.batch_of(0, program.workers(num_ranks))[1]
+    steps = program.budget_samples // step_samples
+    more = max(GROWTH * steps, 18)  # 18 steps show a period of 8 twice
+    run = max(1, steps * metrics["predicted/simulated_ranks"] - metrics["sim/replayed_steps"])
+    cost = REPLAYED_WORK if metrics["sim/replayed_steps"] else 1
+    if run + cost * (more * metrics["predicted/simulated_ranks"] - run) > MOST_WORK:
+        return None
+    budget = min(more * step_samples, program.most_samples)
+    return replace(program, budget_samples=budget, milestones=[budget])

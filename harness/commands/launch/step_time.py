@@ -1,0 +1,51 @@
+"""The time of a script's step. The median would hide an exchange that happens only every so many steps."""
+
+from collections import Counter
+from collections.abc import Sequence
+from itertools import pairwise
+from statistics import fmean, median
+
+from hardware.launcher.common.attempt import Attempt
+from harness.core.contract.periods import are_connected, find_period, groups_in
+from harness.records.metrics import Summary
+
+STEP, PERIOD, MEAN_OF = "perf/step_s", "perf/period", "perf/mean_of_steps"
+STARTUP = 2  # steps that send more than later ones: DistributedDataParallel rebuilds its buckets in the second
+NEGLIGIBLE = 0.02  # the fraction of the time by which steps with unusual communication may be slower than the others
+
+
+def step_time(steps_s: Sequence[float], last: Attempt, is_cut: bool) -> Summary:
+    """Return the time of a step, or a warning that the steps cannot show it.
+
+    Args:
+        steps_s: the times of the steps of all attempts, without the first of each.
+        is_cut: whether the script was stopped, so that later steps may differ from those seen.
+    """
+    usual: Summary = {STEP: median(steps_s)}
+    first = min(STARTUP, len(last.steps_s) - 1)
+    sent = [*zip(*(of_rank[first:] for of_rank in last.sent if of_rank), strict=False)]  # by step, then by rank
+    times_s = [end_s - begin_s for begin_s, end_s in pairwise(last.steps_s[first - 1 :])][: len(sent)]
+    if first < 1 or not times_s or len(last.sent) == 1:
+        return usual
+    num_ranks, groups = len(last.sent), groups_in(each for of_rank in last.sent for each in of_rank[first:])
+    if is_cut and not are_connected(groups, num_ranks, num_ranks):
+        return _unknown(last, "some ranks sent nothing to the others")
+    period = find_period(sent)
+    if period == 1:
+        return usual
+    if period is not None:
+        count = len(times_s) // period * period
+        return {STEP: fmean(times_s[:count]), PERIOD: period, MEAN_OF: count}
+    counts = Counter(sent)
+    ((commonest, _),) = counts.most_common(1)
+    extra_s = sum(abs(time_s - usual[STEP]) for time_s, each in zip(times_s, sent, strict=False) if each != commonest)
+    if extra_s <= NEGLIGIBLE * sum(times_s):
+        return usual
+    if is_cut and len(counts) <= max(2, len(sent) / 2):  # else sizes vary all the time, as with a mixture of experts
+        return _unknown(last, "some steps sent more than the others, and did not repeat")
+    return {STEP: fmean(times_s), MEAN_OF: len(times_s)}
+
+
+def _unknown(last: Attempt, seen: str) -> Summary:
+    fix = f"raise --steps to twice the period of the script's exchanges, plus {STARTUP}"
+    return {"run/warning": f"no step time is given: in the {len(last.steps_s)} steps that were run {seen}: {fix}"}

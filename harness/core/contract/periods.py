@@ -1,0 +1,87 @@
+"""Finds the period of a run's communication: the number of steps after which its ranks send the same again.
+
+The time of a step means little if an exchange happens only every H steps. It is then the mean over whole periods.
+"""
+
+from collections.abc import Hashable, Iterable, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+SCALARS_BYTES = 16  # a payload up to this size is a loss, a norm or a count, and not a part of a model
+
+Group = frozenset[int]  # the ranks of a collective, or the two of a message
+
+
+class Sent(NamedTuple):
+    """What one rank has sent in one step, without scalars."""
+
+    size_bytes: int
+    groups: frozenset[Group]
+
+
+class SentLog:
+    """What one rank sends, step by step.
+
+    Attributes:
+        steps: an entry for each call of `cut`, with what was sent since the call before.
+    """
+
+    def __init__(self) -> None:
+        self.steps: list[Sent] = []
+        self._size_bytes, self._groups = 0, set[Group]()
+
+    def add(self, size_bytes: int, group: Group | None) -> None:
+        """Count the payload of a collective or a send; `group` is None if the step has used that group before."""
+        if size_bytes > SCALARS_BYTES:
+            self._size_bytes += size_bytes
+            if group is not None:
+                self._groups.add(group)
+
+    def cut(self) -> None:
+        """End one step and begin the next."""
+        sent = Sent(self._size_bytes, frozenset(self._groups))
+        self.steps.append(self.steps[-1] if self.steps[-1:] == [sent] else sent)  # equal steps take no memory
+        self._size_bytes, self._groups = 0, set()
+
+
+def find_period(steps: Sequence[Hashable]) -> int | None:
+    """Return the shortest period that the steps show at least twice, 1 if all are equal, or else None.
+
+    >>> find_period("aab" * 2 + "a"), find_period("a"), find_period("aabaa")
+    (3, 1, None)
+    """
+    borders = [0] * len(steps)  # of each prefix, the length of the longest proper prefix that it also ends with
+    for end in range(1, len(steps)):
+        length = borders[end - 1]
+        while length and steps[end] != steps[length]:
+            length = borders[length - 1]
+        borders[end] = length + (steps[end] == steps[length])
+    period = len(steps) - borders[-1] if steps else 0
+    return period if period == 1 or 0 < 2 * period <= len(steps) else None
+
+
+def are_connected(groups: Iterable[np.ndarray], num_workers: int, num_ranks: int) -> bool:
+    """Return whether these groups link each of the first `num_workers` ranks to all others, perhaps through servers.
+
+    Args:
+        groups: arrays of ranks, shape (groups, ranks of a group) each.
+
+    >>> halves = np.array([[0, 1], [2, 3]])
+    >>> are_connected([halves], 4, 4), are_connected([halves, np.array([[1, 3]])], 4, 4)
+    (False, True)
+    """
+    arrays, lowest = [*groups], np.arange(num_ranks)  # the lowest rank that each is known to be linked to
+    while lowest[:num_workers].any():
+        before = lowest.copy()
+        for ranks in arrays:
+            np.minimum.at(lowest, ranks.ravel(), lowest[ranks].min(1).repeat(ranks.shape[1]))
+        lowest = lowest[lowest]
+        if (lowest == before).all():
+            return False
+    return True
+
+
+def groups_in(steps: Iterable[Sent]) -> list[np.ndarray]:
+    """Return the groups that these steps have sent to, each as its ranks in ascending order, shape (1, ranks)."""
+    return [np.array([sorted(group)]) for group in {group for sent in set(steps) for group in sent.groups}]

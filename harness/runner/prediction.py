@@ -1,0 +1,55 @@
+"""How many steps a run with fake tensors takes, and what its summary must not claim."""
+
+import math
+from typing import TYPE_CHECKING
+
+from harness.records.metrics import Summary
+from harness.runner.budget import MOST_SAMPLES, USUAL_EPOCHS
+
+if TYPE_CHECKING:
+    from harness.runner.setup import Setup
+
+FAKE_STEPS = 3  # steps to simulate with fake tensors; the first is not measured, and DDP rebuilds buckets in the second
+FAKE_STEPS_IF_SPLIT = 2  # the same for a sharded or split model, whose later steps all equal the second
+ASYNCHRONOUS_STEPS = 4  # the fewest steps of an asynchronous worker to measure, since they differ by their waits
+FEDERATED_PERIODS = 6  # periods of a server's rounds, of which the first and the last are left out
+
+
+def most_samples(setup: "Setup", budget_samples: int) -> int:
+    """Return the samples that a prediction may take. The default budget is no limit: it knows nothing of periods."""
+    budget = setup.settings.budget
+    return (
+        MOST_SAMPLES if (budget.epochs, budget.steps, budget.tokens) == (USUAL_EPOCHS, None, None) else budget_samples
+    )
+
+
+def first_samples(setup: "Setup") -> int:
+    """Return the samples that should be enough for a prediction. The simulator takes more if they are not."""
+    algorithm, preflight = setup.algorithm, setup.preflight
+    period, startup = preflight.period, preflight.startup_steps
+    if preflight.rounds is not None:
+        return math.ceil(FEDERATED_PERIODS * (period or 1) * preflight.rounds.report_samples)
+    if period is None:
+        steps = startup - 1 + (FAKE_STEPS_IF_SPLIT if algorithm.splits_model and algorithm.synchronous else FAKE_STEPS)
+    elif algorithm.synchronous:
+        steps = startup + period + 1  # a period ends when the step after it begins
+    else:  # a worker may claim the batches of its next period before the others have ended theirs
+        steps = startup + period * (math.ceil(ASYNCHRONOUS_STEPS / period) + 1) + 1
+    return steps * algorithm.batch_size * preflight.batch_of(0, setup.num_workers)[1]
+
+
+def with_predicted_rates(summary: Summary, num_samples: int) -> Summary:
+    """Return the summary of a prediction with the rates of whole periods, or without any if there is no prediction.
+
+    Args:
+        num_samples: the samples of an epoch.
+    """
+    if reason := summary.get("predicted/unknown"):
+        misleading = ("perf/", "comm/bytes_per_update")
+        return {key: value for key, value in summary.items() if not key.startswith(misleading)} | {
+            "run/warning": reason
+        }
+    if "predicted/period" not in summary or "perf/samples_per_s" not in summary:
+        return summary
+    rate = summary["predicted/step_samples"] / summary["predicted/step_s"]
+    return summary | {"perf/samples_per_s": rate, "perf/time_per_epoch_s": num_samples / rate}
