@@ -108,7 +108,8 @@ class Worker:
         Args:
             model: the model, its flat trainable parameters, or a function that returns them when a copy is due.
             samples: samples that this worker processed in the step.
-            part: int64 indices of this worker's shard in the flat model, if it is split; shards may overlap.
+            part: int64 indices of this worker's shard in the flat model, if it is split; shards may overlap. A model
+                whose parameters are DTensors, as under `fully_shard`, needs none.
 
         Raises:
             Diverged: if a parameter is not finite, at an evaluation point or at one of up to 1,000 checks in a run.

@@ -3,7 +3,7 @@
 import math
 import time
 from bisect import bisect_right
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import torch
@@ -12,11 +12,9 @@ from torch import nn
 from harness.core.contract.interleaving import Decisions
 from harness.core.contract.place import Observation, Place
 from harness.core.worker.program import Program
+from harness.core.worker.shards import Observed, local_values, values_and_part
 from harness.errors import Diverged
 from harness.state.building import changed_buffers
-from harness.state.parameters import flat_parameters
-
-Observed = nn.Module | torch.Tensor | Callable[[], torch.Tensor]  # a model, its flat parameters, or a function for them
 
 CHECKS = 1000  # checks per run that the model is still finite, evenly spaced in samples
 CHECK_STEPS = 16  # the fewest steps between two checks: a check is not timed, but it slows the next step
@@ -39,7 +37,7 @@ class Observer:
         self._decides = not (self._synchronous or program.algorithm.needs_shared_memory)  # by timing
         self._counts = Decisions("counts", "observes its model", place.rank, place.interleaving, program.replay)
         self._seen, self._reached = (0, 0), 0  # samples and updates; milestones
-        self._fake = program.problem.is_fake
+        self._fake, self._program = program.problem.is_fake, program
         self._sum: torch.Tensor | None = None  # the sum of all parameters at the last check, on the CPU
         self._model: Observed | None = None  # the last one observed
         self._part: torch.Tensor | None = None
@@ -97,7 +95,7 @@ class Observer:
         """Return a copy of the model observed last, with its present values; None if there is none, or it is fake."""
         if self._model is None or self._fake:
             return None
-        return _flat(self._model).detach().to("cpu", copy=True)
+        return local_values(self._model).detach().to("cpu", copy=True)
 
     def state_dict(self) -> dict[str, Any]:
         """Return the counts for a checkpoint."""
@@ -143,7 +141,7 @@ class Observer:
         On an accelerator it does not wait for the device: it reads the sum that an earlier check has computed.
         """
         with self._place.clock.paused(), torch.no_grad():
-            flat = _flat(self._model)
+            flat = local_values(self._model)
             if self._sum is None:
                 self._sum = torch.zeros((), dtype=torch.float64, pin_memory=flat.is_cuda)
             self._sum.copy_(flat.sum(), non_blocking=True)
@@ -161,18 +159,11 @@ class Observer:
         time_s, host_s, (samples, updates) = self._place.clock.now(), time.perf_counter(), self._seen
         with self._place.clock.paused(), torch.no_grad():
             is_copy = isinstance(self._model, nn.Module)
-            parameters = _flat(self._model).detach().to("cpu", copy=not is_copy)
-            part = None if self._part is None else self._part.cpu()
+            values, part = values_and_part(self._model, self._part, self._program)
+            parameters, part = values.detach().to("cpu", copy=not is_copy), None if part is None else part.cpu()
             rest = changed_buffers(), is_probe, self._in_flight(time_s)
             self._place.report(Observation(time_s, host_s, samples, updates, parameters, member, number, part, *rest))
             if not (
                 is_probe or math.isfinite(parameters.sum()) or parameters.isfinite().all()
             ):  # a sum needs no memory
                 raise Diverged(f"the model is nan or infinite after {samples} samples: lower algorithm.learning_rate")
-
-
-def _flat(model: Observed | None) -> torch.Tensor:
-    assert model is not None
-    if isinstance(model, nn.Module):
-        return flat_parameters(model)
-    return model if isinstance(model, torch.Tensor) else model()
