@@ -21,7 +21,8 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.base import Preflight
-from algorithms.parts.mixing.matrices import Mixing, require_symmetric, spectral_gap
+from algorithms.parts.mixing.matrices import Mixing, require_symmetric
+from algorithms.parts.mixing.pairs import preflight_of_pairs, sides
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
@@ -51,14 +52,7 @@ class ADPSGD(GradientAlgorithm):
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         problem.traits.refuse_constraints("algorithm=ad_psgd")
         require_symmetric(self.mixing, num_workers)
-        (matrix,) = self.mixing.matrices(num_workers)
-        side, joined = sides(matrix), np.argwhere(np.triu(matrix, 1))
-        left_out = sum(side[one] == side[other] for one, other in joined)
-        edges = "edges of algorithm/mixing join workers of one side (active or passive)"
-        note = f"{left_out} of {len(joined)} {edges} and are left out"
-        gap = spectral_gap([expected_exchange(matrix)])
-        notes = [*self.mixing.notices(num_workers), *[note] * bool(left_out)]
-        return Preflight(metrics={"mixing/spectral_gap": gap}, notes=notes)
+        return preflight_of_pairs(self.mixing, num_workers)
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
@@ -68,13 +62,13 @@ class ADPSGD(GradientAlgorithm):
         flat_optimizer = FlatOptimizer(self.optimizer, pair.weights, gradient, self.learning_rate)
         worker.state.track(weights=pair.weights, known=known, optimizer=flat_optimizer)
         for batch in worker.batches(problem, self.batch_size):
-            pair.ask(known)
+            pair.ask(known)  # an active worker sends w_i to a neighbour, and computes meanwhile
             model.backward(batch)
             model.clip()
             pair.wait()
-            with worker.asynchronous.turn():
-                pair.move(known)
-                flat_optimizer.step(unused=model.unused.names())
+            with worker.asynchronous.turn():  # a passive worker answers no neighbour during its own update
+                pair.move(known)  # w_i <- (w_i + w_j) / 2
+                model.update(flat_optimizer)  # w_i <- w_i - eta g
                 known.copy_(pair.weights)
             model.zero_grad()
             worker.observe(known, samples=len(batch))
@@ -144,49 +138,3 @@ class Averager:
                 answer = self.weights.clone()
                 self.weights.add_(request[:-1] - answer, alpha=0.5)
             dist.send(answer, source, tag=ANSWER)
-
-
-def sides(matrix: np.ndarray) -> list[int]:
-    """Return 0 for passive and 1 for active workers, so that active-passive edges connect all workers.
-
-    Args:
-        matrix: the symmetric matrix of a connected graph.
-
-    >>> sides(np.ones((4, 4)))
-    [0, 1, 0, 1]
-    """
-    parity = [rank % 2 for rank in range(len(matrix))]
-    crossing = np.not_equal.outer(parity, parity) * matrix
-    if min(_distances(crossing)) < 0:
-        return [distance % 2 for distance in _distances(matrix)]
-    return parity
-
-
-def expected_exchange(matrix: np.ndarray) -> np.ndarray:
-    """Return the expected mixing matrix of one pairwise average, if all active workers start one equally often.
-
-    The matrix of an exchange of i and j is W = I - (e_i - e_j)(e_i - e_j)^T / 2, and W^T W = W. So in an exchange the
-    mean square distance to the average shrinks at least by the spectral gap of the expected matrix (Lian et al., ICML
-    2018, section 4).
-
-    >>> expected_exchange(np.ones((2, 2)))
-    array([[0.5, 0.5],
-           [0.5, 0.5]])
-    """
-    side = np.array(sides(matrix))
-    drawn = matrix * np.outer(side, 1 - side)  # row i: the chances that active worker i draws each passive one
-    drawn /= np.maximum(drawn.sum(axis=1, keepdims=True), np.finfo(float).tiny) * max(1, side.sum())
-    pairs = drawn + drawn.T
-    return np.eye(len(matrix)) - (np.diag(pairs.sum(axis=1)) - pairs) / 2
-
-
-def _distances(matrix: np.ndarray) -> list[int]:
-    """Return the number of edges from rank 0 to each worker; -1 if there is no path."""
-    found, reached = [-1] * len(matrix), [0]
-    distance = 0
-    while reached:
-        for rank in reached:
-            found[rank] = distance
-        distance += 1
-        reached = [rank for rank, known in enumerate(found) if known < 0 and matrix[rank, reached].any()]
-    return found

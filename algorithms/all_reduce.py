@@ -1,5 +1,9 @@
 """Synchronous data parallel SGD by all-reduce (Goyal et al., arXiv:1706.02677, section 2).
 
+    g_i <- gradient of worker i's batch at w
+    g   <- 1/P sum_i g_i                          all-reduce
+    w   <- w - eta g                              on every worker
+
 P workers take a batch of b samples each, average their gradients and take the same step. This is minibatch SGD with a
 batch of P * b samples. With the learning rate of a batch of b samples it takes up to P times as many epochs. The linear
 scaling rule (section 2.1) makes up for that while P * b is small, after a warm-up (section 2.2; see `schedule`).
@@ -8,20 +12,16 @@ Gradients may be compressed. With error feedback every worker does what EF-SGD d
 Algorithm 2).
 """
 
-from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import ClassVar
 
-import torch
-from torch import nn
+import torch.distributed as dist
 from typing_extensions import override
 
-from algorithms.parts.step.data_parallel import Average, DataParallel
-from algorithms.parts.step.gradient import Block, backward
-from algorithms.parts.step.unused import UnusedParameters
+from algorithms.parts.compression.compressor import Uncompressed
+from algorithms.parts.step.data_parallel import DataParallel
 from harness.core.worker import Worker
 from harness.problems.base import Problem
-from harness.problems.batch import Samples
 
 
 @dataclass(frozen=True)
@@ -31,23 +31,18 @@ class AllReduce(DataParallel):
     tracks_state: ClassVar[bool] = True
 
     @override
-    def averaged(
-        self,
-        model: nn.Module,
-        gradient: torch.Tensor,
-        worker: Worker,
-        problem: Problem,
-        first_forward: Block = nullcontext,
-    ) -> Average:
-        averaging = self.compression.averaging(model, worker)
-        worker.state.track(averaging=averaging)
-        loss_of, unused = self.loss_of(problem, model), UnusedParameters(model)
-
-        def average(batch: Samples) -> list[str]:
-            unused.reset()
-            backward(loss_of, batch, self.micro_batches_of(problem, batch), first_forward=first_forward)
-            marked = unused.mark()
-            averaging.average_(gradient)
-            return marked
-
-        return average
+    def train(self, worker: Worker, problem: Problem) -> None:
+        if type(self).averaged is not DataParallel.averaged:  # a subclass averages in its own way
+            return super().train(worker, problem)
+        model, flat_optimizer = self.model_and_optimizer(worker, problem)
+        compressed, learning_rate = self.compression.averaging(model.module, worker), self.scaled_learning_rate(worker)
+        worker.state.track(weights=model.weights, optimizer=flat_optimizer, averaging=compressed)
+        for batch in worker.batches(problem, self.batch_size):
+            model.backward(batch)
+            if type(self.compression) is Uncompressed:
+                dist.all_reduce(model.gradient)
+                model.gradient /= worker.num_workers
+            else:
+                compressed.average_(model.gradient)
+            model.step(flat_optimizer, learning_rate * self.schedule.at(worker))
+            worker.observe(model.weights, samples=len(batch))

@@ -72,5 +72,6 @@ class ChocoSGD(GradientAlgorithm):
         for batch in worker.batches(problem, self.batch_size):
             model.backward(batch)
             model.step(flat_optimizer, self.learning_rate * self.schedule.at(worker))
-            averaging.begin().finish()
+            exchange = averaging.begin()  # q_i <- Q(w_i - u_i);  u_i <- u_i + q_i;  send q_i
+            exchange.finish()  # receive the q_j;  update s_i;  w_i <- w_i + gamma * (s_i - u_i)
             worker.observe(weights, samples=len(batch))

@@ -23,8 +23,8 @@ from typing_extensions import override
 
 from algorithms.base import Preflight
 from algorithms.flat import flat_parameters
+from algorithms.parts.shared_memory.kernel_loop import run_kernel
 from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
-from algorithms.sgd import run_kernel
 from harness.core.worker import Worker
 from harness.errors import UserError, require
 from harness.kernels.coordinate_descent import CURVATURE, DualKernel, PrimalKernel

@@ -9,6 +9,8 @@ import torch
 from torch import nn
 from torch.utils.weak import WeakTensorKeyDictionary
 
+from algorithms.parts.step.guard import guard_, release_
+from algorithms.parts.step.unused import MARK
 from harness.state.parameters import Slot, flat_parameters, layout_of, trainable
 
 __all__ = ["flat_parameters", "flatten_", "layout_behind"]
@@ -21,26 +23,35 @@ def flatten_(
     weights: torch.Tensor | None = None,
     gradient: torch.Tensor | None = None,
     layout: Sequence[Slot] | None = None,
+    *,
+    guard: bool = True,
 ) -> tuple[torch.Tensor, torch.Tensor]:
     """Make the trainable parameters of `model` and their gradients views into two flat vectors.
 
-    `backward()` then adds to the flat gradient, which the caller sets to zero after each step.
+    `backward()` then adds to the flat gradient, which the caller sets to zero once in each step: in place, or by
+    `zero_grad()` of the model or of a torch optimizer.
 
     Args:
         weights: the vector to use, shape (parameters,), whose values the model takes on; None for a copy of its own.
         gradient: the vector to use for gradients; None for new zeros.
         layout: the slot of each trainable parameter; None for one after the other. Give it if vectors are padded.
+        guard: whether hooks undo what `zero_grad()` does to the views, and refuse a replaced `grad` or `data`
+            (`parts/step/guard.py`). They cost microseconds per parameter and step.
 
     Returns:
         weights and gradient, shape (parameters,) each.
     """
     weights = flat_parameters(model) if weights is None else weights
-    gradient = torch.zeros_like(weights) if gradient is None else gradient
+    if gradient is None:  # for the guard, no parameter has been used yet
+        gradient = torch.full_like(weights, MARK) if guard else torch.zeros_like(weights)
     _layouts[gradient] = layout = layout_of(model, len(weights)) if layout is None else layout
-    for slot, parameter in zip(layout, trainable(model).values(), strict=True):
+    release_(parameters := [*trainable(model).values()])
+    for slot, parameter in zip(layout, parameters, strict=True):
         parameter.data = weights[slot.start : slot.stop].view_as(parameter)
-        # `.data` gives each gradient its own version counter, by which `UnusedParameters` sees writes to it.
+        # `.data` gives each gradient its own version counter, which shows whether a backward pass has written to it.
         parameter.grad = gradient[slot.start : slot.stop].view_as(parameter).data
+    if guard:
+        guard_(parameters, gradient, layout)
     return weights, gradient
 
 

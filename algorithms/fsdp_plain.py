@@ -1,10 +1,10 @@
 """Fully sharded data parallel SGD in its textbook form: ZeRO-3 (Rajbhandari et al., SC 2020, section 5.3), by layers.
 
-It computes what `fsdp` does, with two kinds of collectives and without hooks. A worker keeps 1/P of every layer. In a
-step, each layer goes through this:
+It computes what `fsdp` does, with two kinds of collectives and without hooks. A worker keeps 1/P of every layer.
 
-    forward    gather the layer; compute; free it
-    backward   gather it again; compute its gradient; reduce-scatter the gradient; free both
+    for each layer:              all-gather it;  compute its outputs;  free it
+    for each layer, backwards:   all-gather it;  compute its gradient g_i;  reduce-scatter g_i;  free both
+    w[own] <- w[own] - eta g[own] / P       where g[own] is this worker's shard of sum_i g_i
 
 Nothing overlaps. Each layer is one vector, padded with zeros to P equal shards. FSDP2 shards each tensor by rows.
 Parameters that layers share belong to the root, which stays gathered during both passes. A model that is not a chain of
@@ -12,32 +12,23 @@ layers is gathered all at once.
 """
 
 from dataclasses import dataclass
-from functools import partial
-from itertools import chain
-from typing import Any, ClassVar
+from typing import ClassVar
 
 import torch
-from torch import nn
+import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
-from algorithms.flat import flat_parameters
-from algorithms.parts.fsdp.plain_layers import Layer, owned_parameters, shard_layout_
-from algorithms.parts.fsdp.shards import JoinedShards
+from algorithms.parts.fsdp.plain_layers import LayerShard, allocated
+from algorithms.parts.fsdp.plain_model import ShardedModel
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.pipeline.chain_checks import why_no_chain
-from algorithms.parts.pipeline.stages import inputs_like, overwrite_inputs, units
 from algorithms.parts.split_models.checks import check_splittable, notes_of_gathering
-from algorithms.parts.split_models.local_parameters import flat_indices, local_parameters
-from algorithms.parts.split_models.split_optimizer import Groups, SplitOptimizer, world_group
 from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
-from harness.problems.chain import chain_of
-from harness.problems.outline import META
-from harness.state.parameters import trainable
 
 
 @dataclass(frozen=True)
@@ -69,70 +60,69 @@ class PlainFSDP(GradientAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        model = _ShardedModel(self, problem, worker)
+        model = ShardedModel(self, problem, worker, Layer)
         worker.state.track(shards=model.optimizer)
         for batch in worker.batches(problem, self.batch_size):
             if passes := self.micro_batches_of(problem, batch):
-                unused = model.accumulate(batch, passes) if passes > 1 else model.backward(batch)
+                for micro_batch in model.accumulating(batch, passes):
+                    self._forward_and_backward(model, micro_batch)
                 model.gradient /= worker.num_workers
-                model.optimizer.step(self.learning_rate * self.schedule.at(worker), model.gradients, unused)
+                model.step(self.learning_rate * self.schedule.at(worker))
             worker.observe(model.shards.kept, samples=len(batch), part=model.part)
 
-
-class _ShardedModel:
-    """A worker's shards of all layers and of the root, joined in one vector, and their optimizer."""
-
-    def __init__(self, algorithm: PlainFSDP, problem: Any, worker: Worker) -> None:
-        self._problem, self._autocasting = problem, partial(algorithm.autocasting, worker.device)
-        model, modules, self._in_place = problem.build_model(worker.device, worker.seed), [], []
-        with worker.clock.paused():
-            if not why_no_chain(problem):
-                modules = units(chain_of(model, inputs_like(problem, 1, META).shape[1:]))
-                self._in_place = overwrite_inputs(problem, modules)
-            self._owned = owned_parameters(modules, local_parameters(model))
-            lists = [nn.ParameterList(each.tensor for each in owned) for owned in self._owned]
-            nothing = next(iter(trainable(model).values())).new_empty(0)
-        vectors = [flat_parameters(each) if each else nothing for each in lists]
-        shards = self.shards = JoinedShards(vectors, worker.rank, worker.num_workers)
-        self.gradient, marks = torch.zeros_like(shards.flat), worker.sees_values and not algorithm.optimizer.is_plain
-        cut = zip(
-            [*modules, model], shards.flat.split(shards.sizes), self.gradient.split(shards.sizes), lists, strict=True
-        )
-        self._layers = [Layer(*each, marks) for each in cut]
-        with worker.clock.paused():
-            layout, parameters = shard_layout_(self._owned, shards.sizes), [*chain.from_iterable(self._owned)]
-            self.part = flat_indices(parameters) if worker.sees_values else None
-            weights = [shards.flat[slot.start : slot.stop] for slot in layout]
-            self.gradients = [self.gradient[slot.start : slot.stop] for slot in layout]
-        groups, flat = Groups(shard=world_group(worker)), (shards.flat, self.gradient, layout)
-        self.optimizer = SplitOptimizer(algorithm, worker, groups, parameters, weights, flat)
-
-    def backward(self, batch: Samples) -> set[str]:
-        """Set the gradient to the sum over all workers, and return the parameters that this one has not used."""
-        *layers, root = self._layers
-        root.gather(with_gradient=True)
-        with self._autocasting():
-            loss, outputs = self._forward(batch) if layers else (self._problem.loss(root.module, batch), None)
+    def _forward_and_backward(self, model: "ShardedModel[Layer]", batch: Samples) -> None:
+        """Set the gradient of this worker's shards to its sum over all workers."""
+        model.root.gather(with_gradient=True)
+        with self.autocasting(model.gradient.device):
+            loss, outputs = _forward(model, batch)
         loss.backward()
         gradient = None if outputs is None else outputs.grad
-        for layer in reversed(layers):
+        for layer in reversed(model.layers):
             gradient = layer.backward(gradient)
-        root.reduce()
-        pairs = zip(self._layers, self._owned, strict=True)
-        return {owned[int(index)].name for layer, owned in pairs for index in layer.unused}
+        model.root.reduce()
 
-    def accumulate(self, batch: Samples, passes: int) -> set[str]:
-        """Compute the same gradient as `backward`, by gradient accumulation over micro-batches."""
-        total, unused = torch.full_like(self.gradient, -0.0), []  # keeps the marks of unused parameters
-        for micro_batch in batch.tensor_split(passes):
-            unused.append(self.backward(micro_batch))
-            total.add_(self.gradient, alpha=len(micro_batch) / len(batch))
-        self.gradient.copy_(total)
-        return set.intersection(*unused)
 
-    def _forward(self, batch: Samples) -> tuple[torch.Tensor, torch.Tensor]:
-        passed, targets = (rows.to(self.gradient.device) for rows in self._problem.rows_of(batch))
-        for layer, in_place in zip(self._layers[:-1], self._in_place, strict=True):
-            passed = layer.forward(passed, in_place)
-        outputs = passed.detach().requires_grad_()
-        return self._problem.objective(outputs, targets), outputs
+def _forward(model: "ShardedModel[Layer]", batch: Samples) -> tuple[torch.Tensor, torch.Tensor | None]:
+    """Return the loss, and the outputs of the last layer, at which the backward pass of the loss ends."""
+    if not model.layers:  # the model is not a chain, and the root has all of it
+        return model.problem.loss(model.root.module, batch), None
+    passed, targets = (rows.to(model.gradient.device) for rows in model.problem.rows_of(batch))
+    for layer, in_place in zip(model.layers, model.in_place, strict=True):
+        passed = layer.forward(passed, in_place)
+    outputs = passed.detach().requires_grad_()
+    return model.problem.objective(outputs, targets), outputs
+
+
+class Layer(LayerShard):
+    """A layer of which this worker keeps a shard. The unsharded layer is in memory from `gather` to `free`."""
+
+    def forward(self, inputs: torch.Tensor, in_place: bool = False) -> torch.Tensor:
+        """Return the layer's outputs. `in_place` says that the layer overwrites its inputs."""
+        self.gather()
+        self.inputs = inputs.detach().requires_grad_(inputs.requires_grad)
+        self.outputs = self.module(self.inputs.clone() if in_place else self.inputs)
+        self.free()
+        return self.outputs
+
+    def backward(self, gradient: torch.Tensor | None) -> torch.Tensor | None:
+        """Return the gradient of the inputs, and sum that of the layer over all workers."""
+        self.gather(with_gradient=True)
+        if gradient is not None and self.outputs.requires_grad:
+            self.outputs.backward(gradient)
+        self.reduce()
+        passed = self.inputs.grad
+        del self.inputs, self.outputs
+        return passed
+
+    def gather(self, with_gradient: bool = False) -> None:
+        """All-gather the layer, and allocate its unsharded gradient if `with_gradient`."""
+        if not self.is_frozen:
+            dist.all_gather_single(allocated(self.whole), self.shard)
+            if with_gradient:
+                allocated(self.whole_gradient).zero_()
+
+    def reduce(self) -> None:
+        """Reduce-scatter the gradient, and free the unsharded layer."""
+        if not self.is_frozen:
+            dist.reduce_scatter_single(self.gradient, self.finished_gradient())
+            self.free()

@@ -19,9 +19,10 @@ from typing_extensions import override
 
 from algorithms.base import Takes
 from algorithms.flat import flat_parameters
+from algorithms.parts.shared_memory.kernel_loop import run_kernel
 from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
+from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
-from algorithms.sgd import descend, run_kernel
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 
@@ -35,14 +36,22 @@ class Hogwild(SharedModelAlgorithm, GradientAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        model = problem.build_model(worker.device, worker.seed)
-        layout = self.laid_out(worker, problem)
-        replica = self.replica(worker, problem, flat_parameters(model), layout)
+        module, layout = problem.build_model(worker.device, worker.seed), self.laid_out(worker, problem)
+        replica = self.replica(worker, problem, flat_parameters(module), layout)
         worker.state.track(replica=replica)
-        if layout is not None:
-            run_kernel(layout.kernel, worker, replica, partial(self.step, worker))
-        else:
-            descend(worker, problem, model, replica, self.batch_size, partial(self.step, worker), self)
+        if layout is not None:  # the same loop in native code, which touches only the nonzeros of each sample
+            return run_kernel(layout.kernel, worker, replica, partial(self.step, worker))
+        shared = replica.vector(worker)
+        model = FlatModel(self, problem, module, shared.local)  # on a CPU its parameters are the shared memory
+        for batch in worker.batches(problem, self.batch_size):
+            with replica.locked(worker):  # takes no lock, unless algorithm.locking asks for one
+                shared.pull()
+                model.backward(batch)
+                model.clip()
+                shared.add_(model.gradient, alpha=-self.step(worker))
+            model.gradient.zero_()
+            replica.processed(len(batch))
+        replica.finish()
 
     @override
     def releases_gil(self, problem: Problem) -> bool:

@@ -1,5 +1,9 @@
 """Model parallelism: workers hold the stages of one model, and a batch goes through them as a whole.
 
+    stage s:  receive the inputs from stage s - 1;  compute;  send the outputs to s + 1
+              receive their gradient from s + 1;  compute g_s;  send the gradient of the inputs to s - 1
+              w_s <- w_s - eta g_s
+
 At any time one worker computes, and the others wait. It is the baseline of pipelines (GPipe: Huang et al., NeurIPS
 2019, figure 2b), and the same as a pipeline with one micro-batch.
 """

@@ -93,10 +93,10 @@ class PipeDream(GradientAlgorithm):
         for _ in worker.state.intervals():  # the pipeline drains before each checkpoint
             for forward, batch in one_f_one_b(self._expected(worker, problem, stage, dropped), stage.depth):
                 if forward:
-                    stage.forward(batch, local.weights, steps)
+                    stage.forward(batch, local.weights, steps)  # with the newest weights, which it stashes
                     continue
-                stage.backward(batch)
-                local.step(batch.learning_rate)
+                stage.backward(batch)  # with the weights that were stashed for this batch
+                local.step(batch.learning_rate)  # updates the newest weights
                 stage.await_next()
                 worker.measure("async/staleness", steps - batch.version)
                 steps += 1

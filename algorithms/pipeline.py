@@ -1,5 +1,10 @@
 """Pipeline parallelism: workers hold the stages of one model, and a batch goes through them in micro-batches.
 
+    stage s, for each micro-batch, in the order of the pipeline schedule:
+        forward:   receive the inputs from stage s - 1;  compute;  send the outputs to s + 1
+        backward:  receive their gradient from s + 1;  add to g_s;  send the gradient of the inputs to s - 1
+    w_s <- w_s - eta g_s
+
 (GPipe: Huang et al., NeurIPS 2019, section 2.2.) A worker works on one micro-batch while the others work on those
 before and after it. Gradients of a batch's micro-batches are summed before its step, so that P workers do what one
 would do with the same batch: minibatch SGD. Stages, schedules and messages are torch.distributed.pipelining's.
@@ -72,10 +77,8 @@ class Pipeline(GradientAlgorithm):
     def train(self, worker: Worker, problem: Problem) -> None:
         problem = check_layered(problem)
         schedule, samples = self.pipeline_schedule, self._micro_batch_size
-        num_stages, numbers = (
-            schedule.stages_per_worker * worker.num_workers,
-            schedule.held(worker.rank, worker.num_workers),
-        )
+        num_stages = schedule.stages_per_worker * worker.num_workers
+        numbers = schedule.held(worker.rank, worker.num_workers)
         held = hold_stages(
             problem, worker, self.balance, samples, num_stages, numbers, None, self.autocast, self.optimizer.is_plain
         )
@@ -86,7 +89,7 @@ class Pipeline(GradientAlgorithm):
         )
         worker.state.track(stages=local)
         for batch in worker.batches(problem, self.batch_size):
-            passes.run(batch)
+            passes.run(batch)  # torch's schedule: all passes of this worker, with their sends and receives
             local.step(self.learning_rate * self.schedule.at(worker))
             worker.observe(local.weights, samples=len(batch), part=held.part)
 

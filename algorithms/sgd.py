@@ -6,23 +6,21 @@ With one sample per update, a problem that has a native kernel runs it: the best
 samples in every update it is gradient descent (Cauchy 1847).
 """
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import ClassVar
 
 import torch
-from torch import nn
 from typing_extensions import override
 
 from algorithms.base import Takes
 from algorithms.flat import flat_parameters
-from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer, PlainSGD
-from algorithms.parts.optimizers.schedules import Constant, Schedule
-from algorithms.parts.shared_memory.replicas import Alone, Replica
+from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.shared_memory.kernel_loop import run_kernel
+from algorithms.parts.shared_memory.replicas import Alone
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.core.worker import Worker
-from harness.kernels.base import Kernel
 from harness.problems.base import Problem
 from harness.rules import Count, Natural
 
@@ -49,24 +47,22 @@ class SGD(GradientAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        module = problem.build_model(worker.device, worker.seed)
-
-        def step() -> float:
-            return self.learning_rate * self.schedule.at(worker)
-
         if self.releases_gil(problem):
-            assert problem.kernel is not None
-            replica = Alone(worker, flat_parameters(module))
-            worker.state.track(weights=replica.model)
-            run_kernel(problem.kernel, worker, replica, step)
-            return
-        model = FlatModel(self, problem, module)
+            return self._train_by_kernel(worker, problem)
+        model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed))
         flat_optimizer = FlatOptimizer(self.optimizer, model.weights, model.gradient, self.learning_rate)
         worker.state.track(weights=model.weights, optimizer=flat_optimizer)
         for batch in worker.batches(problem, self.batch_size or problem.num_samples):
             model.backward(batch)
-            model.step(flat_optimizer, step())
+            model.step(flat_optimizer, self.learning_rate * self.schedule.at(worker))
             worker.observe(model.weights, samples=len(batch))
+
+    def _train_by_kernel(self, worker: Worker, problem: Problem) -> None:
+        """Run the same loop in native code, for batches of one sample."""
+        assert problem.kernel is not None
+        replica = Alone(worker, flat_parameters(problem.build_model(worker.device, worker.seed)))
+        worker.state.track(weights=replica.model)
+        run_kernel(problem.kernel, worker, replica, lambda: self.learning_rate * self.schedule.at(worker))
 
     @override
     def warm_up(self, problem: Problem) -> None:
@@ -79,53 +75,3 @@ class SGD(GradientAlgorithm):
         return (
             self.batch_size == 1 and self.optimizer.is_plain and not self.needs_autograd and problem.kernel is not None
         )
-
-
-def descend(
-    worker: Worker,
-    problem: Problem,
-    model: nn.Module,
-    replica: Replica,
-    batch_size: int,
-    step: Callable[[], float],
-    settings: GradientAlgorithm | None = None,
-) -> None:
-    """Take plain SGD steps with autograd until the budget is spent.
-
-    Args:
-        model: computes the loss; its parameters become views into the replica's, or into their copy on a GPU.
-        step: returns the learning rate, and is called at every step.
-        settings: the algorithm whose gradient accumulation, clipping and autocast apply; None for none of them.
-    """
-    weights = replica.vector(worker)
-    settings = settings or SGD(1.0, batch_size, 1, PlainSGD(0.0), Constant(0.0, 1.0))
-    flat = FlatModel(settings, problem, model, weights.local)
-    for batch in worker.batches(problem, batch_size):
-        with replica.locked(worker):
-            weights.pull()
-            flat.backward(batch)
-            flat.clip()
-            weights.add_(flat.gradient, -step())
-        flat.gradient.zero_()
-        replica.processed(len(batch))
-    replica.finish()
-
-
-def chunk_of(worker: Worker, replica: Replica) -> int:
-    """Return the number of samples that a kernel gets at a time: what the replica allows, for at most a second."""
-    chunk = min(worker.kernels.chunk_size, replica.max_chunk or worker.kernels.chunk_size)
-    delay_s = replica.access.delay_s
-    return max(1, min(chunk, int(1 / delay_s))) if delay_s else chunk
-
-
-def run_kernel(kernel: Kernel, worker: Worker, replica: Replica, step: Callable[[], float]) -> None:
-    """Take a step per sample by a native kernel until the budget is spent.
-
-    Args:
-        step: returns the learning rate, and is called for every chunk of samples.
-    """
-    chunk = chunk_of(worker, replica)
-    for visited, samples in worker.kernels.batches(kernel, chunk):
-        worker.kernels.run(visited, replica.model, samples, step(), replica.access)
-        replica.processed(len(samples), updates=len(samples))
-    replica.finish()

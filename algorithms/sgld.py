@@ -22,11 +22,10 @@ from typing_extensions import override
 
 from algorithms.base import Takes
 from algorithms.flat import flat_parameters
-from algorithms.parts.shared_memory.replicas import Replica
+from algorithms.parts.shared_memory.kernel_loop import run_kernel
 from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
-from algorithms.sgd import run_kernel
 from harness.core.worker import Worker
 from harness.kernels.base import Kernel
 from harness.kernels.langevin import LangevinKernel
@@ -57,10 +56,22 @@ class SGLD(SharedModelAlgorithm, GradientAlgorithm):
         start = flat_parameters(problem.build_model(worker.device, worker.seed))
         replica = self.replica(worker, problem, start, layout)
         worker.state.track(replica=replica)
-        if layout is not None:
-            run_kernel(self._kernel(layout.kernel), worker, replica, partial(self.step, worker))
-        else:
-            self._walk(worker, problem, replica)
+        if layout is not None:  # the same loop in native code, which touches only the nonzeros of each sample
+            return run_kernel(self._kernel(layout.kernel), worker, replica, partial(self.step, worker))
+        shared = replica.vector(worker)
+        model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed), shared.local)
+        for batch in worker.batches(problem, self.batch_size):
+            learning_rate = self.step(worker)
+            noise = torch.randn(start.shape, dtype=start.dtype, generator=worker.generator).to(worker.device)
+            noise *= math.sqrt(2 * learning_rate * self.temperature / problem.num_samples)
+            with replica.locked(worker):  # takes no lock, unless algorithm.locking asks for one
+                shared.pull()
+                model.backward(batch)
+                model.clip()
+                shared.add_(noise.sub_(model.gradient, alpha=learning_rate))
+            model.gradient.zero_()
+            replica.processed(len(batch))
+        replica.finish()
 
     @override
     def warm_up(self, problem: Problem) -> None:
@@ -74,20 +85,3 @@ class SGLD(SharedModelAlgorithm, GradientAlgorithm):
     def _kernel(self, linear: Kernel | None) -> LangevinKernel:
         assert isinstance(linear, SparseLinearKernel)
         return LangevinKernel(linear, self.temperature)
-
-    def _walk(self, worker: Worker, problem: Problem, replica: Replica) -> None:
-        shared = replica.vector(worker)
-        model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed), shared.local)
-        weights, gradient = model.weights, model.gradient
-        for batch in worker.batches(problem, self.batch_size):
-            step = self.step(worker)
-            noise = torch.randn(weights.shape, dtype=weights.dtype, generator=worker.generator).to(weights.device)
-            noise *= math.sqrt(2 * step * self.temperature / problem.num_samples)
-            with replica.locked(worker):
-                shared.pull()
-                model.backward(batch)
-                model.clip()
-                shared.add_(noise.sub_(gradient, alpha=step))
-            gradient.zero_()
-            replica.processed(len(batch))
-        replica.finish()

@@ -13,7 +13,6 @@ with SGD. Deviations: the next snapshot is the last iterate (the paper's option 
 with replacement.
 """
 
-from abc import ABC, abstractmethod
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from typing import ClassVar
@@ -23,21 +22,19 @@ from typing_extensions import override
 
 from algorithms.base import Preflight
 from algorithms.flat import flat_parameters
+from algorithms.parts.shared_memory.full_gradient import ByKernel, Gradients, linear_kernel
+from algorithms.parts.shared_memory.kernel_loop import chunk_of
 from algorithms.parts.shared_memory.replicas import Replica
 from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
-from algorithms.parts.shared_memory.vector import SharedVector
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
-from algorithms.sgd import chunk_of
 from harness.core.worker import Worker
 from harness.errors import UserError
-from harness.kernels.access import Access
 from harness.kernels.sparse_linear import HINGE, SparseLinearKernel
 from harness.kernels.variance_reduced import FullGradientKernel, VarianceReducedKernel
 from harness.problems.base import Problem
 from harness.rules import Count
 from harness.state.random_streams import forked_generators
-from harness.state.stateful import Stateful
 
 
 @dataclass(frozen=True)
@@ -58,7 +55,7 @@ class SVRG(SharedModelAlgorithm, GradientAlgorithm):
         start = flat_parameters(problem.build_model(worker.device, worker.seed))
         replica = self.replica(worker, problem, start)
         if self.releases_gil(problem):
-            gradients: _Gradients = _ByKernel(worker, problem, replica, start)
+            gradients: Gradients = ByKernel(worker, problem, replica, start)
             chunk = chunk_of(worker, replica)
         else:
             gradients, chunk = _ByTorch(self, worker, problem, replica, start), self.batch_size
@@ -67,23 +64,22 @@ class SVRG(SharedModelAlgorithm, GradientAlgorithm):
             if epoch % (1 + self.inner_epochs) == 0:
                 replica.merge()
                 worker.barrier()  # from here on no worker updates the model
-                gradients.take_snapshot()
-                for samples in batches:
-                    gradients.gather(
-                        torch.arange(worker.sampler.position, worker.sampler.position + len(samples), dtype=torch.int32)
-                    )
+                gradients.take_snapshot()  # w~ <- w
+                for samples in batches:  # this worker's terms of mu, in the order of storage
+                    first = worker.sampler.position
+                    gradients.gather(torch.arange(first, first + len(samples), dtype=torch.int32))
                     replica.processed(len(samples), updates=0)
-                gradients.share()
+                gradients.share()  # mu <- the sum over all workers
             else:
                 for samples in batches:
-                    updates = gradients.descend(samples, self.step(worker))
+                    updates = gradients.descend(samples, self.step(worker))  # `_ByTorch` below has the update
                     replica.processed(len(samples), updates)
         replica.finish()
 
     @override
     def warm_up(self, problem: Problem) -> None:
         if self.releases_gil(problem):
-            linear = _linear(problem)
+            linear = linear_kernel(problem)
             model, access = self.example(problem)
             gradient = linear.rows.values.new_zeros(linear.num_coordinates)
             slopes = linear.rows.values.new_zeros(0)
@@ -107,69 +103,7 @@ class SVRG(SharedModelAlgorithm, GradientAlgorithm):
         return replace(answer, notes=[*answer.notes, *[f"{few} {steps}"] * (epochs <= 1)])
 
 
-class _Gradients(Stateful, ABC):
-    """The gradients of one worker, and the snapshot that all workers share.
-
-    Attributes:
-        common: mu, shape (parameters,), shared.
-        mean: the same for the worker's device.
-    """
-
-    def __init__(self, worker: Worker, problem: Problem, replica: Replica, start: torch.Tensor) -> None:
-        self.worker, self.problem, self.replica = worker, problem, replica
-        self.common = worker.memory.shared("full gradient", torch.zeros_like(start))
-        self.own, self.mean = torch.zeros_like(start), SharedVector(self.common, worker.device, worker.memory.host)
-
-    def take_snapshot(self) -> None:
-        """Take the model as it is as the snapshot, and begin a full gradient."""
-        self.own.zero_()
-        if self.worker.rank == 0:
-            self.common.zero_()
-        self.worker.barrier()
-
-    def share(self) -> None:
-        """Add this worker's part of the full gradient to that of the others."""
-        with self.worker.lock("full gradient"):
-            self.mean.add_(self.own)
-        self.worker.barrier()
-        self.mean.pull()
-
-    @abstractmethod
-    def gather(self, samples: torch.Tensor) -> None:
-        """Add gradients at the snapshot to this worker's part."""
-
-    @abstractmethod
-    def descend(self, samples: torch.Tensor, step: float) -> int:
-        """Update the model, and return the number of updates."""
-
-
-class _ByKernel(_Gradients):
-    """Computes SVRG's gradients with native kernels, which touch only the nonzeros of a sample."""
-
-    def __init__(self, worker: Worker, problem: Problem, replica: Replica, start: torch.Tensor) -> None:
-        super().__init__(worker, problem, replica, start)
-        self.linear = _linear(problem)
-        self.slopes = worker.memory.shared("slopes at the snapshot", torch.zeros_like(self.linear.labels))
-        self.steps = VarianceReducedKernel(self.linear, self.common, self.slopes)
-        self.stateful = ("common", "slopes") if worker.rank == 0 else ()
-
-    @override
-    def take_snapshot(self) -> None:
-        super().take_snapshot()
-        self.full = FullGradientKernel(self.linear, self.replica.whole().to(self.common.dtype), self.slopes)
-
-    @override
-    def gather(self, samples: torch.Tensor) -> None:
-        delayed = Access(delay_s=self.replica.access.delay_s)
-        self.worker.kernels.run(self.full, self.own, samples, 1 / self.problem.num_samples, delayed)
-
-    @override
-    def descend(self, samples: torch.Tensor, step: float) -> int:
-        self.worker.kernels.run(self.steps, self.replica.model, samples, step, self.replica.access)
-        return len(samples)
-
-
-class _ByTorch(_Gradients):
+class _ByTorch(Gradients):
     """Computes SVRG's gradients with autograd. Both of an update use the same dropout masks and augmentation."""
 
     def __init__(self, svrg: SVRG, worker: Worker, problem: Problem, replica: Replica, start: torch.Tensor) -> None:
@@ -200,14 +134,9 @@ class _ByTorch(_Gradients):
             with forked_generators() if self.problem.traits.is_random else nullcontext():
                 model.backward(samples)
             snapshot.backward(samples)
-            model.gradient.sub_(snapshot.gradient).add_(self.mean.local)
+            model.gradient.sub_(snapshot.gradient).add_(self.mean.local)  # grad f_i(w) - grad f_i(w~) + mu
             model.clip()
             self.weights.add_(model.gradient, -step)
         model.gradient.zero_()
         snapshot.gradient.zero_()
         return 1
-
-
-def _linear(problem: Problem) -> SparseLinearKernel:
-    assert isinstance(problem.kernel, SparseLinearKernel)
-    return problem.kernel

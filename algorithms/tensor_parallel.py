@@ -1,9 +1,14 @@
 """Tensor parallelism: all workers compute one batch with one model, whose layers they split among them.
 
+    two layers y = f(x A) B, of which worker i holds the columns A_i and the rows B_i:
+        forward:   y  <- sum_i f(x A_i) B_i                          all-reduce
+        backward:  dx <- sum_i the gradient of x through A_i         all-reduce
+    w_i <- w_i - eta g_i                                             each worker updates its own shards
+
 (Megatron-LM: Shoeybi et al., arXiv:1909.08053, section 3; sequence parallelism: Korthikanti et al., arXiv:2205.05198.)
 Together the workers do what one worker would do with the same batch. They exchange activations within every layer, and
-wait for them (`parts/tensor_parallel/`), so that the bytes they send grow with the batch and not with the model.
-Layers that are not split are computed by every worker.
+wait for them (`parts/tensor_parallel/activations.py`), so that the bytes they send grow with the batch and not with the
+model. Layers that are not split are computed by every worker.
 """
 
 from dataclasses import dataclass
@@ -61,7 +66,7 @@ class TensorParallel(GradientAlgorithm):
         with worker.clock.paused():
             split = LayerSplit(problem, groups.tensor, self.sequence_parallel, worker.device)
             parameters = local_parameters(model)
-            split.split_(model, parameters)
+            split.split_(model, parameters)  # from here on the layers all-reduce in their passes
         local, loss = FlatParameters(self, worker, groups, parameters), split.loss_of(self, model)
         part = observed_part(parameters, worker)
         worker.state.track(shards=local)

@@ -1,6 +1,11 @@
 """Data parallel SGD whose optimizer's state is sharded by torch's ZeroRedundancyOptimizer (ZeRO-1, Rajbhandari et al.,
 SC 2020, section 5.1).
 
+    g_i    <- gradient of worker i's batch at w
+    g      <- 1/P sum_i g_i                        all-reduce
+    w[own] <- w[own] - eta g[own]                  the tensors that this worker owns
+    w      <- every worker's w[own]                broadcasts
+
 Every worker has the whole model and its whole gradient, but takes the steps of only some tensors. It keeps the
 optimizer state of these, and then broadcasts them. Torch assigns whole tensors, the largest first, to the worker that
 has the least so far, so that a model with one large tensor is not balanced.
@@ -11,7 +16,6 @@ worker, where one rank stands for all of `zero1_plain`.
 """
 
 from dataclasses import dataclass
-from functools import partial
 from types import SimpleNamespace
 from typing import Any, ClassVar
 
@@ -22,8 +26,6 @@ from typing_extensions import override
 from algorithms.base import Preflight
 from algorithms.parts.step.data_parallel import ShardedOptimizerState
 from algorithms.parts.step.flat_model import FlatModel
-from algorithms.parts.step.footprint import Footprint
-from algorithms.parts.step.unused import still_marked
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.state.parameters import trainable
@@ -49,9 +51,8 @@ class Zero1(ShardedOptimizerState):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed))
+        model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed), worker=worker)
         parameters, learning_rate = trainable(model.module), self.scaled_learning_rate(worker)
-        gradients = {name: parameter.grad for name, parameter in parameters.items()}
 
         def local_optimizer(groups: list[dict[str, Any]]) -> SimpleNamespace:
             """Return what torch's class needs of the optimizer of this worker's parameters."""
@@ -60,19 +61,11 @@ class Zero1(ShardedOptimizerState):
             return SimpleNamespace(param_groups=[{}], step=bound.step, bound=bound)
 
         sharded: Any = ZeroRedundancyOptimizer([*parameters.values()], local_optimizer)  # type: ignore[arg-type]
-        footprint = Footprint(worker)
         worker.state.track(weights=model.weights, optimizer=sharded.optim.bound)
         for batch in worker.batches(problem, self.batch_size):
-            model.backward(batch, partial(footprint.forward, [model.weights]))
-            marked = model.unused.mark()
+            model.backward(batch)
             dist.all_reduce(model.gradient)
             model.gradient /= worker.num_workers
-            for name in still_marked(marked, model.gradient, model.layout):
-                parameters[name].grad = None
-            model.clip()
-            sharded.step(learning_rate=learning_rate * self.schedule.at(worker))
-            for name in marked:
-                parameters[name].grad = gradients[name]
-            footprint.record(model.module.parameters(), sharded.optim.bound.state)
-            model.zero_grad()
+            with model.stepping(sharded.optim.bound):  # torch updates this worker's tensors, then broadcasts them all
+                sharded.step(learning_rate=learning_rate * self.schedule.at(worker))
             worker.observe(model.weights, samples=len(batch))

@@ -43,7 +43,7 @@ def whole(
 ) -> Step:
     """Make a model that is trained as a whole."""
     model = problem.build_model(worker.device, worker.seed)
-    weights, gradient = flatten_(model)
+    weights, gradient = flatten_(model, guard=False)
     wrapped, descent = wrap(model), FlatOptimizer(optimizer, weights, gradient, RATE)
 
     def take(batch: Samples) -> None:
@@ -94,7 +94,7 @@ def piped(order: PipelineSchedule, micro_batches: int, worker: Worker, problem: 
     """Make a pipelined model, with one stage on each worker."""
     layered = check_layered(problem)
     held = hold_stages(layered, worker, "layers", 1, worker.num_workers, [worker.rank])
-    weights, gradient = flatten_(held.own)
+    weights, gradient = flatten_(held.own, guard=False)
     descent = FlatOptimizer(PlainSGD(0.0), weights, gradient, RATE)
     passes = Passes(layered, held, order, micro_batches, worker)
 

@@ -32,7 +32,7 @@ class Copies:
     def __init__(
         self, model: nn.Module, optimizer: Optimizer, learning_rate: float, group: dist.ProcessGroup | None
     ) -> None:
-        self._weights, self._gradient = flatten_(model)
+        self._weights, self._gradient = flatten_(model, guard=False)
         self._descent = FlatOptimizer(optimizer, self._weights, self._gradient, learning_rate)
         self._group = group
 

@@ -9,8 +9,9 @@ from composed import execution, setup
 from rich.console import Console
 from simulated_ranks import execute
 
-from algorithms.ad_psgd import Averager, expected_exchange, sides
+from algorithms.ad_psgd import Averager
 from algorithms.parts.mixing.graphs import Complete, Ring, Star, Torus
+from algorithms.parts.mixing.pairs import expected_exchange, sides
 from harness.errors import UserError
 from harness.runner import trial
 from harness.runner.setup import run_info

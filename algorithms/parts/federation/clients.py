@@ -169,8 +169,10 @@ class ClientTrainer:
                     model.gradient.add_(self.weights - common, alpha=algorithm.proximal)
                 if drift is not None:
                     model.gradient += drift
-                is_corrected = algorithm.proximal or drift is not None  # then every parameter has a gradient
-                flat_optimizer.step(unused=() if is_corrected else model.unused.names())
+                if algorithm.proximal or drift is not None:  # then every parameter has a gradient
+                    flat_optimizer.step()
+                else:
+                    model.update(flat_optimizer)
                 model.zero_grad()
                 steps += 1
             entropy = np.random.SeedSequence((seed, _NOISE, task.number, task.client))

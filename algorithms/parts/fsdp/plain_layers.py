@@ -14,8 +14,8 @@ from algorithms.parts.step.unused import UnusedParameters
 from harness.state.parameters import Slot, layout_of
 
 
-class Layer:
-    """A layer of which this worker keeps a shard. The unsharded layer is in memory from `gather` to `free`.
+class LayerShard:
+    """A worker's shard of a layer, and the vectors of the unsharded layer, which have no memory until they need it.
 
     Args:
         gradient: the shard's gradient.
@@ -23,6 +23,7 @@ class Layer:
         marks_unused: whether the gradients of unused parameters are marked (`step/unused.py`).
 
     Attributes:
+        whole, whole_gradient: the vectors of which the layer's parameters and their gradients are views.
         unused: the names in `owned` of the parameters that were marked in the last backward pass.
     """
 
@@ -35,54 +36,29 @@ class Layer:
         marks_unused: bool = False,
     ) -> None:
         self.module, self.shard, self.gradient, self.unused = module, shard, gradient, list[str]()
-        owned, self._is_frozen = module if owned is None else owned, not len(shard)
+        owned, self.is_frozen = module if owned is None else owned, not len(shard)
         vector = shard.new_zeros(dist.get_world_size() * len(shard))
-        self.whole, self.whole_gradient = flatten_(owned, vector, layout=layout_of(owned))
+        self.whole, self.whole_gradient = flatten_(owned, vector, layout=layout_of(owned), guard=False)
         self._watcher = UnusedParameters(owned) if marks_unused else None
         self.free()
 
-    def gather(self, with_gradient: bool = False) -> None:
-        """All-gather the layer, and allocate its unsharded gradient if `with_gradient`."""
-        if self._is_frozen:
-            return
-        self.whole.untyped_storage().resize_(self.whole.nbytes)
-        dist.all_gather_single(self.whole, self.shard)
-        if with_gradient:
-            self.whole_gradient.untyped_storage().resize_(self.whole_gradient.nbytes)
-            self.whole_gradient.zero_()
-
-    def reduce(self) -> None:
-        """Reduce-scatter the gradient, and free the unsharded layer."""
-        if self._is_frozen:
-            return
+    def finished_gradient(self) -> torch.Tensor:
+        """Return `whole_gradient` after a backward pass, ready to be summed over the workers."""
         if self._watcher:
             self.unused = self._watcher.mark()
             self._watcher.reset()
-        dist.reduce_scatter_single(self.gradient, self.whole_gradient)
-        self.free()
+        return self.whole_gradient
 
     def free(self) -> None:
         """Free the unsharded layer and its gradient."""
         for vector in (self.whole, self.whole_gradient):
             vector.untyped_storage().resize_(0)
 
-    def forward(self, inputs: torch.Tensor, in_place: bool = False) -> torch.Tensor:
-        """Return the layer's outputs. `in_place` says that the layer overwrites its inputs."""
-        self.gather()
-        self.inputs = inputs.detach().requires_grad_(inputs.requires_grad)
-        self.outputs = self.module(self.inputs.clone() if in_place else self.inputs)
-        self.free()
-        return self.outputs
 
-    def backward(self, gradient: torch.Tensor | None) -> torch.Tensor | None:
-        """Return the gradient of the inputs, and sum that of the layer over all workers."""
-        self.gather(with_gradient=True)
-        if gradient is not None and self.outputs.requires_grad:
-            self.outputs.backward(gradient)
-        self.reduce()
-        passed = self.inputs.grad
-        del self.inputs, self.outputs
-        return passed
+def allocated(vector: torch.Tensor) -> torch.Tensor:
+    """Return a vector that `LayerShard.free` has freed, with new memory that is not initialised."""
+    vector.untyped_storage().resize_(vector.nbytes)
+    return vector
 
 
 def owned_parameters(modules: Sequence[nn.Module], parameters: Sequence[LocalParameter]) -> list[list[LocalParameter]]:

@@ -32,7 +32,7 @@ class Stashed:
 
     def __init__(self, stage: nn.Module, gradient: torch.Tensor) -> None:
         copies = {each: nn.Parameter(each.detach()) for each in trainable(stage).values()}
-        self.weights, _ = flatten_(nn.ParameterList(copies.values()), gradient=gradient)
+        self.weights, _ = flatten_(nn.ParameterList(copies.values()), gradient=gradient, guard=False)
         for original, copy in copies.items():
             if original.grad is not None:
                 copy.grad = original.grad  # whose version counter shows that the parameter was used

@@ -39,7 +39,8 @@ class FlatParameters(Stateful):
     ) -> None:
         self._parameters, self._replicas = parameters, replicas
         listed, layout = nn.ParameterList(each.tensor for each in parameters), slots_of(parameters)
-        self.weights, self.gradient = flatten_(listed, None if parameters else torch.empty(0, device=worker.device))
+        vector = None if parameters else torch.empty(0, device=worker.device)
+        self.weights, self.gradient = flatten_(listed, vector, guard=False)
         with worker.clock.paused():
             # Plain SGD changes nothing with a gradient of zeros, so it need not know what is unused.
             self._unused = UnusedParameters(listed) if worker.sees_values and not settings.optimizer.is_plain else None

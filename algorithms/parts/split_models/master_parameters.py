@@ -73,7 +73,7 @@ class MasterParameters(Stateful):
             self._gradient = torch.zeros_like(self._weights, dtype=gradient_dtype)
             for each in listed:
                 each.grad_dtype = None  # so that autograd adds to a gradient of another dtype
-            flatten_(listed, self._weights, self._gradient, layout)
+            flatten_(listed, self._weights, self._gradient, layout, guard=False)
             self._gradients = [each.grad for each in listed]
             self._unused = UnusedParameters(listed) if worker.sees_values and not settings.optimizer.is_plain else None
             self._master = self._weights[own].to(master_dtype)

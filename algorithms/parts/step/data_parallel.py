@@ -1,11 +1,9 @@
-"""The settings and the training loop of synchronous data parallel algorithms, however they average gradients."""
+"""The settings of synchronous data parallel algorithms, and a loop for subclasses that only say how to average."""
 
 import inspect
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection
+from abc import ABC
 from contextlib import nullcontext
 from dataclasses import dataclass
-from functools import partial
 from typing import ClassVar
 
 import torch
@@ -13,20 +11,17 @@ from torch import nn
 from typing_extensions import override
 
 from algorithms.base import Algorithm, Axis, Preflight
-from algorithms.flat import flatten_, layout_behind
 from algorithms.parts.compression.compressor import Compression, Uncompressed
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
-from algorithms.parts.step.footprint import Footprint
-from algorithms.parts.step.gradient import Block, GradientAlgorithm, clip_flat_
-from algorithms.parts.step.unused import NeverUsed, still_marked
+from algorithms.parts.step.flat_model import Average, FlatModel
+from algorithms.parts.step.gradient import Block, GradientAlgorithm, backward
+from algorithms.parts.step.unused import UnusedParameters
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 from harness.rules import Count
-
-Average = Callable[[Samples], Collection[str] | None]
 
 
 @dataclass(frozen=True)
@@ -89,31 +84,26 @@ class DataParallel(GradientAlgorithm, Replicated, ABC):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        model = problem.build_model(worker.device, worker.seed)
-        weights, gradient = flatten_(model)
-        learning_rate = self.scaled_learning_rate(worker)
-        flat_optimizer = FlatOptimizer(self.optimizer, weights, gradient, learning_rate)
-        footprint = Footprint(worker)
-        arguments = model, gradient, worker, problem, partial(footprint.forward, [weights])
-        takes_block = len(inspect.signature(self.averaged).parameters) != 4  # a user's subclass may leave it out
-        average = self.averaged(*arguments) if takes_block else self.averaged(*arguments[:4])
-        unused_by_all: Callable[[Collection[str]], list[str]] = partial(
-            still_marked, gradient=gradient, layout=layout_behind(gradient)
-        )
-        if not self.compression.is_exact:
-            never_used = NeverUsed(problem.traits.unused, worker.device)
-            unused_by_all = never_used.after_step
-            worker.state.track(never_used=never_used)
-        worker.state.track(weights=weights, optimizer=flat_optimizer)
+        model, flat_optimizer = self.model_and_optimizer(worker, problem)
+        average = self.average_of(model, worker, problem)
+        worker.state.track(weights=model.weights, optimizer=flat_optimizer)
         for batch in worker.batches(problem, self.batch_size):
-            unused = unused_by_all(average(batch) or ())
-            clip_flat_(gradient, self.max_grad_norm)
-            flat_optimizer.step(learning_rate * self.schedule.at(worker), unused)
-            footprint.record(model.parameters(), flat_optimizer.state)
-            gradient.zero_()
-            worker.observe(weights, samples=len(batch))
+            model.backward_by(average, batch)
+            model.step(flat_optimizer, self.scaled_learning_rate(worker) * self.schedule.at(worker))
+            worker.observe(model.weights, samples=len(batch))
 
-    @abstractmethod
+    def model_and_optimizer(self, worker: Worker, problem: Problem) -> tuple[FlatModel, FlatOptimizer]:
+        """Return a worker's copy of the model, which is equal on all workers, and its optimizer."""
+        module, is_compressed = problem.build_model(worker.device, worker.seed), not self.compression.is_exact
+        model = FlatModel(self, problem, module, worker=worker, is_compressed=is_compressed)
+        return model, FlatOptimizer(self.optimizer, model.weights, model.gradient, self.scaled_learning_rate(worker))
+
+    def average_of(self, model: FlatModel, worker: Worker, problem: Problem) -> Average:
+        """Return the result of `averaged` for a model. A user's subclass may leave out its last argument."""
+        arguments = model.module, model.gradient, worker, problem
+        takes_block = len(inspect.signature(self.averaged).parameters) != len(arguments)
+        return self.averaged(*arguments, model.first_forward) if takes_block else self.averaged(*arguments)
+
     def averaged(
         self,
         model: nn.Module,
@@ -124,9 +114,22 @@ class DataParallel(GradientAlgorithm, Replicated, ABC):
     ) -> Average:
         """Return a function of a batch that leaves the mean of the workers' gradients in `gradient`.
 
-        `gradient` is zero when that function is called. The function may return the result of `UnusedParameters.mark`.
+        Override it to average in another way. `gradient` is zero when that function is called. The function may return
+        the result of `UnusedParameters.mark`.
 
         Args:
             gradient: the model's flat gradient.
             first_forward: returns a context manager for the first forward pass of a batch, which measures activations.
         """
+        averaging = self.compression.averaging(model, worker)
+        worker.state.track(averaging=averaging)
+        loss_of, unused = self.loss_of(problem, model), UnusedParameters(model)
+
+        def average(batch: Samples) -> list[str]:
+            unused.reset()
+            backward(loss_of, batch, self.micro_batches_of(problem, batch), first_forward=first_forward)
+            marked = unused.mark()
+            averaging.average_(gradient)
+            return marked
+
+        return average

@@ -4,23 +4,35 @@ model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed)
 optimizer = FlatOptimizer(self.optimizer, model.weights, model.gradient, self.learning_rate)
 for batch in worker.batches(problem, self.batch_size):
     model.backward(batch)
+    dist.all_reduce(model.gradient)  # these two lines make it data parallel
+    model.gradient /= worker.num_workers
     model.step(optimizer)
     worker.observe(model.weights, len(batch))
+
+It does the bookkeeping of a step: gradient accumulation, autocast, clipping, and skipping unused parameters. The
+workers of a synchronous algorithm that is not decentralised skip a parameter only if none of them has used it. They
+learn that from the sum of their gradients (`unused.py`).
 """
 
-from collections.abc import Sequence
-from contextlib import nullcontext
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
+from functools import cached_property, partial
 
 import torch
 from torch import nn
 
 from algorithms.flat import flatten_, layout_behind
-from algorithms.parts.optimizers.built_in import FlatOptimizer
+from algorithms.parts.optimizers.built_in import BoundOptimizer, FlatOptimizer
+from algorithms.parts.step.footprint import Footprint
 from algorithms.parts.step.gradient import Block, GradientAlgorithm, backward, clip_flat_
-from algorithms.parts.step.unused import UnusedParameters
+from algorithms.parts.step.unused import NeverUsed, UnusedParameters, still_marked
+from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
-from harness.state.parameters import Slot
+from harness.state.parameters import Slot, trainable
+from twinclock_imports.users_modules import is_ours
+
+Average = Callable[[Samples], Collection[str] | None]
 
 
 class FlatModel:
@@ -28,12 +40,15 @@ class FlatModel:
 
     Args:
         weights: the vector that the parameters become views of; see `flatten_`, also for `layout`.
+        worker: if given, it reports the memory of the first step (`footprint.py`).
+        is_compressed: whether the workers average compressed gradients. It needs `worker`.
 
     Attributes:
         weights: the trainable parameters, shape (parameters,).
         gradient: their gradient, of the same shape.
         layout: where each parameter lies in both vectors.
         unused: finds the parameters that have got no gradient since the last step.
+        first_forward: returns the context in which a forward pass is measured.
     """
 
     def __init__(
@@ -43,15 +58,34 @@ class FlatModel:
         module: nn.Module,
         weights: torch.Tensor | None = None,
         layout: Sequence[Slot] | None = None,
+        *,
+        worker: Worker | None = None,
+        is_compressed: bool = False,
     ) -> None:
         self.module, self._algorithm, self._problem = module, algorithm, problem
-        self.weights, self.gradient = flatten_(module, weights, layout=layout)
+        guard = not is_ours(type(algorithm).__module__)
+        self.weights, self.gradient = flatten_(module, weights, layout=layout, guard=guard)
         self.layout, self.unused = layout_behind(self.gradient), UnusedParameters(module)
-        self._loss = algorithm.loss_of(problem, module)
+        self._loss, self._is_data_parallel = algorithm.loss_of(problem, module), _is_data_parallel(algorithm)
+        self._marked: Collection[str] | None = None  # None if only this worker's use of a parameter counts
+        self._zeroed = self.gradient._version
+        self._footprint = worker and Footprint(worker)
+        self.first_forward: Block = partial(self._footprint.forward, [self.weights]) if self._footprint else nullcontext
+        self._never_used = None
+        if worker and is_compressed:
+            self._never_used = NeverUsed(problem.traits.unused, worker.device)
+            worker.state.track(never_used=self._never_used)
 
-    def backward(self, batch: Samples, first_forward: Block = nullcontext) -> None:
+    def backward(self, batch: Samples, first_forward: Block | None = None) -> None:
         """Add the gradient of the mean loss over a batch, with gradient accumulation and autocast."""
-        backward(self._loss, batch, self._algorithm.micro_batches_of(self._problem, batch), nullcontext, first_forward)
+        passes = self._algorithm.micro_batches_of(self._problem, batch)
+        backward(self._loss, batch, passes, nullcontext, first_forward or self.first_forward)
+        if self._is_data_parallel:  # marks must not overwrite what the algorithm has put into the gradient
+            self._marked = self.unused.mark() if self.gradient._version == self._zeroed else self.unused.names()
+
+    def backward_by(self, average: Average, batch: Samples) -> None:
+        """Get the workers' mean gradient from a function that `DataParallel.averaged` has returned."""
+        self._marked = average(batch) or ()
 
     def clip(self) -> None:
         """Clip the gradient by its global norm, if `max_grad_norm` is set."""
@@ -61,13 +95,61 @@ class FlatModel:
         """Set the gradient to zero, and count all parameters as unused."""
         self.gradient.zero_()
         self.unused.reset()
+        self._marked, self._zeroed = None, self.gradient._version
 
     def step(self, flat_optimizer: FlatOptimizer, learning_rate: float | None = None) -> None:
-        """Clip this worker's gradient, take an optimizer step, and zero the gradient."""
-        self.clip()
-        if flat_optimizer.is_plain:  # a gradient of zeros changes nothing, so unused parameters need not be found
+        """Clip the gradient, take an optimizer step, and zero the gradient."""
+        if flat_optimizer.is_plain and self._marked is None:  # zeros change nothing, so no parameter needs skipping
+            self.clip()
             flat_optimizer.step(learning_rate)
             self.gradient.zero_()
         else:
-            flat_optimizer.step(learning_rate, self.unused.names())
+            skipped = self.skipped()
+            self.clip()
+            flat_optimizer.step(learning_rate, skipped)
             self.zero_grad()
+        self.record_memory(flat_optimizer)
+
+    def update(self, flat_optimizer: FlatOptimizer) -> None:
+        """Take the optimizer step alone, for an algorithm that calls `clip` and `zero_grad` at other times."""
+        flat_optimizer.step(unused=self.skipped())
+
+    @contextmanager
+    def stepping(self, optimizer: BoundOptimizer) -> Iterator[None]:
+        """Do what `step` does, around a block in which an optimizer updates the module's own parameters."""
+        hidden = [(self._parameters[name], self._parameters[name].grad) for name in self.skipped()]
+        for parameter, _ in hidden:
+            parameter.grad = None
+        self.clip()
+        yield
+        for parameter, gradient in hidden:
+            parameter.grad = gradient
+        self.record_memory(optimizer)
+        self.zero_grad()
+
+    def skipped(self, shard: torch.Tensor | None = None, layout: Sequence[Slot] = ()) -> Collection[str]:
+        """Return the parameters that this step must skip, as torch skips those whose `grad` is None.
+
+        Args:
+            shard: this worker's shard of the averaged gradient, with its `layout`, if it does not have all of it.
+        """
+        if self._marked is None:
+            return self.unused.names()
+        if self._never_used is not None:
+            return self._never_used.after_step(self._marked)
+        return still_marked(self._marked, *((self.gradient, self.layout) if shard is None else (shard, layout)))
+
+    def record_memory(self, optimizer: FlatOptimizer | BoundOptimizer) -> None:
+        """Report the memory of the first step, if the model was given a worker. `step` calls it."""
+        if self._footprint is not None and not self._footprint.is_recorded:
+            self._footprint.record(self.module.parameters(), optimizer.state)
+
+    @cached_property
+    def _parameters(self) -> dict[str, nn.Parameter]:
+        return trainable(self.module)
+
+
+def _is_data_parallel(algorithm: GradientAlgorithm) -> bool:
+    """Return whether several workers keep one model by summing their gradients at every step."""
+    has_one_model = getattr(algorithm, "synchronous", False) and not algorithm.decentralised
+    return has_one_model and algorithm.max_workers != 1 and not algorithm.servers()

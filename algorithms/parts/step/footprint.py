@@ -30,7 +30,7 @@ class Footprint:
     """
 
     def __init__(self, worker: Worker) -> None:
-        self._worker, self._is_recorded = worker, False
+        self._worker, self.is_recorded = worker, False
         self._activation_bytes = 0
 
     def forward(self, parameters: Iterable[torch.Tensor]) -> AbstractContextManager[None]:
@@ -39,7 +39,7 @@ class Footprint:
         Args:
             parameters: the parameters of the model at the end of the block, which are not counted.
         """
-        return _UNMEASURED if self._is_recorded else self._measured(parameters)
+        return _UNMEASURED if self.is_recorded else self._measured(parameters)
 
     @contextmanager
     def _measured(self, parameters: Iterable[torch.Tensor]) -> Iterator[None]:
@@ -57,9 +57,9 @@ class Footprint:
             parameters: the parameters that the worker keeps, each with its gradient.
             state: the state of the optimizer, by parameter.
         """
-        if self._is_recorded:
+        if self.is_recorded:
             return
-        self._is_recorded = True
+        self.is_recorded = True
         kept = list(parameters)
         states = [leaf for leaf in tree_leaves(list(state.values())) if isinstance(leaf, torch.Tensor)]
         bytes_of = {

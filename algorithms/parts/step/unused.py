@@ -17,6 +17,8 @@ from torch import nn
 from harness.state.parameters import Slot, trainable
 from harness.state.stateful import Stateful
 
+MARK = -0.0
+
 
 class UnusedParameters:
     """Detects which gradients of a flattened model are written, by their version counters."""
@@ -34,10 +36,11 @@ class UnusedParameters:
         return [name for name, gradient, version in self._versions if gradient._version == version]
 
     def mark(self) -> list[str]:
-        """Fill the gradients of unused parameters with -0.0, and return their names. Call it before they are summed."""
+        """Mark the gradients of unused parameters before they are summed, and return their names. They stay unused."""
         names = self.names()
         for name in names:
-            self._gradients[name].fill_(-0.0)
+            self._gradients[name].fill_(MARK)
+        self._versions = [(name, self._gradients[name], self._gradients[name]._version) for name in names]
         return names
 
 
@@ -49,11 +52,17 @@ def still_marked(names: Collection[str], gradient: torch.Tensor, layout: Sequenc
     """
     if not names:
         return []
-    if type(gradient) is not torch.Tensor:  # a fake tensor has no values, and all workers use the same parameters
+    if type(gradient) is not torch.Tensor:  # a fake tensor, whose views would only cost time
         return [*names]
-    marked = {slot.name: slot.view(gradient) for slot in layout if slot.name in names}
-    marked = {name: each.real if each.is_complex() else each for name, each in marked.items()}
-    return [name for name, each in marked.items() if ((each == 0) & each.signbit()).all()]
+    return [slot.name for slot in layout if slot.name in names and is_marked(slot.view(gradient))]
+
+
+def is_marked(gradient: torch.Tensor) -> bool:
+    """Return whether a gradient that this worker has marked still is, after it was summed over the workers."""
+    if type(gradient) is not torch.Tensor:  # a fake tensor has no values, and all workers use the same parameters
+        return True
+    real = gradient.real if gradient.is_complex() else gradient
+    return bool(((real == 0) & real.signbit()).all())
 
 
 class NeverUsed(Stateful):

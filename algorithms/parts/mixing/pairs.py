@@ -1,0 +1,64 @@
+"""Divides the graph of `ad_psgd` into active and passive workers, and says how fast their averages in pairs mix."""
+
+import numpy as np
+
+from algorithms.base import Preflight
+from algorithms.parts.mixing.matrices import Mixing, spectral_gap
+
+
+def preflight_of_pairs(mixing: Mixing, num_workers: int) -> Preflight:
+    """Return the spectral gap of averages in pairs on a symmetric graph, and a note about the edges left out."""
+    (matrix,) = mixing.matrices(num_workers)
+    side, joined = sides(matrix), np.argwhere(np.triu(matrix, 1))
+    left_out = sum(side[one] == side[other] for one, other in joined)
+    edges = "edges of algorithm/mixing join workers of one side (active or passive)"
+    note = f"{left_out} of {len(joined)} {edges} and are left out"
+    gap = spectral_gap([expected_exchange(matrix)])
+    notes = [*mixing.notices(num_workers), *[note] * bool(left_out)]
+    return Preflight(metrics={"mixing/spectral_gap": gap}, notes=notes)
+
+
+def sides(matrix: np.ndarray) -> list[int]:
+    """Return 0 for passive and 1 for active workers, so that active-passive edges connect all workers.
+
+    Args:
+        matrix: the symmetric matrix of a connected graph.
+
+    >>> sides(np.ones((4, 4)))
+    [0, 1, 0, 1]
+    """
+    parity = [rank % 2 for rank in range(len(matrix))]
+    crossing = np.not_equal.outer(parity, parity) * matrix
+    if min(_distances(crossing)) < 0:
+        return [distance % 2 for distance in _distances(matrix)]
+    return parity
+
+
+def expected_exchange(matrix: np.ndarray) -> np.ndarray:
+    """Return the expected mixing matrix of one pairwise average, if all active workers start one equally often.
+
+    The matrix of an exchange of i and j is W = I - (e_i - e_j)(e_i - e_j)^T / 2, and W^T W = W. So in an exchange the
+    mean square distance to the average shrinks at least by the spectral gap of the expected matrix (Lian et al., ICML
+    2018, section 4).
+
+    >>> expected_exchange(np.ones((2, 2)))
+    array([[0.5, 0.5],
+           [0.5, 0.5]])
+    """
+    side = np.array(sides(matrix))
+    drawn = matrix * np.outer(side, 1 - side)  # row i: the chances that active worker i draws each passive one
+    drawn /= np.maximum(drawn.sum(axis=1, keepdims=True), np.finfo(float).tiny) * max(1, side.sum())
+    pairs = drawn + drawn.T
+    return np.eye(len(matrix)) - (np.diag(pairs.sum(axis=1)) - pairs) / 2
+
+
+def _distances(matrix: np.ndarray) -> list[int]:
+    """Return the number of edges from rank 0 to each worker; -1 if there is no path."""
+    found, reached = [-1] * len(matrix), [0]
+    distance = 0
+    while reached:
+        for rank in reached:
+            found[rank] = distance
+        distance += 1
+        reached = [rank for rank, known in enumerate(found) if known < 0 and matrix[rank, reached].any()]
+    return found

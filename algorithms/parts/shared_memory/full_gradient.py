@@ -1,0 +1,83 @@
+"""The full gradient that the workers of `svrg` compute together, and SVRG's updates by native kernels."""
+
+from abc import ABC, abstractmethod
+
+import torch
+from typing_extensions import override
+
+from algorithms.parts.shared_memory.replicas import Replica
+from algorithms.parts.shared_memory.vector import SharedVector
+from harness.core.worker import Worker
+from harness.kernels.access import Access
+from harness.kernels.sparse_linear import SparseLinearKernel
+from harness.kernels.variance_reduced import FullGradientKernel, VarianceReducedKernel
+from harness.problems.base import Problem
+from harness.state.stateful import Stateful
+
+
+class Gradients(Stateful, ABC):
+    """The gradients of one worker, and the snapshot that all workers share.
+
+    Attributes:
+        common: mu, shape (parameters,), shared.
+        mean: the same for the worker's device.
+    """
+
+    def __init__(self, worker: Worker, problem: Problem, replica: Replica, start: torch.Tensor) -> None:
+        self.worker, self.problem, self.replica = worker, problem, replica
+        self.common = worker.memory.shared("full gradient", torch.zeros_like(start))
+        self.own, self.mean = torch.zeros_like(start), SharedVector(self.common, worker.device, worker.memory.host)
+
+    def take_snapshot(self) -> None:
+        """Take the model as it is as the snapshot, and begin a full gradient."""
+        self.own.zero_()
+        if self.worker.rank == 0:
+            self.common.zero_()
+        self.worker.barrier()
+
+    def share(self) -> None:
+        """Add this worker's part of the full gradient to that of the others."""
+        with self.worker.lock("full gradient"):
+            self.mean.add_(self.own)
+        self.worker.barrier()
+        self.mean.pull()
+
+    @abstractmethod
+    def gather(self, samples: torch.Tensor) -> None:
+        """Add gradients at the snapshot to this worker's part."""
+
+    @abstractmethod
+    def descend(self, samples: torch.Tensor, step: float) -> int:
+        """Update the model, and return the number of updates."""
+
+
+class ByKernel(Gradients):
+    """Computes SVRG's gradients with native kernels, which touch only the nonzeros of a sample."""
+
+    def __init__(self, worker: Worker, problem: Problem, replica: Replica, start: torch.Tensor) -> None:
+        super().__init__(worker, problem, replica, start)
+        self.linear = linear_kernel(problem)
+        self.slopes = worker.memory.shared("slopes at the snapshot", torch.zeros_like(self.linear.labels))
+        self.steps = VarianceReducedKernel(self.linear, self.common, self.slopes)
+        self.stateful = ("common", "slopes") if worker.rank == 0 else ()
+
+    @override
+    def take_snapshot(self) -> None:
+        super().take_snapshot()
+        self.full = FullGradientKernel(self.linear, self.replica.whole().to(self.common.dtype), self.slopes)
+
+    @override
+    def gather(self, samples: torch.Tensor) -> None:
+        delayed = Access(delay_s=self.replica.access.delay_s)
+        self.worker.kernels.run(self.full, self.own, samples, 1 / self.problem.num_samples, delayed)
+
+    @override
+    def descend(self, samples: torch.Tensor, step: float) -> int:
+        self.worker.kernels.run(self.steps, self.replica.model, samples, step, self.replica.access)
+        return len(samples)
+
+
+def linear_kernel(problem: Problem) -> SparseLinearKernel:
+    """Return the kernel of a problem that is known to be sparse and linear."""
+    assert isinstance(problem.kernel, SparseLinearKernel)
+    return problem.kernel

@@ -1,0 +1,27 @@
+"""The training loop of algorithms whose steps a native kernel takes, one for each sample (`harness/kernels/`)."""
+
+from collections.abc import Callable
+
+from algorithms.parts.shared_memory.replicas import Replica
+from harness.core.worker import Worker
+from harness.kernels.base import Kernel
+
+
+def chunk_of(worker: Worker, replica: Replica) -> int:
+    """Return the number of samples that a kernel gets at a time: what the replica allows, for at most a second."""
+    chunk = min(worker.kernels.chunk_size, replica.max_chunk or worker.kernels.chunk_size)
+    delay_s = replica.access.delay_s
+    return max(1, min(chunk, int(1 / delay_s))) if delay_s else chunk
+
+
+def run_kernel(kernel: Kernel, worker: Worker, replica: Replica, step: Callable[[], float]) -> None:
+    """Take a step per sample by a native kernel until the budget is spent.
+
+    Args:
+        step: returns the learning rate, and is called for every chunk of samples.
+    """
+    chunk = chunk_of(worker, replica)
+    for visited, samples in worker.kernels.batches(kernel, chunk):
+        worker.kernels.run(visited, replica.model, samples, step(), replica.access)
+        replica.processed(len(samples), updates=len(samples))
+    replica.finish()

@@ -1,0 +1,70 @@
+"""Runs a batch through torch's DistributedDataParallel, with gradient accumulation and unused parameters."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import torch
+from torch import nn
+from torch.nn.parallel import DistributedDataParallel
+
+from algorithms.parts.step.flat_model import Average
+from algorithms.parts.step.gradient import Block, GradientAlgorithm, Loss, backward
+from algorithms.parts.step.unused import MARK, UnusedParameters
+from harness.core.worker import Worker
+from harness.problems.base import Problem
+from harness.problems.batch import Samples
+from harness.state.parameters import trainable
+
+
+class WithLoss(nn.Module):
+    """The model and its loss as one module, so that a problem gets its own model from DDP and not a wrapper.
+
+    Attributes:
+        saves_buffers: whether the model has persistent buffers, which DDP must broadcast.
+    """
+
+    def __init__(self, model: nn.Module, loss_of: Loss) -> None:
+        super().__init__()
+        self.model, self.forward = model, loss_of
+        self.saves_buffers = not model.state_dict(keep_vars=True).keys().isdisjoint(dict(model.named_buffers()))
+        for module in model.modules():
+            if isinstance(module, nn.Embedding | nn.EmbeddingBag):
+                module.sparse = False  # the flat gradient is dense
+
+
+def passes_through(
+    parallel: DistributedDataParallel,
+    gradient: torch.Tensor,
+    algorithm: GradientAlgorithm,
+    worker: Worker,
+    problem: Problem,
+    first_forward: Block,
+) -> Average:
+    """Return the function of `DataParallel.averaged` for a wrapped `WithLoss`, whose flat gradient is given."""
+    model = parallel.module.model
+    parameters, unused = trainable(model), UnusedParameters(model)
+    unused_in_last_pass = UnusedParameters(model) if algorithm.accumulate > 1 else unused
+
+    @contextmanager
+    def accumulating() -> Iterator[None]:
+        with parallel.no_sync():  # only the last micro-batch sends gradients
+            yield
+        unused_in_last_pass.reset()
+
+    def average(batch: Samples) -> list[str]:
+        for each in {unused, unused_in_last_pass}:
+            each.reset()
+        backward(parallel, batch, algorithm.micro_batches_of(problem, batch), accumulating, first_forward)
+        awaited = [parameters[name] for name in unused_in_last_pass.names()]
+        if not awaited:
+            return []
+        # DDP sends a bucket once all its parameters have got a gradient. `find_unused_parameters` would cost every
+        # model a search of the graph and one more all-reduce, so those that are missing get the mark as a gradient.
+        marked = unused.mark()
+        torch.autograd.backward(awaited, [torch.full_like(parameter, MARK) for parameter in awaited])
+        return marked
+
+    if worker.state.is_resumed:  # DDP rebuilds its buckets after its first step, which changes the order of sums
+        average(torch.arange(algorithm.batch_size, dtype=torch.int32, device=worker.device) % problem.num_samples)
+        gradient.zero_()
+    return average

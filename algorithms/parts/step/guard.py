@@ -1,0 +1,117 @@
+"""Keeps the parameters of a user's algorithm bound to the flat vectors of `flatten_`.
+
+`zero_grad()` sets `grad` to None. The next backward pass would then allocate new gradients, and the algorithm would go
+on to average a flat gradient that nothing writes to. So a hook on each parameter binds such gradients again, zeroed,
+before autograd adds to them. Their zeros are the marks of `unused.py`: a torch optimizer skips a parameter that no
+worker has used since, as it does in plain PyTorch.
+
+A `grad` or `data` that was replaced by another tensor cannot be mended, and is refused.
+"""
+
+import weakref
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cache, partial
+from typing import Any
+
+import torch
+from torch import nn
+from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
+from torch.utils.hooks import unserializable_hook
+from torch.utils.weak import WeakTensorKeyDictionary
+
+from algorithms.parts.step.unused import MARK, is_marked
+from harness.errors import UserError
+from harness.state.parameters import Slot
+
+_guarded = WeakTensorKeyDictionary()  # by parameter: its guard, its index there, and the handle of its hook
+
+
+def guard_(parameters: Sequence[nn.Parameter], gradient: torch.Tensor, layout: Sequence[Slot]) -> None:
+    """Guard parameters whose gradients have just become views into `gradient`."""
+    _hook_optimizers()
+    guard = _Guard(parameters, gradient, layout)
+    for index, parameter in enumerate(parameters):
+        hook = parameter.register_hook(unserializable_hook(partial(guard.before_accumulation, index)))
+        _guarded[parameter] = guard, index, hook
+
+
+def release_(parameters: Iterable[nn.Parameter]) -> None:
+    """Stop guarding those of these parameters that are guarded."""
+    for parameter in parameters:
+        if parameter in _guarded:
+            _guarded.pop(parameter)[2].remove()
+
+
+class _Guard:
+    """The hooks of one model's parameters. It refers to them weakly, so that it keeps no model in memory."""
+
+    def __init__(self, parameters: Sequence[nn.Parameter], flat: torch.Tensor, layout: Sequence[Slot]) -> None:
+        self._parameters: list[Any] = [weakref.ref(each) for each in parameters]
+        self._gradients: list[Any] = [each.grad for each in parameters]
+        self._storages = [each.untyped_storage() for each in parameters]
+        self._flat, self._layout = flat, layout
+        self._unused = set(range(len(parameters)))  # marked, and not used by this worker since
+
+    def before_accumulation(self, index: int, _: torch.Tensor) -> None:
+        if self._checked(index).grad is None:
+            self._bind_again()
+        self._unused.discard(index)
+
+    def before_step(self, index: int) -> None:
+        parameter = self._checked(index)
+        if index in self._unused and parameter.grad is not None and is_marked(self._gradients[index]):
+            parameter.grad = None
+        else:
+            self._unused.discard(index)
+
+    def after_step(self, index: int) -> None:
+        if index in self._unused:
+            self._parameters[index]().grad = self._gradients[index]
+            self._unused.discard(index)
+
+    def _bind_again(self) -> None:
+        """Zero and bind all gradients that are None: another worker may use a parameter that this one does not."""
+        alive = [(index, each) for index, reference in enumerate(self._parameters) if (each := reference()) is not None]
+        unbound = {index: each for index, each in alive if each.grad is None}
+        if len(unbound) == len(self._layout):
+            self._flat.fill_(MARK)
+        else:
+            for index in unbound:
+                self._layout[index].view(self._flat).fill_(MARK)
+        for index, parameter in unbound.items():
+            parameter.grad = self._gradients[index]
+        self._unused.update(unbound)
+
+    def _checked(self, index: int) -> nn.Parameter:
+        parameter = self._parameters[index]()
+        if parameter.untyped_storage() is not self._storages[index]:
+            raise _replaced(self._layout[index].name, "data", "weights")
+        if (gradient := parameter.grad) is not self._gradients[index] and gradient is not None:
+            raise _replaced(self._layout[index].name, "grad", "gradient")
+        return parameter
+
+
+def _replaced(name: str, attribute: str, vector: str) -> UserError:
+    return UserError(
+        f"the algorithm has replaced {name}.{attribute}, which cuts it off from the flat {vector} of flatten_: "
+        f"write in place, as in parameter.{attribute}.copy_(new)"
+    )
+
+
+@cache
+def _hook_optimizers() -> None:
+    """Hook the steps of all torch optimizers, once in a process that runs a user's algorithm."""
+
+    def guarded(optimizer: torch.optim.Optimizer) -> Iterator[tuple[_Guard, int, Any]]:
+        return filter(None, (_guarded.get(each) for group in optimizer.param_groups for each in group["params"]))
+
+    def before_step(optimizer: torch.optim.Optimizer, *_: Any) -> None:
+        for guard, index, _hook in guarded(optimizer):
+            guard.before_step(index)
+
+    def after_step(optimizer: torch.optim.Optimizer, *_: Any) -> None:
+        for guard, index, _hook in guarded(optimizer):
+            guard.after_step(index)
+
+    register_optimizer_step_pre_hook(before_step)
+    register_optimizer_step_post_hook(after_step)

@@ -1,0 +1,61 @@
+"""The shard of a flat model that one worker updates in `zero1_plain`, and the padding that makes all shards equal."""
+
+import torch
+import torch.distributed as dist
+from torch import nn
+from torch.nn.functional import pad
+
+from algorithms.parts.fsdp.shards import shard_of
+from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.step.data_parallel import ShardedOptimizerState
+from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.step.gradient import clip_, squared_norm
+from harness.core.worker import Worker
+from harness.state.parameters import Slot, flat_parameters, layout_of, layout_of_shard, whole_parameter_shards
+
+
+class OptimizerShard:
+    """A copy of a worker's shard of the weights, with its gradient and its optimizer.
+
+    Args:
+        model: has the vector and the layout that `padded` returns.
+
+    Attributes:
+        weights: shape (padded parameters / workers,).
+        gradient: of the same shape. The algorithm puts its shard of the workers' mean gradient there.
+    """
+
+    def __init__(self, algorithm: ShardedOptimizerState, model: FlatModel, worker: Worker) -> None:
+        self._model, self._max_norm = model, algorithm.max_grad_norm
+        self.weights = shard_of(model.weights, worker.rank, worker.num_workers).clone()
+        self.gradient, length = torch.zeros_like(self.weights), len(self.weights)
+        self._layout = layout_of_shard(model.layout, worker.rank * length, (worker.rank + 1) * length)
+        learning_rate = algorithm.scaled_learning_rate(worker)
+        self.optimizer = FlatOptimizer(algorithm.optimizer, self.weights, self.gradient, learning_rate, self._layout)
+
+    def step(self, learning_rate: float) -> None:
+        """Clip the gradient by the norm of all shards, and update the weights."""
+        skipped = self._model.skipped(self.gradient, self._layout)
+        if self._max_norm is not None:
+            dist.all_reduce(total := squared_norm(self.gradient))
+            clip_([self.gradient], self._max_norm, total.sqrt())
+        self.optimizer.step(learning_rate, skipped)
+        self._model.record_memory(self.optimizer)
+
+
+def padded(module: nn.Module, optimizer: Optimizer, num_shards: int) -> tuple[torch.Tensor, list[Slot]]:
+    """Return a module's weights as a vector of equally long shards, and its layout.
+
+    An optimizer that is not elementwise gets shards of whole parameters, each padded to the length of the longest.
+    """
+    weights, layout = flat_parameters(module), layout_of(module)
+    if optimizer.is_elementwise:
+        return pad(weights, (0, -len(weights) % num_shards)), layout
+    shards = whole_parameter_shards(layout, num_shards)
+    length = max(shard.stop - shard.start for shard in shards)
+    moved = [
+        slot._replace(start=rank * length + slot.start, stop=rank * length + slot.stop)
+        for rank, shard in enumerate(shards)
+        for slot in layout_of_shard(layout, shard.start, shard.stop)
+    ]
+    return torch.cat([pad(weights[shard], (0, length - len(weights[shard]))) for shard in shards]), moved
