@@ -9,8 +9,7 @@ import torch
 from torch import nn
 from torch.utils.weak import WeakTensorKeyDictionary
 
-from algorithms.parts.step.guard import guard_, release_
-from algorithms.parts.step.unused import MARK
+from algorithms.parts.step.guard import guard_, new_gradient, release_
 from harness.state.parameters import Slot, flat_parameters, layout_of, trainable
 
 __all__ = ["flat_parameters", "flatten_", "layout_behind"]
@@ -42,8 +41,8 @@ def flatten_(
         weights and gradient, shape (parameters,) each.
     """
     weights = flat_parameters(model) if weights is None else weights
-    if gradient is None:  # for the guard, no parameter has been used yet
-        gradient = torch.full_like(weights, MARK) if guard else torch.zeros_like(weights)
+    if gradient is None:
+        gradient = new_gradient(weights) if guard else torch.zeros_like(weights)
     _layouts[gradient] = layout = layout_of(model, len(weights)) if layout is None else layout
     release_(parameters := [*trainable(model).values()])
     for slot, parameter in zip(layout, parameters, strict=True):

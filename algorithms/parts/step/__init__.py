@@ -1,1 +1,1 @@
-"""One training step: from a batch to its gradient and the update, and the memory that it takes."""
+"""One training step: from a batch to its gradient and the update, with the bookkeeping that algorithms leave out."""

@@ -26,6 +26,11 @@ from harness.state.parameters import Slot
 _guarded = WeakTensorKeyDictionary()  # by parameter: its guard, its index there, and the handle of its hook
 
 
+def new_gradient(weights: torch.Tensor) -> torch.Tensor:
+    """Return zeros for the flat gradient of a guarded model, by which no parameter has been used yet."""
+    return torch.full_like(weights, MARK)
+
+
 def guard_(parameters: Sequence[nn.Parameter], gradient: torch.Tensor, layout: Sequence[Slot]) -> None:
     """Guard parameters whose gradients have just become views into `gradient`."""
     _hook_optimizers()
