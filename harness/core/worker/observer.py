@@ -161,7 +161,7 @@ class Observer:
             is_copy = isinstance(self._model, nn.Module)
             values, part = values_and_part(self._model, self._part, self._program)
             parameters, part = values.detach().to("cpu", copy=not is_copy), None if part is None else part.cpu()
-            rest = changed_buffers(), is_probe, self._in_flight(time_s)
+            rest = changed_buffers(), is_probe, self._in_flight(time_s), self._program.algorithm.decentralised
             self._place.report(Observation(time_s, host_s, samples, updates, parameters, member, number, part, *rest))
             if not (
                 is_probe or math.isfinite(parameters.sum()) or parameters.isfinite().all()
