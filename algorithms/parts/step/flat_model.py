@@ -40,7 +40,7 @@ class FlatModel:
 
     Args:
         weights: the vector that the parameters become views of; see `flatten_`, also for `layout`.
-        worker: if given, it reports the memory of the first step (`footprint.py`).
+        worker: a data parallel worker, which then reports the memory of its first step (`footprint.py`).
         is_compressed: whether the workers average compressed gradients. It needs `worker`.
 
     Attributes:
@@ -66,7 +66,8 @@ class FlatModel:
         guard = not is_ours(type(algorithm).__module__)
         self.weights, self.gradient = flatten_(module, weights, layout=layout, guard=guard)
         self.layout, self.unused = layout_behind(self.gradient), UnusedParameters(module)
-        self._loss, self._is_data_parallel = algorithm.loss_of(problem, module), _is_data_parallel(algorithm)
+        self._loss = algorithm.loss_of(problem, module)
+        self._is_data_parallel = bool(worker) or _has_one_model(algorithm)
         self._marked: Collection[str] | None = None  # None if only this worker's use of a parameter counts
         self._zeroed = self.gradient._version
         self._footprint = worker and Footprint(worker)
@@ -149,7 +150,7 @@ class FlatModel:
         return trainable(self.module)
 
 
-def _is_data_parallel(algorithm: GradientAlgorithm) -> bool:
+def _has_one_model(algorithm: GradientAlgorithm) -> bool:
     """Return whether several workers keep one model by summing their gradients at every step."""
-    has_one_model = getattr(algorithm, "synchronous", False) and not algorithm.decentralised
-    return has_one_model and algorithm.max_workers != 1 and not algorithm.servers()
+    is_in_lockstep = getattr(algorithm, "synchronous", False) and not algorithm.decentralised
+    return is_in_lockstep and algorithm.max_workers != 1 and not algorithm.servers()
