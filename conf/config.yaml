@@ -3,6 +3,7 @@ defaults:
   - algorithm: hogwild
   - hardware: numa2
   - problem: logistic_regression
+  - timed_as: null  # a large model whose step times, bytes and memory the run has, while it trains the problem
   - data: partitioned
   - tracking: wandb
   - _self_

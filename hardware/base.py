@@ -220,6 +220,18 @@ class Hardware(Component, ABC):
             UserError: naming the setting, and what would work.
         """
 
+    def even(self) -> "Hardware":
+        """Return the same hardware without stragglers, jitter, deaths and other traffic, as a prediction takes it."""
+        return self
+
+    def check_timed(self, large: Program) -> None:
+        """Refuse to run another program on the clock of this one, whose tensors are fake. This predicts it.
+
+        Raises:
+            UserError: if it has no prediction, as for lack of memory.
+        """
+        raise UserError(f"{type(self).__name__} has no clock of a larger model: use hardware=sim_dgx or sim_sites")
+
     @abstractmethod
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
         """Run the program on `workers_offered` workers and wait for the end.

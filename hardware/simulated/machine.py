@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from functools import cache, partial
 from operator import itemgetter
 from typing import Any, ClassVar, Literal
@@ -33,6 +33,8 @@ from hardware.simulated.prediction.steps import Predicted
 from hardware.simulated.prediction.symmetry import Symmetry
 from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.shared_models import SharedModels
+from hardware.simulated.timed_as import run as timed_as
+from hardware.simulated.timed_as.follower import Follower
 from hardware.simulated.torch_backend.fake_tensors import FakeTensors
 from harness.core.contract.measures import so_far
 from harness.core.contract.monitor import Monitor
@@ -170,13 +172,31 @@ class Simulated(Hardware):
 
     @override
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
+        if program.timed_as is not None:
+            return timed_as.execute(self, program, progress)
+        return self.followed(program, progress, Follower())
+
+    @override
+    def even(self) -> "Simulated":
+        others = {rank: replace(each, jitter="none") for rank, each in self.compute_from_rank.items()}
+        steady = replace(self, compute=replace(self.compute, jitter="none"), compute_from_rank=others)
+        network = replace(self.network, background={}, changes={})
+        return replace(steady, network=network, stragglers={}, slowdowns={}, deaths={})
+
+    @override
+    def check_timed(self, large: Program) -> None:
+        if (failure := timed_as.profile_of(self, large).failure) is not None:
+            raise failure
+
+    def followed(self, program: Program, progress: Callable[[int], None], follower: Follower) -> Execution:
+        """Do what `execute` does, with a follower of the ranks."""
         replay = Replay(program.problem.is_fake and all(map(can_replay, self.devices)), self.replay_equal_work)
-        execution = self._execute(program, progress, replay)
+        execution = self._execute(program, progress, replay, follower)
         while more_careful := replay.more_careful(execution.failure):
-            execution = self._execute(program, progress, replay := more_careful)
+            execution = self._execute(program, progress, replay := more_careful, follower)
         return execution
 
-    def _execute(self, program: Program, progress: Callable[[int], None], replay: Replay) -> Execution:
+    def _execute(self, program: Program, progress: Callable[[int], None], replay: Replay, follower: Follower) -> Execution:
         repeats = Repeats(() if program.problem.is_fake else self.devices)
         execution, begin_s = Execution(), time.perf_counter()
         workers: list[Worker] = []
@@ -186,7 +206,7 @@ class Simulated(Hardware):
             if place.rank == 0:  # warm up once, uncharged; otherwise rank 0 alone would be billed for one-time work
                 with simulation.machine.engine.uncharged():
                     program.touch(place.device)
-            with fake or nullcontext(), replay.of_rank(place.rank):
+            with fake or nullcontext(), replay.of_rank(place.rank), follower.of_rank(place):
                 workers.append(Worker(place, program))
                 if self.start_s:
                     place.spend(self.start_s, idle=True)
@@ -196,6 +216,7 @@ class Simulated(Hardware):
         num_servers = program.algorithm.servers() + program.data.servers()
         symmetry, hardware = self._symmetry(program), since(self, program.attempt.spent.total_s)
         simulation = hardware.simulation(program.seed, named, symmetry, num_servers, replay.applies)
+        follower.begin(simulation)
         machine = simulation.machine
         machine.fake, machine.monitor = fake is not None, Monitor.of(progress)
         machine.values, machine.repeats = RealValues(1 if machine.fake else self.values_on), repeats

@@ -48,6 +48,7 @@ class SimulatedPlace(Place):
         self._world = torch_world.RankWorld(machine.fabric, device)
         self.timelines, self.steps = device, Steps(device)
         self._helpers: list[Signal] = []
+        self.on_batch: Callable[[int], None] | None = None  # is called with the samples of each batch
         gpu, hosts = getattr(machine.compute_of(rank), "gpu", None), machine.fabric.hosts
         if isinstance(device, StreamDevice) and gpu and machine.memory is None and (hosts == hosts[0]).all():
             self.host_memory = SimulatedHostMemory(machine.engine, device, gpu.host_memory_bytes_per_s)
@@ -333,6 +334,8 @@ class SimulatedPlace(Place):
         if len(account.steps) < account.events_kept:
             account.steps.append(self.timelines.mark())
         engine.current.owe(self._machine.compute_of(self.rank).batch_s(num_samples))
+        if self.on_batch is not None:
+            self.on_batch(num_samples)
 
     def _begin_together(self) -> None:
         self.settle()

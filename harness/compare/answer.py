@@ -24,6 +24,8 @@ COMMANDS = 3  # deciding commands of a clock in the answer; the notes below the 
 def answer(table: Table) -> Iterator[tuple[str, str]]:
     """Yield what a reader asks first, as pairs of a label and a sentence."""
     step = " step" * (table.key == SCRIPT_STEP and not table.unit)  # more workers may do more in a step
+    if note := table.lines[0].cell.runs[0].summary.get("timed_as/note"):
+        yield "timed as", note
     for kind in KINDS:
         if table.key and (lines := table.on(kind)):
             races = undecided(lines)

@@ -7,7 +7,7 @@ from typing import Any
 from harness.target import LOSS, Target
 
 COLUMNS = {  # column of the table -> groups of the configuration whose settings it shows
-    "problem": ("problem", "target"),
+    "problem": ("problem", "timed_as", "target"),
     "algorithm": ("algorithm", "data", "budget"),
     "hardware": ("hardware",),
 }

@@ -8,7 +8,7 @@ from harness.compare.labels import completed, schedule
 from harness.compare.runs import Run
 from harness.records.canonical import differences
 
-COMPARED = ("problem", "algorithm", "data", "budget", "target")  # settings that twins share
+COMPARED = ("problem", "timed_as", "algorithm", "data", "budget", "target")  # settings that twins share
 
 
 def alone(pairs: Sequence[Twins]) -> Iterator[str]:

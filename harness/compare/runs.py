@@ -149,7 +149,13 @@ class Run:
     @property
     def problem(self) -> str:
         """The problem with the settings that vary among the runs read, such as `digits_mlp(target.loss=0.5)`."""
-        return labelled(self.manifest["tags"][2], self.varied.get("problem", ""))
+        label, large = labelled(self.manifest["tags"][2], self.varied.get("problem", "")), self.timed_as
+        return f"{label} timed as {large}" if large else label
+
+    @property
+    def timed_as(self) -> str:
+        """The large model whose clock the run has; "" if it has its own."""
+        return self.summary.get("timed_as/problem", "")
 
 
 @dataclass(frozen=True)

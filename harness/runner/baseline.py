@@ -6,6 +6,7 @@ settings, code, data, library versions and, for real hardware, the host. With ba
 
 import math
 import os
+import re
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import cache
@@ -28,6 +29,7 @@ from harness.runner.budget import Budget
 from harness.runner.budget_check import why_length_matters
 from harness.runner.faults import Faults
 from harness.runner.setup import Setup, run_info
+from harness.runner.timed_as import why_untimed
 from harness.runner.trial import Outcome, execute
 from harness.settings.build import class_path, setting_names
 from harness.target import Target, in_order
@@ -58,7 +60,8 @@ class References:
 
     Args:
         baseline: the sequential run; None if it is the run itself.
-        alone: the same algorithm with one worker; None if it is the run itself. One that has diverged has no rows.
+        alone: the same algorithm with one worker; None if it is the run itself. One that has diverged, or whose large
+            model does not fit, has no rows.
     """
 
     baseline: Reference | None
@@ -80,7 +83,7 @@ class Origin:
     """Everything that decides the result of a run, as it is before the run."""
 
     def __init__(self, setup: Setup) -> None:
-        components = setup.problem, setup.algorithm, setup.data, setup.hardware
+        components = setup.problem, setup.algorithm, setup.data, setup.hardware, *filter(None, [setup.timed_as])
         self.dependencies = Dependencies(components, Path(setup.settings.runs_dir))
         self.key = run_key(setup)
         if self.dependencies.has_user_code:  # its relative paths mean other files in another folder
@@ -156,10 +159,21 @@ def find_references(setup: Setup, index: RunIndex, progress: Progress, tuned: Se
         return None
     if wanted in FOUND or tuned:
         best = tuned or (in_sequence(setup) if setup.algorithm.compared_with == "itself" else sequential(setup))
+        if refusal := why_untimed(best):
+            progress.say(f"note: there is no speedup, since the sequential baseline {_on_one_device(refusal)}")
+            return None
         baseline = _find_or_run(best, setup, index, progress)
     else:
         baseline = _given(wanted, setup, index)
+    if why_untimed(alone(setup)):
+        return References(baseline, Reference([], {}))
     return References(baseline, _find_or_run(alone(setup), setup, index, progress, may_diverge=True))
+
+
+def _on_one_device(refusal: UserError) -> str:
+    """Return why a large model has no sequential run, without the advice, which is for that run."""
+    lacks = re.search(r"out of modelled memory: rank 0 needs ([^,]+)", str(refusal))
+    return f"does not fit: the large model needs {lacks[1]} on one device" if lacks else f"is refused: {refusal}"
 
 
 def confirmed(
@@ -181,7 +195,7 @@ def confirmed(
 
 def run_key(setup: Setup) -> str:
     """Return a hash of what decides the result of a run, except its `Dependencies`."""
-    components = (setup.algorithm, setup.problem, setup.data, setup.hardware)
+    components = (setup.algorithm, setup.problem, setup.data, setup.hardware, *filter(None, [setup.timed_as]))
     target = setup.settings.target
     return key(
         {
@@ -279,7 +293,7 @@ def _given(run_id: str, setup: Setup, index: RunIndex) -> Reference:
 
 def _described(setup: Setup) -> dict[str, Any]:
     """Return the settings of a baseline, which no command line has named."""
-    components = ("algorithm", "hardware", "problem", "data", "settings")
+    components = ("algorithm", "hardware", "problem", "data", "settings", *["timed_as"] * (setup.timed_as is not None))
     given_up = {"stop_epochs": setup.stop_epochs} if setup.stop_epochs < math.inf else {}
     return {name: _as_in_yaml(getattr(setup, name)) for name in components} | given_up
 

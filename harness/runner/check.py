@@ -21,6 +21,7 @@ from harness.runner.budget_check import check_budget
 from harness.runner.model_check import check_model, with_embeddings_named
 from harness.runner.resuming import check_lasting
 from harness.runner.setup import Setup, changed, run_info
+from harness.runner.timed_as import checked_large
 from harness.sampling.local_policies import LocalData
 from harness.settings.build import class_path
 from harness.settings.folders import CONF
@@ -44,6 +45,7 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
         UserError: with a sentence that names what would work.
     """
     torch_private.require("training")
+    setup, of_large = checked_large(setup, check)
     for refuse in (_check_launcher, _check_values, _check_gpus, _check_memory, _check_kernel, _check_rows):
         refuse(setup)
     _check_dealer(setup)
@@ -51,7 +53,7 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
     setup.hardware.check_there()
     assert setup.problem.num_samples > 0  # loads the data, so that missing files are reported before anything starts
     _check_weights(setup)
-    notices = [*torch_versions.notes(), *_notices_of_kernels(setup), *_notices_of_workers(setup)]
+    notices = [*of_large, *torch_versions.notes(), *_notices_of_kernels(setup), *_notices_of_workers(setup)]
     setup = replace(setup, algorithm=with_embeddings_named(setup.algorithm, setup.problem))
     setup = setup.with_workers(setup.num_workers)
     _ask_algorithm(setup)

@@ -20,7 +20,7 @@ from harness.settings.folders import shown
 from harness.target import Target
 from harness.terminal.commands import typed
 
-FIXED = ("algorithm", "problem", "data", "seed", "budget")  # the settings that a resumed run cannot change
+FIXED = ("algorithm", "problem", "timed_as", "data", "seed", "budget")  # the settings that a resumed run cannot change
 
 
 def check_lasting(setup: Setup) -> list[str]:

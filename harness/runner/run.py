@@ -24,6 +24,7 @@ from harness.runner.resuming import alone_in, how_to_resume, resumed
 from harness.runner.run_folder import leave_nothing
 from harness.runner.setup import Setup, compose, run_info
 from harness.runner.slowdown import explained
+from harness.runner.timed_as import why_untimed
 from harness.runner.trial import execute, failed
 from harness.runner.tuned import tuned_baseline, tuning_entries
 from harness.settings.folders import shown
@@ -185,7 +186,7 @@ def _compared(setup: Setup, info: RunInfo, progress: Progress, curves: Curves) -
         return failed(info, failure)
     except Exception as error:
         return failed(info, Unexpected.of(error))
-    if info.kind == "simulated" and "perf/time_per_epoch_s" in outcome.summary:
+    if info.kind == "simulated" and "perf/time_per_epoch_s" in outcome.summary and setup.timed_as is None:
         algorithm, hardware, problem, *_ = info.tags
         outcome.summary["sim/accuracy"] = accuracy.sentence(hardware, algorithm, problem, info.num_workers)
     if references is not None and outcome.failure is None:
@@ -199,6 +200,8 @@ def _with_references(
     setup: Setup, info: RunInfo, progress: Progress, curves: Curves
 ) -> tuple[Outcome, References | None]:
     """Execute a run after its baselines; before them if its length is not known, since theirs follows from it."""
+    if refusal := why_untimed(setup):
+        raise refusal
     index = _index(setup)
     tuned = tuned_baseline(setup, index, progress) if setup.settings.baseline == "tuned" else None
     if not setup.settings.budget.may_end_early:

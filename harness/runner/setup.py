@@ -1,6 +1,7 @@
 """One run, composed from its algorithm, problem, hardware, data policy, tracking and settings."""
 
 import math
+import re
 import sys
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, is_dataclass, replace
@@ -27,10 +28,10 @@ from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
 from harness.records.stored_calibration import REFERENCE
 from harness.records.tracking import Tracking
 from harness.rules import Component, Natural, given_settings
-from harness.runner.budget import Budget
+from harness.runner.budget import LONGEST_EPOCHS, Budget
 from harness.runner.faults import Faults
 from harness.runner.probing import usual_chunk, with_kernel_probes, with_probes
-from harness.sampling.policies import DataPolicy
+from harness.sampling.policies import DataPolicy, Partitioned
 from harness.settings.build import build, class_path, instantiate
 from harness.settings.fake_problem import built_problem
 from harness.settings.invocation import Invocation
@@ -91,6 +92,7 @@ class Setup:
         choices: group -> option as the user typed it, such as {"algorithm": "hogwild"}.
         invocation: how the run was started.
         stop_epochs: the epochs at which a run with `budget.until_target` is given up, as a hopeless trial is.
+        timed_as: the large model whose step times, bytes and memory the run has; None for those of its own problem.
     """
 
     algorithm: Algorithm
@@ -102,6 +104,7 @@ class Setup:
     choices: dict[str, str]
     invocation: Invocation = field(default_factory=Invocation.current, compare=False, repr=False)
     stop_epochs: float = math.inf
+    timed_as: Problem | None = None
 
     @property
     def num_workers(self) -> int:
@@ -167,6 +170,14 @@ class Setup:
         """Return the same run with another number of workers."""
         return replace(self, hardware=replace(self.hardware, num_workers=num_workers))
 
+    def large(self) -> "Setup":
+        """Return the prediction from which a run with `timed_as` takes its clock."""
+        assert self.timed_as is not None
+        settings = Settings(0, Budget(LONGEST_EPOCHS, 1), Target(None), "none", None, self.settings.runs_dir)
+        choices = self.choices | {"problem": self.choices["timed_as"]}
+        parts = self.algorithm, self.hardware.even(), self.timed_as, Partitioned("index"), self.tracking
+        return Setup(*parts, settings, choices, self.invocation)
+
     def presumed(self) -> dict[str, str]:
         """Return the assumptions of a prediction that its numbers do not show, by key of docs/metrics.md."""
         dtype, parts = self.problem.dtype, self.invocation.choices
@@ -197,6 +208,8 @@ class Setup:
             from algorithms.parts.advice.memory import savings  # noqa: PLC0415 - and that takes a second
 
             return replace(program, savings=partial(savings, self.algorithm, self.problem))
+        if self.timed_as is not None:
+            program = replace(program, timed_as=self.large().program())
         if limits.may_end_early:
             program = replace(program, ending=Ending(limits.seconds or math.inf, limits.until_target, self.stop_epochs))
         if not probes or self.problem.is_fake or target.level is None or target.resolution is None:
@@ -230,7 +243,11 @@ def run_info(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo
     problem += setup.settings.weights.version()
     kind, choices, seed = setup.hardware.kind, setup.choices, setup.settings.seed
     varied = setup.invocation.varied if group else {}
-    details = _name_details(setup, varied)
+    *details, more = _name_details(setup, varied)
+    timed = [] if setup.timed_as is None else [f"timed_as={choices['timed_as']}"]
+    if setup.timed_as is not None:
+        problem += [type(setup.timed_as).__qualname__, given_settings(setup.timed_as)]
+    details.append([*dict.fromkeys([*more, *timed])])
     return RunInfo(
         id=new_run_id(),
         name=run_name(kind, choices["algorithm"], choices["hardware"], setup.num_workers, seed, *details),
@@ -241,7 +258,7 @@ def run_info(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo
         pair_id=pair_id(algorithm, problem, data, setup.num_workers, seed),
         problem_id=digest([problem, setup.problem.data_version(), at_hand, seed]),
         group=group,
-        tags=[choices["algorithm"], choices["hardware"], choices["problem"]],
+        tags=[choices["algorithm"], choices["hardware"], choices["problem"], *timed],
         config=config,
         varied=varied,
     )
@@ -337,7 +354,17 @@ def compose(config: DictConfig) -> Setup:
     if settings.weights.file is not None:
         components["problem"] = components["problem"].starting_from(settings.weights.file)
     choices = {group: option for group, option in invocation.choices.items() if group in GROUPS}
+    if config.get("timed_as") is not None:
+        choices["timed_as"] = invocation.choices.get("problem@timed_as") or "another model"
+        components["timed_as"] = _large_problem(config.timed_as)
     return Setup(settings=settings, choices=choices, invocation=invocation, **components)
+
+
+def _large_problem(node: Any) -> Problem:
+    try:
+        return _component(OmegaConf.create({"problem": node}), "problem", Problem)
+    except UserError as error:
+        raise UserError(re.sub(r"\bproblem(?=[. ])", "timed_as", str(error))) from error
 
 
 def _calibrate_for(hardware: DictConfig) -> None:

@@ -20,6 +20,7 @@ from harness.runner.curves import Curves
 from harness.runner.evaluation import averaged, evaluate, joined
 from harness.runner.live import Live
 from harness.runner.setup import Setup
+from harness.runner.timed_as import entries, why_untimed
 from harness.runner.warning import warning
 from harness.state.weights import FILE as WEIGHTS
 from harness.state.weights import save_weights
@@ -47,6 +48,8 @@ def execute(
         label: the text of the progress bar.
         curves: takes new rows while the run goes on.
     """
+    if refusal := why_untimed(setup):
+        return failed(info, refusal)
     program, problem = setup.program(probes=setup.algorithm.compared_with != "nothing"), setup.problem
     curves = curves or Curves()
     saves = setup.settings.checkpoint.is_on and curves.folder is not None
@@ -67,7 +70,7 @@ def execute(
         summary = retarget(summary, rows, None)  # unknown: the last losses are missing
     if setup.num_servers:
         summary["run/num_servers"] = setup.num_servers
-    summary |= setup.preflight.metrics
+    summary |= setup.preflight.metrics | entries(setup, summary)
     is_whole = trains and execution.failure is None
     if found := warning(setup, summary, rows, (total or 0) if is_whole else None):
         summary["run/warning"] = found

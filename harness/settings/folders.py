@@ -25,6 +25,7 @@ GROUPS = (
     "hardware/memory",
     "hardware/protocol",
     "problem",
+    "timed_as",
     "data",
     "tracking",
     "experiment",

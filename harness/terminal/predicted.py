@@ -30,6 +30,15 @@ def predicted(summary: dict[str, Any]) -> str:
     return ", ".join(parts) + _presumed(found)
 
 
+def timed_as(summary: dict[str, Any]) -> str:
+    """Return whose loss and whose times a run with `timed_as` has, with its mean step and the large model's memory."""
+    if "timed_as/step_s" not in summary:
+        return summary.get("timed_as/note", "")
+    own, predicted = (seconds(summary[f"timed_as/{key}"], summary) for key in ("step_s", "predicted_step_s"))
+    memory = f"peak memory {summary['mem/device_peak_bytes_max'] / 2**30:.4g} GiB"
+    return f"{summary['timed_as/note']}: {own} a step ({predicted} in its own prediction), {memory}"
+
+
 def known_error(summary: dict[str, Any]) -> str:
     """Return how far predictions of this kind were from measurements.
 

@@ -10,7 +10,7 @@ from rich.text import Text
 from harness.target import Target, is_rough
 from harness.terminal.goodput import goodput
 from harness.terminal.numbers import seconds, written
-from harness.terminal.predicted import known_error, pipeline, predicted
+from harness.terminal.predicted import known_error, pipeline, predicted, timed_as
 
 KEY = (  # explains the table of primitives; the last line is for virtual time only
     "  each time is that of the slowest worker; in push and pull worker 0 serves the others one by one (sync)",
@@ -30,6 +30,7 @@ def show(console: Console, title: str, summary: dict[str, Any], files: str, trac
         tracking: how to look at the run in W&B, or "".
     """
     lines = [
+        ("timed as", timed_as(summary)),
         ("target", _target(summary)),
         ("metrics", _metrics(summary)),
         ("advice", summary.get("target/advice") or summary.get("speedup/advice", "")),

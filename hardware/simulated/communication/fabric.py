@@ -20,6 +20,7 @@ from hardware.simulated.communication.gloo_threads import GlooThreads
 from hardware.simulated.communication.host_route import GLOO, HostRoute, after_both
 from hardware.simulated.communication.mailbox import Mailbox
 from hardware.simulated.communication.plan_cache import PlanCache
+from hardware.simulated.communication.sizing import Sizing
 from hardware.simulated.communication.slow_start import SlowStart
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network, Wires
@@ -48,6 +49,7 @@ class Fabric:
         host_bytes: the part of it that has passed from a GPU through the host.
         direct_pairs: the ranks whose messages go over NCCL, while others pass through the host; None if there is no
             such choice, as between CPUs and in a user's script.
+        sizing: replaces the sizes of exchanges; None if they have those of their tensors.
     """
 
     def __init__(
@@ -56,6 +58,7 @@ class Fabric:
         self.engine, self.protocol, self.symmetry = engine, protocol, symmetry
         self.sent_bytes, self.host_bytes = [0] * num_ranks, [0] * num_ranks
         self.direct_pairs: Pairs | None = None
+        self.sizing: Sizing | None = None
         self.links: Links | ReservedLinks
         if symmetry is None:
             self.links = Links(network, engine, num_ranks)
@@ -112,6 +115,10 @@ class Fabric:
                     return  # dead ranks neither send nor receive
                 exchange.ended(indices, env.now)
 
+            if self.sizing is not None and not payload_bytes:  # see `FREE`
+                passed = env.timeout(max(0.0, exchange.began_s - env.now))
+                passed.callbacks.append(lambda _: ended(np.arange(len(exchange.parts))))
+                return
             table = None if parts is None else parts()
             if table is not None and (table == table[0, 0]).all():
                 table = None  # the parts are equal after all
@@ -242,7 +249,7 @@ class Channel:
     def __init__(self, fabric: Fabric, ranks: Sequence[int]) -> None:
         self.ranks = ranks
         self.members: dict[int, GlooThreads | None] = {}
-        self._fabric, self._devices = fabric, np.array(ranks)
+        self._fabric, self._devices, self.sizing = fabric, np.array(ranks), fabric.sizing
         simulated = fabric.simulated(self._devices)
         self._simulated = [ranks[index] for index in simulated]
         self._places = {
@@ -283,7 +290,9 @@ class Channel:
         Args:
             unequal: whether the parts that a rank sends to the others differ in size.
         """
-        engine, fabric = self._fabric.engine, self._fabric
+        engine, fabric, size_bytes = self._fabric.engine, self._fabric, call.sent_bytes
+        if fabric.sizing and (size := fabric.sizing(kind, self.ranks, (payload_bytes, size_bytes))):
+            (payload_bytes, size_bytes), unequal = size, False
         if kind in ROOTED and len(self._simulated) < len(self.ranks):
             engine.refuse(UserError(f"collapse: {call} has a root, which is not symmetric to the other ranks: {HINT}"))
         if number == 0:
@@ -305,7 +314,6 @@ class Channel:
             )
         meeting.calls[rank] = call
         place = self._places[rank]
-        size_bytes = call.sent_bytes
         part = Part(kind, size_bytes, meeting.description, self, fabric.why, fabric.breaks, meeting.exchange)
         meeting.exchange.parts[place] = part
         if call.operation != "monitored_barrier":  # its caller executes it
@@ -345,11 +353,13 @@ class Channel:
         tensor: torch.Tensor,
         route: Route = "plain",
         joins: bool = False,
+        size_bytes: int | None = None,
     ) -> Post:
         """Post one side of a message now; its exchange is known when the other side has been posted too.
 
         Args:
             joins: whether it is in one batch with the message that this rank has posted before.
+            size_bytes: the size to time it with; None for the tensor's.
         """
         fabric, engine, device = self._fabric, self._fabric.engine, None if peer is None else self.ranks[peer]
         if fabric.symmetry is not None and peer not in self._places:
@@ -358,7 +368,7 @@ class Channel:
         other = "anyone" if device is None else engine.named(device)
         name = "send" if sends else "receive"
         words = f"{name} {described(tensor)} {'to' if sends else 'from'} {other}, tag {tag}"
-        size_bytes = tensor.nbytes
+        size_bytes = tensor.nbytes if size_bytes is None else size_bytes
         if sends:
             fabric.sent_bytes[self.ranks[rank]] += size_bytes
             fabric.host_bytes[self.ranks[rank]] += size_bytes * (route == "host")

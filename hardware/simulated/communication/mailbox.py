@@ -110,7 +110,7 @@ class Mailbox:
                 buffer.copy_(sender.tensor)
         else:
             announce(receiver.tensor, *announced(sender.tensor))
-        key = source, target, sender.tensor.nbytes, receiver.peer is None, route == "host"
+        key = source, target, sender.part.size_bytes, receiver.peer is None, route == "host"
         receiver.peer = sender.rank
         exchange = Exchange((source, target), self._carry(*key))
         exchange.has_values = has_values

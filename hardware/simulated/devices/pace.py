@@ -43,11 +43,15 @@ class Pace:
         self._jitter = None if draw is None else _Factors(draw, np.random.default_rng(seed))
         self.is_even = factor == 1.0 and not changes and draw is None
 
-    def stretch(self, seconds: float, at_s: float) -> float:
-        """Return the virtual seconds that a computation of `seconds` takes if it begins at `at_s`."""
+    def stretch(self, seconds: float, at_s: float, parts: int = 1) -> float:
+        """Return the virtual seconds that a computation of `seconds` takes if it begins at `at_s`.
+
+        Args:
+            parts: the number of its equal parts, each of which draws its own jitter.
+        """
         if self.is_even:
             return seconds
-        left_s = seconds * self._factor * (1.0 if self._jitter is None else self._jitter.next())
+        left_s = seconds * self._factor * (1.0 if self._jitter is None else self._jitter.mean(parts))
         now_s, index = at_s, bisect_right(self._from_s, at_s)
         for until_s in self._from_s[index:]:
             possible_s = (until_s - now_s) / self._factors[index]
@@ -68,6 +72,10 @@ class _Factors:
     def __init__(self, draw: Callable[[np.random.Generator, int], np.ndarray], generator: np.random.Generator) -> None:
         self._draw, self._generator = draw, generator
         self._block: list[float] = []
+
+    def mean(self, count: int) -> float:
+        """Return the mean of this many factors."""
+        return self.next() if count == 1 else float(self._draw(self._generator, count).mean())
 
     def next(self) -> float:
         """Return the next factor."""

@@ -10,6 +10,7 @@ import torch.distributed as dist
 
 from hardware import routes
 from hardware.simulated.communication.exchange import Route
+from hardware.simulated.communication.sizing import Sizing
 from hardware.simulated.costs.gpu.meter import end_kernel
 from hardware.simulated.devices.interfaces import AnyChannel, AnyDevice
 from hardware.simulated.devices.processor import PartT
@@ -49,16 +50,20 @@ class Messages:
         self._channel, self._device, self._rank, self.timeout_s = channel, device, rank, timeout_s
         self.rules: Rules | None = None
         self.routes: routes.Routes | None = None
+        self._sizing: Sizing | None = getattr(channel, "sizing", None)  # the channels of scripts have none
         self._batch: list[dist.Work] | None = None  # the messages so far of a batch that is being posted
 
     def post(self, sends: bool, tensor: torch.Tensor, peer: int | None, tag: int) -> dist.Work:
         """Begin to send or to receive."""
         end_kernel(tensor)
         device, route = self._device, self._route(tensor, peer, tag)
+        size_bytes, resized = tensor.nbytes, {}
+        if self._sizing and (size := self._sizing(f"{sends=} {tag=}", self._channel.ranks, (size_bytes, size_bytes))):
+            size_bytes = resized["size_bytes"] = size[1]
         if route == "host":
-            self._copy(tensor)  # a receiver's too, since the message may fill only a part of it
+            self._copy(size_bytes)  # a receiver's too, since the message may fill only a part of it
         kept = device.handed(tensor) if sends else tensor
-        post = self._channel.post(sends, self._rank, peer, tag, kept, route, bool(self._batch))
+        post = self._channel.post(sends, self._rank, peer, tag, kept, route, bool(self._batch), **resized)
 
         def source() -> int:
             return self._rank if sends or post.peer is None else post.peer
@@ -66,7 +71,7 @@ class Messages:
         if route != "host":
             return device.work(post.part, [tensor], source, self.timeout_s)
         work = device.host_work(post.part, [tensor], source, self.timeout_s)
-        return work if sends else Works([work], then=lambda: self._copy(tensor))
+        return work if sends else Works([work], then=lambda: self._copy(size_bytes))
 
     def batch(self, operations: list[dist.P2POp]) -> list[dist.Work]:
         """Begin the messages of `batch_isend_irecv`. Those over NCCL begin together and have one handle."""
@@ -105,9 +110,9 @@ class Messages:
             return "plain" if self.routes is None else "host"
         return "group" if self._batch is not None or (self.rules is not None and self.rules.is_eager) else "pair"
 
-    def _copy(self, tensor: torch.Tensor) -> None:
+    def _copy(self, size_bytes: int) -> None:
         assert isinstance(self._device, StreamDevice)
-        self._device.copy(tensor.nbytes)
+        self._device.copy(size_bytes)
 
 
 class Works(dist.Work):

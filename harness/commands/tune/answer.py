@@ -14,6 +14,7 @@ from harness.compare.statistics import Interval, geometric_mean, ratio, unpaired
 from harness.records.metrics import Summary, compare
 from harness.records.record import Record
 from harness.runner.remedies import overrides
+from harness.runner.timed_as import sentence
 from harness.runner.tuned import until_target, why_missed
 from harness.settings.folders import shown
 from harness.target import is_rough
@@ -101,6 +102,7 @@ class Contest:
         winner, setup, baseline = row.winner, row.winner.row.setup, self.baseline
         found: Entry = {"algorithm": setup.choices["algorithm"], "num_workers": row.num_workers}
         found |= {"hardware": setup.choices["hardware"], "problem": setup.choices["problem"]}
+        found |= {} if setup.timed_as is None else {"timed_as": setup.choices["timed_as"], "note": sentence(setup)}
         found |= {
             "varied": [*winner.row.varied],
             "target": str(setup.settings.target),

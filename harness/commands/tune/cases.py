@@ -184,7 +184,9 @@ def _cheapest(case: Case, setup: Setup) -> Case:
     has_own_host = any(each.startswith("hardware.values_on=") for each in case.overrides)
     if on_own_gpus or has_own_host or hardware.known_settings.deaths or setup.data.moves_rows:
         return case
-    rest = [each for each in case.overrides if not each.lstrip("+~").startswith("hardware")]
+    rest = [each for each in case.overrides if not each.lstrip("+~").startswith(("hardware", "timed_as"))]
+    if setup.timed_as is not None:  # values do not depend on it, except through the default of the batch size
+        rest, setup = [*rest, f"problem.minibatch_size={setup.problem.minibatch_size}"], replace(setup, timed_as=None)
     for machine in (CHEAPEST, CHEAPEST[:1]):  # workers that share the work on a sample need a model of operators
         cheap = replace(case, overrides=(*rest, *machine), is_real=False).with_workers(setup.num_workers)
         try:

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 
 from harness.commands.tune.answer import Contest, Entry, Measured, why_not
 from harness.commands.tune.scaling import Scaling
+from harness.runner.timed_as import sentence
 from harness.terminal.numbers import seconds, written
 from harness.tuning.trials import RATE
 
@@ -16,6 +17,7 @@ def title(contest: Contest) -> str:
     """Return the problem, its target and its clock."""
     setup = contest.setup
     own = [each for each in contest.rows[0].winner.row.varied if each.startswith(("problem.", "weights."))]
+    own += [] if setup.timed_as is None else [f"timed as {setup.choices['timed_as']}"]
     clock = "virtual time" if setup.hardware.clock_kind == "virtual" else "wall time"
     return f"{' '.join([setup.choices['problem'], *own])}, {clock} until {setup.settings.target}"
 
@@ -23,6 +25,8 @@ def title(contest: Contest) -> str:
 def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[str, str]]:
     """Yield the answer, as pairs of a label and a sentence."""
     best, baseline = contest.rows[0], contest.baseline
+    if contest.setup.timed_as is not None:
+        yield "timed as", sentence(contest.setup)
     if best.summaries:
         lead = f": {baseline.over(best).value:.3g}x the tuned baseline" if baseline else ""
         yield "fastest", f"{best.winner.row}, {_time(contest, best.mean().value)}{lead}"

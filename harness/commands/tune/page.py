@@ -13,7 +13,7 @@ from harness.commands.tune.answer import Contest
 from harness.commands.tune.scaling import Scaling
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.looks import PALETTE
-from harness.compare.plots.style import GREY, Axis, pale
+from harness.compare.plots.style import GREY, Axis, mark_timed, pale
 from harness.compare.reports import report
 from harness.compare.statistics import geometric_mean
 
@@ -78,7 +78,10 @@ def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figur
         parts["speedup_over_workers"][0].append(
             Line(workers, [1.0] * len(workers), "tuned baseline", GREY, "dot", width=1)
         )
-    return {name: lines(*part) for name, part in parts.items() if part[0]}
+    drawn = {name: lines(*part) for name, part in parts.items() if part[0]}
+    for figure in drawn.values() if contest.setup.timed_as is not None else ():
+        mark_timed(figure, contest.setup.choices["timed_as"])
+    return drawn
 
 
 def _speedups(contest: Contest, scaling: Scaling, name: str, colour: str) -> Iterator[Line]:

@@ -8,6 +8,7 @@ from typing import NamedTuple
 import plotly.graph_objects as go
 
 from harness.compare.plots import accuracy, causes, curves, scaling, timelines, tradeoffs, varied
+from harness.compare.plots.style import mark_timed
 from harness.compare.ranking import TARGET, Table
 from harness.compare.sentences import rough_sentence
 from harness.compare.undecided import undecided
@@ -81,6 +82,8 @@ def drawn(table: Table) -> Iterator[tuple[Plot, go.Figure]]:
     doubts = _doubts(table)
     for plot in (*PLOTS[:1], *swept, *PLOTS[1:], *chosen):
         if figure := plot.draw(table):
+            if large := table.lines[0].cell.runs[0].timed_as:
+                mark_timed(figure, large)
             is_affected = plot.setting or plot.draw in AT_TARGET
             yield (plot._replace(reading=plot.reading + doubts) if is_affected else plot), figure
 

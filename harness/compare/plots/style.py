@@ -4,6 +4,7 @@ Plotly reads `<b>`, `<br>` and `&amp;` in titles, names and ticks. Everything he
 and `text` escapes it; a line break is "\n".
 """
 
+import html
 import math
 import textwrap
 from collections.abc import Mapping, Sequence
@@ -185,6 +186,12 @@ def titled(title: str) -> dict[str, Any]:
         found["title"]["pad"] = {"t": style["title"]["pad"]["t"] + 0.8 * FONT_SIZE * more}  # of the middle of all lines
         found["margin"]["t"] = style["margin"]["t"] + 1.6 * FONT_SIZE * more
     return found
+
+
+def mark_timed(figure: Any, large: str) -> None:
+    """Let the title of a figure say that its runs have trained a small model on the clock of a large one."""
+    plain = html.unescape((figure.layout.title.text or "").replace("<br>", " "))
+    figure.update_layout(titled(f"{plain} (the small model's loss, timed as {large})"))
 
 
 def legend_height(names: Sequence[str], margins: float = 70) -> float:

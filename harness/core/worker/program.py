@@ -78,6 +78,7 @@ class Program:
         ending: what may end the run before its samples are spent.
         chunk: the samples that a worker claims at once for a native kernel; None to choose them by the budget.
         cuts: increasing counts of a worker's own samples at which a chunk is cut, so that a probe can be taken there.
+        timed_as: the program with fake tensors whose step times, bytes and memory this one has; None for its own.
     """
 
     algorithm: "Algorithm"
@@ -94,6 +95,7 @@ class Program:
     ending: Ending | None = None
     chunk: int | None = None
     cuts: Sequence[int] = ()
+    timed_as: "Program | None" = None
 
     def servers(self) -> int:
         """Return the number of ranks beyond the workers: the algorithm's servers, then the data servers."""

@@ -1,0 +1,7 @@
+# @package _global_
+# Train the chosen problem with the step times, bytes and memory of problem=transformer_405b
+defaults:
+  - /problem@timed_as: transformer_405b
+
+problem:
+  minibatch_size: ${timed_as.minibatch_size}  # both models take the same batches, by default those of the large one

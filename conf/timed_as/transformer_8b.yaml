@@ -1,0 +1,7 @@
+# @package _global_
+# Train the chosen problem with the step times, bytes and memory of problem=transformer_8b
+defaults:
+  - /problem@timed_as: transformer_8b
+
+problem:
+  minibatch_size: ${timed_as.minibatch_size}  # both models take the same batches, by default those of the large one

@@ -1,0 +1,92 @@
+"""Charges the costs of a large model's work to the ranks that train a small one."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import replace
+from functools import partial
+
+from typing_extensions import override
+
+from hardware.simulated.communication.sizing import FREE, Size
+from hardware.simulated.devices.streams import StreamDevice
+from hardware.simulated.execution.simulation import Simulation
+from hardware.simulated.place import SimulatedPlace
+from hardware.simulated.timed_as.follower import Follower
+from hardware.simulated.timed_as.profile import WHOLE_STEP, Cost, Profile
+from hardware.simulated.timed_as.sizes import LargeSizes, call_site
+from harness.core.contract.inner_work import watched_by
+from harness.environment.torch_private import _disable_current_modes
+
+
+class Player(Follower):
+    """Follows a run with values. A piece of work takes the large model's time, and then runs in no time.
+
+    Its collectives still make the ranks of a replica wait for each other, so that the slowest one sets their pace.
+
+    Args:
+        batch_size: the samples of the batches that the profile has timed.
+        kernels: the number of large kernels in a step, each of which draws its own jitter.
+    """
+
+    def __init__(self, profile: Profile, batch_size: int, kernels: int) -> None:
+        self._profile, self._batch_size, self._kernels = profile, batch_size, kernels
+
+    @override
+    def begin(self, simulation: Simulation) -> None:
+        self._machine, self._paces = simulation.machine, simulation.paces
+        self._sizes = [LargeSizes(rank.sizes) for rank in self._profile.ranks]
+        self._samples = [self._batch_size] * len(self._sizes)  # of each rank's last batch
+        self._machine.fabric.sizing = self._size
+
+    @override
+    def of_rank(self, place: SimulatedPlace) -> AbstractContextManager[object]:
+        place.on_batch = partial(self._begin_step, place)
+        return watched_by(None if self._profile.has_whole_steps else partial(self._working, place))
+
+    def _size(self, kind: str, ranks: Sequence[int], size: Size) -> Size:
+        activity = self._machine.engine.current
+        if activity.uncharged or self._profile.has_whole_steps:
+            return FREE
+        payload_bytes, sent_bytes = self._sizes[activity.rank].of(call_site(kind), size)
+        return max(1, payload_bytes), sent_bytes  # a barrier is not free
+
+    def _begin_step(self, place: SimulatedPlace, num_samples: int) -> None:
+        self._samples[place.rank] = num_samples
+        if self._profile.has_whole_steps:
+            self._spend(place, self._profile.ranks[place.rank].costs[WHOLE_STEP])
+
+    @contextmanager
+    def _working(self, place: SimulatedPlace, name: str) -> Iterator[None]:
+        engine, cost = self._machine.engine, self._profile.ranks[place.rank].costs.get(name)
+        if cost is not None and not engine.current.uncharged:
+            fraction = self._samples[place.rank] / self._batch_size
+            self._spend(place, _of_smaller_batch(cost, fraction) if name == "backward" and fraction < 1 else cost)
+        with engine.uncharged(), _disable_current_modes():
+            yield
+
+    def _spend(self, place: SimulatedPlace, cost: Cost) -> None:
+        """Let a piece of work pass. A slower device computes longer, and its collectives hide as much as they last."""
+        device, activity, pace = place.timelines, self._machine.engine.current, self._paces[place.rank]
+        device.read()
+        begin_s = activity.now()
+        alone_s = pace.stretch(cost.alone_s, begin_s, self._kernels)
+        compute_s = alone_s + pace.stretch(cost.overlapped_s, begin_s + alone_s, self._kernels)
+        rest_s, communicating_s = cost.total_s - cost.alone_s, cost.overlapped_s + cost.exposed_s
+        if not cost.exposed_s > 0:  # the device waits for nothing that it sends, so a faster one is not held up
+            rest_s, communicating_s = rest_s - cost.overlapped_s + compute_s - alone_s, compute_s - alone_s
+        activity.charge(max(compute_s, alone_s + rest_s))
+        computing = device.account.computing
+        if isinstance(device, StreamDevice):
+            stream = device.current_stream()
+            computing, stream.end_s = stream.computing, activity.local_s
+        computing.add(begin_s, begin_s + compute_s)
+        if cost.sent_bytes:
+            device.account.communicating.add(begin_s + alone_s, begin_s + alone_s + communicating_s)
+        self._machine.fabric.sent_bytes[place.rank] += cost.sent_bytes
+
+
+def _of_smaller_batch(cost: Cost, fraction: float) -> Cost:
+    """Return the cost of passes over a fraction of a batch, which send as much and compute less."""
+    alone_s, overlapped_s = fraction * cost.alone_s, fraction * cost.overlapped_s
+    total_s = cost.total_s - (1 - fraction) * (cost.alone_s + cost.overlapped_s * (cost.exposed_s <= 0))
+    return replace(cost, total_s=total_s, alone_s=alone_s, overlapped_s=overlapped_s)

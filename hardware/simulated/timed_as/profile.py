@@ -1,0 +1,66 @@
+"""The costs of a large model's work, as its prediction has found them."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from hardware.simulated.communication.sizing import Size
+from hardware.simulated.timed_as.sizes import Site
+
+WHOLE_STEP = "whole step"  # the name of the only work of a run without marked work
+
+
+@dataclass(frozen=True)
+class Cost:
+    """One piece of a rank's work, on a device of the usual speed.
+
+    Args:
+        total_s: its time from beginning to end.
+        alone_s: the time in which the device computes while nothing is in flight.
+        overlapped_s: the time in which it computes during its own collectives and messages.
+        exposed_s: the time in which it only communicates.
+        sent_bytes: the payload that the rank sends.
+    """
+
+    total_s: float
+    alone_s: float
+    overlapped_s: float
+    exposed_s: float
+    sent_bytes: int
+
+
+@dataclass(frozen=True)
+class RankProfile:
+    """What one rank does.
+
+    Args:
+        costs: its pieces of work, by name.
+        sizes: its other collectives and messages, in their order, by the code that calls them.
+        peak_bytes: the most memory that its device needs.
+    """
+
+    costs: Mapping[str, Cost]
+    sizes: Mapping[Site, Sequence[Size]]
+    peak_bytes: int
+
+
+@dataclass(frozen=True)
+class Profile:
+    """The outcome of a prediction.
+
+    Args:
+        ranks: by rank; empty if it has failed.
+        groups: the groups of ranks that communicate inside pieces of work.
+        metrics: its metrics, by key of docs/metrics.md.
+        failure: why there is no prediction, or None.
+    """
+
+    ranks: Sequence[RankProfile] = ()
+    groups: frozenset[tuple[int, ...]] = frozenset()
+    metrics: Mapping[str, Any] = field(default_factory=dict)
+    failure: BaseException | None = None
+
+    @property
+    def has_whole_steps(self) -> bool:
+        """Whether each step is one piece of work."""
+        return WHOLE_STEP in self.ranks[0].costs

@@ -1,0 +1,122 @@
+"""Follows the prediction of a large model, and finds what each rank's work costs and what it sends in between."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from typing import NamedTuple
+
+from typing_extensions import override
+
+from hardware.base import Execution
+from hardware.simulated.account import Split
+from hardware.simulated.communication.sizing import Size
+from hardware.simulated.engine.activity import Signal
+from hardware.simulated.execution.simulation import Simulation
+from hardware.simulated.place import SimulatedPlace
+from hardware.simulated.timed_as.follower import Follower
+from hardware.simulated.timed_as.profile import WHOLE_STEP, Cost, Profile, RankProfile
+from hardware.simulated.timed_as.sizes import Site, call_site
+from harness.core.contract.inner_work import watched_by
+from harness.core.worker.program import Program
+from harness.errors import UserError
+
+_WITH_BUBBLES = ("backward", "step")  # work whose waiting is its own; other work may wait for another replica
+
+
+class _Call(NamedTuple):
+    begin: Signal
+    end: Signal
+    sent_bytes: int
+
+
+class _Rank:
+    """The marked work of one rank, and the sizes of its exchanges outside of that."""
+
+    def __init__(self, place: SimulatedPlace, sent_bytes: Sequence[int]) -> None:
+        self.place, self._sent_bytes, self.is_working = place, sent_bytes, False
+        self.calls, self.sizes = defaultdict[str, list[_Call]](list), defaultdict[Site, list[Size]](list)
+
+    @contextmanager
+    def working(self, name: str) -> Iterator[None]:
+        begin, before_bytes = self.place.timelines.mark(), self._sent_bytes[self.place.rank]
+        self.is_working = True
+        yield
+        self.is_working = False
+        sent_bytes = self._sent_bytes[self.place.rank] - before_bytes
+        self.calls[name].append(_Call(begin, self.place.timelines.mark(), sent_bytes))
+
+    def cost(self, name: str) -> Cost:
+        """Return the cost of the shortest call, which others disturbed least. The first one also allocates."""
+        calls = self.calls[name][1:] or self.calls[name]
+        begin, end, sent_bytes = min(calls, key=lambda call: call.end.at_s - call.begin.at_s)
+        split = self._between(begin.at_s, end.at_s)
+        return _cost(split, end.at_s - begin.at_s - split.idle_s * (name not in _WITH_BUBBLES), 1.0, sent_bytes)
+
+    def whole_step(self, step_s: float) -> Cost:
+        """Return the cost of the mean step."""
+        begins = self.place.steps.begins
+        begin_s, end_s = begins[min(1, len(begins) - 1)].at_s, self.place.finish_s
+        sent_bytes = self._sent_bytes[self.place.rank] // len(begins)
+        return _cost(self._between(begin_s, end_s), step_s, step_s / (end_s - begin_s), sent_bytes)
+
+    def _between(self, begin_s: float, end_s: float) -> Split:
+        account = self.place.timelines.account
+        return account.split(end_s).since(account.split(begin_s))
+
+
+def _cost(split: Split, total_s: float, factor: float, sent_bytes: int) -> Cost:
+    alone_s = max(0.0, split.compute_s - split.hidden_s)
+    return Cost(total_s, factor * alone_s, factor * split.hidden_s, factor * split.exposed_s, sent_bytes)
+
+
+class Recorder(Follower):
+    """Follows a run with fake tensors."""
+
+    def __init__(self, program: Program) -> None:
+        algorithm = self._algorithm = program.algorithm
+        self._is_one_replica = algorithm.synchronous and not (algorithm.decentralised or algorithm.servers())
+
+    @override
+    def begin(self, simulation: Simulation) -> None:
+        self._machine, fabric = simulation.machine, simulation.machine.fabric
+        self._ranks = {place.rank: _Rank(place, fabric.sent_bytes) for place in simulation.places}
+        self._groups: dict[bool, set[tuple[int, ...]]] = {False: set(), True: set()}  # by whether work is marked
+        fabric.sizing = self._note
+
+    @override
+    def of_rank(self, place: SimulatedPlace) -> AbstractContextManager[object]:
+        return watched_by(None if self._is_one_replica else self._ranks[place.rank].working)
+
+    def _note(self, kind: str, ranks: Sequence[int], size: Size) -> None:
+        activity = self._machine.engine.current
+        rank = self._ranks[activity.rank]
+        is_inner = rank.is_working and activity.beside is None
+        if not activity.uncharged:
+            self._groups[is_inner].add(tuple(ranks))
+            if not is_inner:
+                rank.sizes[call_site(kind)].append(size)
+
+    def profile(self, execution: Execution) -> Profile:
+        """Return what the run has shown, after its end."""
+        is_marked = any("backward" in rank.calls for rank in self._ranks.values())
+        if failure := execution.failure or self._refusal(execution, is_marked):
+            return Profile(failure=failure)
+        found = {}
+        for number, rank in self._ranks.items():
+            costs = {name: rank.cost(name) for name in rank.calls}
+            if not is_marked:
+                costs = {WHOLE_STEP: rank.whole_step(execution.metrics["predicted/step_s"])}
+            found[number] = RankProfile(costs, dict(rank.sizes), rank.place.timelines.memory.peak_bytes)
+        symmetry = self._machine.fabric.symmetry
+        classes = range(self._machine.num_ranks) if symmetry is None else symmetry.classes.tolist()
+        groups = self._groups[True] | (set() if is_marked else self._groups[False])
+        return Profile([found[first] for first in classes], frozenset(groups), execution.metrics)
+
+    def _refusal(self, execution: Execution, is_marked: bool) -> UserError | None:
+        name = type(self._algorithm).__name__
+        if not is_marked and (self._algorithm.servers() or not self._algorithm.synchronous):
+            fix = "derive it from OuterAlgorithm, and call replica.train or replica.backward"
+            return UserError(f"the passes of {name} cannot be told from its messages: {fix}")
+        if "predicted/step_s" not in execution.metrics:
+            return UserError(f"the prediction of {name} has no time of a step: state its period in its Preflight")
+        return None

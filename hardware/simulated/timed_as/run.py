@@ -1,0 +1,94 @@
+"""Predicts the large model once, and then trains the small one on that clock."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from hardware.base import Execution
+from hardware.simulated.costs.compute import Compute
+from hardware.simulated.network.base import Network
+from hardware.simulated.timed_as.playing import Player
+from hardware.simulated.timed_as.profile import Profile
+from hardware.simulated.timed_as.recording import Recorder
+from hardware.simulated.timed_as.scaled import Unwatched, scaled
+from harness.core.worker.program import Program
+from harness.errors import UserError
+from harness.problems.base import Problem
+from harness.problems.outline import shapes_of
+from harness.state.parameters import trainable
+
+if TYPE_CHECKING:
+    from hardware.simulated.machine import Simulated
+
+_MATMULS = 3  # for each weight in a pass: one forward, two backward
+_ERRORS = ("predicted/step_error_frac", "predicted/step_error_frac_max", "predicted/error_basis")
+_profiles: dict[str, Profile] = {}  # of this process: trials, seeds and restarts need the same one again
+
+
+def execute(hardware: "Simulated", program: Program, progress: Callable[[int], None]) -> Execution:
+    """Run a program whose `timed_as` is set."""
+    assert program.timed_as is not None
+    profile = profile_of(hardware, program.timed_as)
+    if profile.failure is not None:
+        return Execution(failure=profile.failure)
+    large, small = _tensor_bytes(program.timed_as.problem), _tensor_bytes(program.problem)
+    ratio, algorithm, attempt = sum(large) / sum(small), program.algorithm, program.attempt
+
+    def device(compute: Compute) -> Compute:
+        return Unwatched(compute.jitter, compute.streams) if profile.has_whole_steps else scaled(compute, ratio)
+
+    others = {rank: device(each) for rank, each in hardware.compute_from_rank.items()}
+    saving = replace(attempt.settings, bytes_per_s=attempt.settings.bytes_per_s / ratio)
+    player = Player(profile, algorithm.batch_size, _MATMULS * len(large) * algorithm.known_settings.accumulate)
+    execution = replace(hardware, compute=device(hardware.compute), compute_from_rank=others).followed(
+        replace(program, attempt=replace(attempt, settings=saving)), progress, player
+    )
+    peaks = [rank.peak_bytes for rank in profile.ranks]
+    execution.workers = [replace(each, device_peak_bytes=peaks[each.rank]) for each in execution.workers]
+    execution.metrics = {key: value for key, value in execution.metrics.items() if not key.startswith("mem/")}
+    kept = (*_ERRORS, *("sim/busiest_link", "sim/busiest_link_frac") * profile.has_whole_steps)
+    execution.metrics |= {key: profile.metrics[key] for key in kept if key in profile.metrics}
+    execution.metrics["timed_as/predicted_step_s"] = profile.metrics["predicted/step_s"]
+    return execution
+
+
+def profile_of(hardware: "Simulated", large: Program) -> Profile:
+    """Return the costs of a program with fake tensors, on devices of the usual speed."""
+    network, even = hardware.network, hardware.even()
+    profile = _predicted(even, large)
+    links = _links_inside(network, hardware.workers_offered, [*profile.groups]) if network != even.network else set()
+    for link in links & network.changes.keys():
+        if any(network.changes[link]):
+            rule = f"must change {link} only at time 0, since collectives inside a replica's step use it"
+            return Profile(failure=UserError(f"hardware.network.changes {rule}, got {network.changes[link]}"))
+    background, changes = ({k: each[k] for k in links & each.keys()} for each in (network.background, network.changes))
+    if not (background or changes):
+        return profile
+    slower = replace(network, background=background, changes=changes)
+    return _predicted(replace(even, network=slower, collapse="none"), large)
+
+
+def _predicted(hardware: "Simulated", program: Program) -> Profile:
+    key = repr((hardware, replace(program.algorithm, learning_rate=1.0), program.problem))
+    if key not in _profiles:
+        recorder = Recorder(program)
+        profile = recorder.profile(hardware.followed(program, lambda samples: None, recorder))
+        if isinstance(profile.failure, KeyboardInterrupt):
+            return profile
+        _profiles[key] = profile
+    return _profiles[key]
+
+
+def _links_inside(network: Network, num_ranks: int, groups: Sequence[tuple[int, ...]]) -> set[str]:
+    """Return the links that these groups, and the symmetric ones that were not simulated, may use."""
+    scopes = np.arange(num_ranks), network.hosts(num_ranks), network.sites(num_ranks), np.zeros(num_ranks)
+    scope = next(each for each in scopes if not any(np.ptp(each[[*group]]) for group in groups))
+    pairs = np.argwhere((scope[:, None] == scope) & ~np.eye(num_ranks, dtype=bool))
+    wires = network.wires(num_ranks)
+    return {wires.names[link] for link in np.unique(wires.route(*pairs.T)) if link >= 0} if len(pairs) else set()
+
+
+def _tensor_bytes(problem: Problem) -> list[int]:
+    return [parameter.nbytes for parameter in trainable(shapes_of(problem)).values()]

@@ -1,0 +1,70 @@
+"""What a run with `timed_as` refuses, and how its outputs say that the loss is the small model's."""
+
+import re
+from collections.abc import Callable
+from dataclasses import replace
+
+from harness.errors import UserError
+from harness.records.metrics import Summary
+from harness.runner.model_check import with_embeddings_named
+from harness.runner.setup import Setup
+
+Check = Callable[[Setup], tuple[Setup, list[str]]]
+
+
+def checked_large(setup: Setup, check: Check) -> tuple[Setup, list[str]]:
+    """Refuse what cannot be timed as the large model. Return the setup that will run, and notes of one line each."""
+    if setup.timed_as is None:
+        return setup, []
+    choices = {group: f"{group}={option}" for group, option in setup.choices.items()}
+    large, hardware = choices["timed_as"], choices["hardware"]
+    if setup.hardware.kind == "real":
+        raise UserError(f"{large} needs a simulated clock, and {hardware} is real: use hardware=sim_dgx or sim_sites")
+    if reason := setup.hardware.why_no_fake_tensors:
+        raise UserError(f"{large} needs a prediction, and {hardware} {reason}: use hardware=sim_dgx or sim_sites")
+    if setup.problem.is_fake:
+        raise UserError(f"{large} needs a problem that trains, got {choices['problem']}: use problem=transformer")
+    if not setup.timed_as.is_fake:
+        raise UserError(f"{large} must have fake tensors: set ++timed_as.fake=true")
+    if setup.data.servers():
+        raise UserError(f"{large} cannot time the rows that {choices['data']} sends: use data=partitioned")
+    setup = replace(setup, algorithm=with_embeddings_named(setup.algorithm, setup.timed_as))
+    try:
+        notes = check(setup.large())[1]
+    except UserError as error:
+        raise reworded(setup, error) from error
+    return setup, [sentence(setup), *(note for note in notes if "memory" in note)]
+
+
+def reworded(setup: Setup, error: UserError) -> UserError:
+    """Return an error of the large model's prediction with the names that its settings have in this run."""
+    name, text = f"timed_as={setup.choices['timed_as']}", re.sub(r"\bproblem(?=[.=]\w)", "timed_as", str(error))
+    return UserError(text if text.startswith(name) else f"{name}: {text}")
+
+
+def why_untimed(setup: Setup) -> UserError | None:
+    """Return why the large model has no prediction in this run, such as too little memory; None if it has one."""
+    if setup.timed_as is None:
+        return None
+    try:
+        setup.machine.check_timed(setup.large().program())
+    except UserError as error:
+        return reworded(setup, error)
+    return None
+
+
+def sentence(setup: Setup) -> str:
+    """Return which of a run's numbers are the small model's, and which the large one's."""
+    small, large = setup.choices["problem"], setup.choices["timed_as"]
+    return f"the loss is that of the small model, {small}; times, bytes and memory are those of {large}"
+
+
+def entries(setup: Setup, summary: Summary) -> Summary:
+    """Return what the summary of such a run has in addition, by keys of docs/metrics.md."""
+    if setup.timed_as is None:
+        return {}
+    found: Summary = {"timed_as/problem": setup.choices["timed_as"], "timed_as/note": sentence(setup)}
+    if rate := summary.get("perf/samples_per_s"):
+        batches = setup.preflight.batch_of(0, setup.num_workers)[1]
+        found["timed_as/step_s"] = setup.algorithm.batch_size * batches / rate
+    return found
