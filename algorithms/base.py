@@ -53,6 +53,7 @@ class KnownSettings:
         balance: how the stages of a pipeline are chosen.
         partition: how the algorithm itself divides the samples among its clients.
         sharing, locking: how workers share a model in shared memory.
+        evaluate: "outer" if workers observe outer weights, which are equal on all, in place of their own models.
     """
 
     optimizer: Optimizer | None = None
@@ -65,6 +66,7 @@ class KnownSettings:
     partition: Split | None = None
     sharing: str = "shared"
     locking: str = "none"
+    evaluate: str = "mean"
 
 
 @dataclass(frozen=True)

@@ -63,6 +63,7 @@ class LocalSGD(OuterAlgorithm):
     """
 
     synchronous: ClassVar[bool] = True
+    decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
 
     period: Count
@@ -76,11 +77,6 @@ class LocalSGD(OuterAlgorithm):
     outer: Optimizer
     outer_learning_rate: Positive
     evaluate: Literal["mean", "outer"] = optional("mean")
-
-    @property
-    @override
-    def decentralised(self) -> bool:  # type: ignore[override]
-        return self.evaluate == "mean"
 
     @property
     @override

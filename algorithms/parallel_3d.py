@@ -19,25 +19,24 @@ from torch.distributed.fsdp import MixedPrecisionPolicy
 from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
-from algorithms.parts.fsdp.blocks import in_blocks, notes_of_blocks
+from algorithms.parts.fsdp.blocks import in_blocks
 from algorithms.parts.fsdp.checkpointing import check_checkpointing, checkpoint_
 from algorithms.parts.fsdp.sharded_parameters import ShardedParameters
 from algorithms.parts.fsdp.wrapping import LossRoot, Sharding
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.pipeline.balance import Balance
-from algorithms.parts.pipeline.chain_checks import check_chain, check_cuts
 from algorithms.parts.pipeline.held_stages import hold_stages
-from algorithms.parts.pipeline.micro_batch_counts import check_batch_norm, check_micro_batches
 from algorithms.parts.pipeline.micro_batches import Passes, cut_batch
-from algorithms.parts.pipeline.schedules import OneFOneB, PipelineSchedule
-from algorithms.parts.pipeline.stages import check_costs, check_layered, check_stages, units
-from algorithms.parts.split_models.checks import check_no_hooks, check_splittable, notes_of_gathering, paths_differ
+from algorithms.parts.pipeline.schedules import PipelineSchedule
+from algorithms.parts.pipeline.stages import check_costs, units
+from algorithms.parts.split_models.checks import paths_differ
 from algorithms.parts.split_models.flat_parameters import FlatParameters
 from algorithms.parts.split_models.local_parameters import LocalParameter, local_parameters, observed_part
 from algorithms.parts.split_models.local_weights import LocalWeights, SplitStep
 from algorithms.parts.split_models.master_parameters import MasterParameters, Precision
 from algorithms.parts.split_models.mesh import Mesh, Shape, mesh_of
+from algorithms.parts.split_models.mesh_checks import check_mesh, without_effect
 from algorithms.parts.split_models.shared_batches import stream_of_tensor_group
 from algorithms.parts.split_models.split_optimizer import Groups
 from algorithms.parts.split_models.trace import trace_of
@@ -46,7 +45,6 @@ from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.parts.tensor_parallel.layers import LayerSplit
 from algorithms.parts.tensor_parallel.overlap import PIECES
 from algorithms.parts.tensor_parallel.plan import allows_sequence_parallel
-from algorithms.parts.tensor_parallel.plan_checks import check_tensor_parallel
 from harness.core.contract.preflight import ring_pairs
 from harness.core.contract.repeats import equal_passes
 from harness.core.worker import Worker
@@ -59,10 +57,6 @@ from harness.rules import Count, optional
 
 # the unwrapped model, the module that contains all that is sharded, the parameters, and the passes of a batch
 _Held = tuple[nn.Module, nn.Module, Sequence[LocalParameter], Callable[[Samples], None]]
-_SHARDED_TWICE = (
-    "and torch's FSDP cannot shard it for two stages of a worker: set algorithm.shard_data=false, or "
-    "algorithm/pipeline_schedule=one_f_one_b"
-)
 
 
 @dataclass(frozen=True)
@@ -123,7 +117,7 @@ class Parallel3D(GradientAlgorithm):
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         check_costs(problem, self.balance)
         shape, schedule = self.mesh.shape(num_workers), self.pipeline_schedule
-        notes = self._check(problem, shape) + self._without_effect(problem, shape)
+        notes = check_mesh(self, problem, shape) + without_effect(self, problem, shape)
         notes += [schedule.holds_more] * (problem.is_fake and shape.pipeline > 1 and bool(schedule.holds_more))
         bubble_frac = schedule.bubble_frac(shape.pipeline, self.micro_batches)
         pairs = ring_pairs(num_workers, stride=shape.tensor * shape.data)
@@ -149,9 +143,9 @@ class Parallel3D(GradientAlgorithm):
         """Build this worker's part of the model, split along the `axes` of a mesh, which may have further ones."""
         shape = Shape(*map(mesh.size, Shape._fields))
         with worker.clock.paused():
-            sequence_parallel = self._uses_sequence_parallel(problem, shape)
+            sequence_parallel = self.uses_sequence_parallel(problem, shape)
             tensor, data, pipeline = map(mesh.group_or_none, Shape._fields)
-            layers, sharding = LayerSplit(problem, tensor, sequence_parallel, worker.device, self._pieces(shape)), None
+            layers, sharding = LayerSplit(problem, tensor, sequence_parallel, worker.device, self.pieces(shape)), None
             if data is not None and self.shard_data:  # a pipeline keeps blocks gathered until its schedule is over
                 sharding = self._sharding(problem, mesh_of(data, worker.device), reshard=pipeline is None)
         if pipeline is None:
@@ -174,20 +168,22 @@ class Parallel3D(GradientAlgorithm):
         return self.distributed_optimizer and not self.shard_data
 
     @property
-    def _micro_batch_size(self) -> int:
+    def micro_batch_size(self) -> int:
+        """The samples that go through the model at once."""
         return -(-self.batch_size // (self.accumulate * self.micro_batches))
 
     @property
     def _precision(self) -> Precision:
         return Precision(self.master_weights, self.float32_gradients)
 
-    def _uses_sequence_parallel(self, problem: Problem, shape: Shape) -> bool:
+    def uses_sequence_parallel(self, problem: Problem, shape: Shape) -> bool:
+        """Return whether activations are sharded along the sequence dimension."""
         if self.sequence_parallel != "auto":
             return bool(self.sequence_parallel)
         can = shape.tensor > 1 and allows_sequence_parallel(problem, shape.tensor)
         return can and isinstance(shapes_of(problem), nn.Sequential)
 
-    def _pieces(self, shape: Shape) -> int:
+    def pieces(self, shape: Shape) -> int:
         """Return the number of chunks in which tensor-parallel collectives overlap matmuls; 0 for no overlap."""
         if self.tensor_overlap == "none" or (shape.pipeline > 1 and self.pipeline_schedule.delays_weights):
             return 0
@@ -200,45 +196,6 @@ class Parallel3D(GradientAlgorithm):
             return Sharding(*given)
         policy = MixedPrecisionPolicy(dtype, gradient_dtype, cast_forward_inputs=False)
         return Sharding(*given, policy, master_dtype)
-
-    def _without_effect(self, problem: Problem, shape: Shape) -> list[str]:
-        """Return warnings about settings that have no effect."""
-        needs = [("sequence_parallel=true", "tensor")] * (self.sequence_parallel is True)
-        needs += [("shard_data=true", "data")] * self.shard_data
-        needs += [("pipeline_schedule", "pipeline")] * (not isinstance(self.pipeline_schedule, OneFOneB))
-        idle = {setting: f"there is one worker along {axis}" for setting, axis in needs if getattr(shape, axis) == 1}
-        if self.master_weights and problem.dtype == "float32" and "bfloat16" in problem.dtypes and not self.autocast:
-            idle["master_weights=true"] = "the model computes in float32 too; set problem.dtype=bfloat16"
-        if self.distributed_optimizer and self.shard_data:
-            idle["distributed_optimizer=true"] = "algorithm.shard_data=true shards the optimizer's state too"
-        if shape.tensor > 1 and self.tensor_overlap != "none" and not self._pieces(shape):
-            idle[f"tensor_overlap={self.tensor_overlap}"] = "a zero-bubble schedule delays the gradients of weights"
-        elif shape.tensor > 1 and self.tensor_overlap == "all" and not self._uses_sequence_parallel(problem, shape):
-            idle["tensor_overlap=all"] = "without sequence parallelism it is tensor_overlap=backward"
-        return [f"algorithm.{setting} has no effect: {why}" for setting, why in idle.items()]
-
-    def _check(self, problem: Problem, shape: Shape) -> list[str]:
-        """Refuse a model that an axis cannot split, and return warnings."""
-        schedule, shards = self.pipeline_schedule, shape.data if self.shard_data else 1
-        notes = notes_of_gathering(
-            self.optimizer, shape.tensor * (shape.data if self.distributed_optimizer else shards)
-        )
-        if shape.tensor > 1:
-            sequence_parallel = self._uses_sequence_parallel(problem, shape)
-            notes += check_tensor_parallel(problem, shape.tensor, "algorithm.mesh.tensor", sequence_parallel)
-        if shape.pipeline > 1:
-            problem = check_layered(problem)
-            check_stages(problem, shape.pipeline, schedule.stages_per_worker, "algorithm.mesh.pipeline")
-            check_chain(problem, self.optimizer, shape.pipeline, self.autocast)
-            no_ties = _SHARDED_TWICE if shards > 1 and schedule.stages_per_worker > 1 else ""
-            num_stages = shape.pipeline * schedule.stages_per_worker
-            check_cuts(problem, self.balance, self._micro_batch_size, num_stages, no_ties)
-        elif shards > 1 or self.checkpointing:
-            notes += notes_of_blocks(problem)
-        check_micro_batches(schedule, shape.pipeline, self.micro_batches, self.batch_size)
-        check_splittable(problem)
-        check_no_hooks(problem)
-        return notes + check_batch_norm(problem, self.accumulate * self.micro_batches, self.batch_size)
 
     def _whole_model(self, problem: Problem, worker: Worker, layers: LayerSplit, sharding: Sharding | None) -> _Held:
         """Build the model of a rank without a pipeline. Each micro-batch goes forward and then backward."""
@@ -267,7 +224,7 @@ class Parallel3D(GradientAlgorithm):
             problem,
             worker,
             self.balance,
-            self._micro_batch_size,
+            self.micro_batch_size,
             *stages,
             layers,
             self.autocast,

@@ -55,6 +55,7 @@ class StreamingDiLoCo(OuterAlgorithm):
 
     synchronous: ClassVar[bool] = True
     is_sgd: ClassVar[bool] = False
+    decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
 
     period: Count
@@ -75,11 +76,6 @@ class StreamingDiLoCo(OuterAlgorithm):
             f"must be less than algorithm.period={self.period}, so that an average arrives before the next one begins"
         )
         require(self.delay < self.period, "algorithm.delay", rule, self.delay)
-
-    @property
-    @override
-    def decentralised(self) -> bool:  # type: ignore[override]
-        return self.evaluate == "mean"
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

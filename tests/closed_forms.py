@@ -4,6 +4,7 @@ from functools import singledispatch
 
 import torch
 
+from algorithms.async_diloco import AsyncDiLoCo
 from algorithms.choco import ChocoSGD
 from algorithms.elastic_averaging import ElasticAveraging
 from algorithms.fedbuff import FedBuff
@@ -21,6 +22,7 @@ from algorithms.parts.federation.tasks import GOODBYE, message
 from algorithms.parts.step.data_parallel import DataParallel
 from algorithms.pipedream import PipeDream
 from algorithms.pipeline import Pipeline
+from algorithms.streaming_diloco import StreamingDiLoCo
 from algorithms.tensor_parallel import TensorParallel
 from algorithms.zero1 import Zero1
 from algorithms.zero1_plain import PlainZero1
@@ -67,6 +69,16 @@ def _(algorithm: LocalSGD, problem, weights, workers):
     if algorithm.growth or algorithm.all_reduce_epochs or algorithm.group_size > 1:
         return None
     return bytes_of_mean(algorithm.compression, problem, weights, workers) / algorithm.period
+
+
+@bytes_per_update.register
+def _(algorithm: StreamingDiLoCo, problem, weights, workers):
+    return workers * weights.nbytes / algorithm.period
+
+
+@bytes_per_update.register
+def _(algorithm: AsyncDiLoCo, problem, weights, workers):
+    return 16 + 2 * weights.nbytes  # a header and a pseudogradient; back the weights
 
 
 @bytes_per_update.register

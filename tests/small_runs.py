@@ -34,7 +34,7 @@ LAYERED = [*LAYERS, "algorithm.batch_size=32", "algorithm.learning_rate=0.5"]
 SENDING = sorted(set(options("algorithm")) - set(NATIVE) - set(UNTRAINED) - set(SILENT))
 # who exchange messages as another algorithm does, by the same calls: for real when asked for, in virtual time always
 ALIKE = ("ddp", "zero1", "zero1_plain", "fsdp_plain", "choco_sgd", "stochastic_gradient_push", "diloco")
-ALIKE += ("model_parallel", "tensor_parallel")
+ALIKE += ("model_parallel", "tensor_parallel", "streaming_diloco", "async_diloco")
 
 # 36 steps on a layer that 1 to 4 workers share evenly
 SHARED = ["problem=digits_mlp", "problem.hidden_sizes=[12]", "problem.target_loss=2.2", "budget.epochs=0.5"]
@@ -50,6 +50,7 @@ SETTINGS["sgld"] = [*MANY, *SINGLE, "algorithm.temperature=0.003"]  # the varian
 SETTINGS["federated"] = [*LONGER, *HALVES, "algorithm.num_clients=10", "algorithm.participation=0.5"]
 SETTINGS["fedbuff"] = [*LONGER, *HALVES, "algorithm.num_clients=10", "algorithm.buffer_size=5"]
 SETTINGS["diloco"] = [*LONGER, "algorithm.batch_size=1", "algorithm.learning_rate=0.03"]  # how far a step of Adam goes
+SETTINGS |= dict.fromkeys(("streaming_diloco", "async_diloco"), SETTINGS["diloco"])
 SETTINGS["ensemble"] = [*LONGER, *BATCHES, "algorithm.members=2"]
 SETTINGS |= dict.fromkeys(("fsdp", "fsdp_plain"), LAYERED)
 SETTINGS["hyperparameter_search"] = [*LONGER, *BATCHES, "algorithm.trials=4", "algorithm.space.batch_size=null"]

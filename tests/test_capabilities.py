@@ -62,6 +62,8 @@ FEW_UPDATES = {  # unless there are many, slack would hide a wrong size
     ],
     "local_sgd": ["algorithm.period=2"],
     "diloco": ["algorithm.period=2", "algorithm.batch_size=10"],
+    "streaming_diloco": ["algorithm.period=2", "algorithm.batch_size=10"],
+    "async_diloco": ["algorithm.period=1", "algorithm.batch_size=10"],
 }
 
 
@@ -130,7 +132,9 @@ def test_lockstep_is_as_declared(algorithm, monkeypatch):
 
     monkeypatch.setattr(SimulatedPlace, "dealt", counted)
     hardware = "sim_numa2" if algorithm in NATIVE else "sim_ethernet"
-    shorter = [briefly(algorithm)] if algorithm == "diloco" or "problem=digits_mlp" in settings(algorithm) else []
+    shorter = (
+        [briefly(algorithm)] if algorithm.endswith("diloco") or "problem=digits_mlp" in settings(algorithm) else []
+    )
     composed, _, execution = run.__wrapped__(algorithm, hardware, 2, STRAGGLER, *shorter)  # which counts now
     finish_s = [worker.finish_s for worker in execution.workers[:2]]
     together = max(finish_s) < 1.5 * min(finish_s)

@@ -14,6 +14,7 @@ QUICK = ["budget.observations=4", "tracking=files", "baseline=none"]
 ALGORITHMS, PROBLEMS, CLUSTERS, METRICS, SEARCH = (
     f"docs/{name}.md" for name in ("algorithms", "problems", "clusters", "metrics", "search")
 )
+COMPOSING = "docs/composing.md"
 
 
 @pytest.mark.parametrize("line", shown(ALGORITHMS))
@@ -23,6 +24,30 @@ def test_own_algorithm_runs_from_its_own_folder(tmp_path, line):
     outcome = command(*arguments(line, tmp_path), *little, runs_dir=tmp_path / "runs")
     assert outcome.returncode == 0, outcome.stderr
     assert "my_local_sgd" in outcome.stdout and "speedup" in outcome.stdout
+
+
+def test_own_outer_algorithm_over_fsdp_is_diloco(tmp_path):
+    assert 0 < write_study(COMPOSING, tmp_path)["my_study/my_diloco.py"] <= 32
+    line, _ = (line for line in shown(COMPOSING) if "my_study" in line)
+    little = "-m", *arguments(line, tmp_path), *QUICK, "budget.steps=9", "problem.dtype=float64", "algorithm.period=4"
+    both = [word.replace("=my_diloco", "=my_diloco,diloco") for word in little]
+    outcome = command(*both, runs_dir=tmp_path / "runs")
+    assert outcome.returncode == 0, outcome.stderr
+    own, built_in = (
+        json.loads(path.read_text())["train/loss"] for path in tmp_path.glob("runs/sweeps/*/*/summary.json")
+    )
+    assert own == pytest.approx(built_in, rel=1e-12)
+
+
+@pytest.mark.slow
+def test_own_outer_algorithm_is_predicted_as_diloco_is(tmp_path):
+    write_study(COMPOSING, tmp_path)
+    _, line = (line for line in shown(COMPOSING) if "my_study" in line)
+    both = [word.replace("=my_diloco", "=my_diloco,diloco") for word in arguments(line, tmp_path)]
+    outcome = command("-m", *both, "tracking=files", "algorithm.period=8", runs_dir=tmp_path / "runs")
+    assert outcome.returncode == 0, outcome.stderr
+    own, built_in = (json.loads(path.read_text()) for path in tmp_path.glob("runs/sweeps/*/*/summary.json"))
+    assert own["predicted/step_s"] == pytest.approx(built_in["predicted/step_s"], rel=0.01)  # one more copy of a shard
 
 
 @pytest.mark.parametrize("line", shown(PROBLEMS))

@@ -26,6 +26,8 @@ NEEDS = {  # on the 60 samples of `own_models`
     "fedbuff": f"{CLIENTS} algorithm.buffer_size=3",
     "local_sgd": "algorithm.period=4",
     "diloco": "algorithm.period=4",
+    "streaming_diloco": "algorithm.period=4 algorithm.delay=3",
+    "async_diloco": "algorithm.period=2",
     "elastic_averaging": "algorithm.period=2",
     "ensemble": "algorithm.members=3",
     "hyperparameter_search": "algorithm.trials=6 algorithm.space.batch_size=null algorithm.space.momentum=null",
@@ -53,6 +55,9 @@ VARIANTS = [
     "hyperparameter_search algorithm.strategy=successive_halving",
     "hyperparameter_search algorithm.strategy=asha algorithm.min_epochs=0.2",
     *(f"hogwild algorithm.sharing={each} algorithm.merge_every=70" for each in ("replica_per_worker", "hot_replica")),
+    "diloco algorithm/inner=fsdp hardware.num_workers=4 algorithm/compression=top_k",
+    "streaming_diloco algorithm/inner=all_reduce hardware.num_workers=4",
+    "elastic_averaging algorithm/inner=fsdp",
     "hogwild data=sharded_per_node",
     "hogwild algorithm.batch_size=5",
     "svrg algorithm.batch_size=5",
@@ -129,7 +134,15 @@ def test_a_simulated_run_resumes_from_its_checkpoint(case, tmp_path):
     check_resuming(case, composed(case), tmp_path)
 
 
-TIMED = ["parameter_server", "elastic_averaging", "fedbuff", "hyperparameter_search", "ad_psgd", *NATIVE]
+TIMED = [
+    "parameter_server",
+    "elastic_averaging",
+    "fedbuff",
+    "hyperparameter_search",
+    "ad_psgd",
+    "async_diloco",
+    *NATIVE,
+]
 
 
 @pytest.mark.parametrize("case", in_ci([*TIMED, *(each for each in VARIANTS if each.split()[0] in TIMED[1:4])]))
@@ -141,6 +154,25 @@ def test_one_asynchronous_worker_misses_nothing_of_its_state(case, tmp_path):
 @pytest.mark.parametrize("case", in_ci(["all_reduce", "zero1", "fsdp", "all_reduce algorithm/compression=top_k"]))
 def test_unused_and_tied_parameters_resume_too(case, tmp_path):
     check_resuming(case, composed(case, architecture=EVERYTHING), tmp_path)
+
+
+SPLIT = "algorithm/inner=parallel_3d algorithm.inner.num_workers=4 algorithm.inner.mesh.tensor=2 hardware.num_workers=8"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "case",
+    [
+        "gossip",
+        "diloco algorithm.period=3 algorithm.inner.mesh.pipeline=2",
+        "streaming_diloco algorithm.period=4 algorithm.inner.shard_data=true algorithm/optimizer=muon",
+        "parameter_server algorithm.consistency=synchronous algorithm.inner.distributed_optimizer=true",
+    ],
+)
+def test_replicas_that_are_split_resume_with_their_dropout_masks(case, tmp_path):
+    name, *more = case.split()
+    chosen = [f"algorithm={name}", *saving(2), "data.order=index", *SPLIT.split(), *more]
+    check_resuming(case, checked(made(with_dropout, PLAN, "float32"), *chosen, replicas=6)[0], tmp_path)
 
 
 FOR_REAL = [("ddp", "cpu"), ("hogwild", "cpu"), ("parameter_server", "cpu")]

@@ -231,7 +231,8 @@ class Live(Monitor):
             values = self.initial_metrics()
         else:
             model, spread = joined(point)
-            values = self.evaluator.metrics(model) | spread
+            are_own = self._setup.algorithm.known_settings.evaluate != "outer"
+            values = self.evaluator.metrics(model) | (spread if are_own else {})
         self._metrics[_key(point)] = values
         del self._waiting[0]
         return stamp_of(point)

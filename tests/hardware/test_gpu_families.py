@@ -16,6 +16,7 @@ SMALL = "problem=digits_mlp problem.dtype=float64 budget.epochs=0.1 budget.obser
 DEEP = "problem.hidden_sizes=[8,8,8]"
 KERNELS_ONLY = {"coordinate_descent", "dual_coordinate_descent"}
 THROUGH_HOST = {"ad_psgd", "elastic_averaging", "fedbuff", "federated", "hyperparameter_search", "parameter_server"}
+THROUGH_HOST |= {"async_diloco"}
 # Which update a read sees cannot be replayed. So gradients are of all samples and locked, or there is one worker.
 SHARED = "problem=least_squares problem.samples=8 problem.features=4 budget.epochs=4 budget.observations=1"
 SETTINGS = {

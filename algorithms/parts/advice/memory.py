@@ -1,5 +1,6 @@
 """Settings with which workers need less memory, each with an estimate of how much it saves."""
 
+from dataclasses import replace
 from functools import singledispatch
 from math import ceil
 from typing import Any, cast
@@ -9,6 +10,7 @@ import torch
 from algorithms.base import Algorithm
 from algorithms.earlier import EarlierHooks, overrides
 from algorithms.fsdp import FSDP
+from algorithms.inner import InnerFSDP, InnerParallel3D
 from algorithms.model_parallel import ModelParallel
 from algorithms.parallel_3d import Parallel3D
 from algorithms.parts.advice.loss import smallest_batch
@@ -16,6 +18,7 @@ from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.pipeline.micro_batch_counts import fewer_held
 from algorithms.parts.pipeline.schedules import GPipe
 from algorithms.parts.pipeline.stages import most_stages
+from algorithms.parts.replica.outer import OuterAlgorithm
 from algorithms.parts.tensor_parallel.plan import allows_sequence_parallel, larger_degree
 from algorithms.pipeline import Pipeline
 from algorithms.tensor_parallel import TensorParallel
@@ -53,6 +56,22 @@ def savings_of(algorithm: EarlierHooks, problem: Problem, num_workers: int, use:
 
 
 _of_any = savings_of.dispatch(Algorithm)
+
+
+@savings_of.register
+def _(algorithm: OuterAlgorithm, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
+    inner, size = algorithm.inner, algorithm.inner.size(num_workers)
+    sizes = [each for each in range(2, num_workers // 2 + 1) if num_workers % each == 0]  # for two replicas or more
+    if isinstance(inner, InnerFSDP | InnerParallel3D):
+        own = savings_of(inner.algorithm(algorithm), problem, size, use)
+        found = [replace(each, typed=inner.in_its_words(each.typed)) for each in own if "workers" not in each.typed]
+        is_sharded = isinstance(inner, InnerFSDP) and not inner.shard_size
+        group, shards, sizes = "", size, [each for each in sizes if each > size and is_sharded]
+    else:
+        found, group, shards = _of_any(algorithm, problem, 1, use), "algorithm/inner=fsdp ", 1
+    for more in [each for each in sizes if each >= use.sharers(shards) > 0][:1] or sizes[-1:]:
+        found.append(use.kept_less(f"{group}algorithm.inner.num_workers={more}", more / shards))
+    return found
 
 
 @savings_of.register

@@ -88,6 +88,7 @@ class Suite:
 ROWS, WIDE, SPEEDUP = "logistic_regression", "problem.hidden_sizes=[512,512]", "baseline=auto"
 _EPOCHS = {  # each algorithm's budget on digits_mlp
     **dict.fromkeys(("ddp", "local_sgd", "diloco", "zero1_plain", "parallel_3d", "gossip", "choco_sgd", "ad_psgd"), 10),
+    **dict.fromkeys(("streaming_diloco", "async_diloco"), 10),
     **dict.fromkeys(("stochastic_gradient_push", "ensemble", "hyperparameter_search"), 10),
     **dict.fromkeys(("parameter_server", "elastic_averaging", "federated", "fedbuff"), 5),
     **dict.fromkeys(("zero1", "pipedream", "tensor_parallel"), 5),
