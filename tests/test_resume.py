@@ -156,6 +156,18 @@ def test_unused_and_tied_parameters_resume_too(case, tmp_path):
     check_resuming(case, composed(case, architecture=EVERYTHING), tmp_path)
 
 
+def test_local_sgd_resumes_from_a_checkpoint_that_calls_its_optimizer_inner(tmp_path, monkeypatch):
+    """Earlier versions wrote that name."""
+    write = CheckpointFolder.write
+
+    def as_earlier(self, number, rank, state):
+        state["tracked"]["inner"] = state["tracked"].pop("optimizer")
+        return write(self, number, rank, state)
+
+    monkeypatch.setattr(CheckpointFolder, "write", as_earlier)
+    assert_same(*saved_and_resumed(composed("diloco"), tmp_path))
+
+
 SPLIT = "algorithm/inner=parallel_3d algorithm.inner.num_workers=4 algorithm.inner.mesh.tensor=2 hardware.num_workers=8"
 
 

@@ -5,7 +5,7 @@ import os
 import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import fields, replace
+from dataclasses import fields, is_dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +14,7 @@ from harness.errors import UserError, require
 from harness.records.canonical import differences, first_difference, plain
 from harness.records.manifest import RunInfo
 from harness.records.record import Record
+from harness.rules import given_settings
 from harness.runner.budget import Budget
 from harness.runner.setup import Setup
 from harness.settings.folders import shown
@@ -77,7 +78,7 @@ def resumed(setup: Setup, info: RunInfo, record: Record) -> tuple[RunInfo, list[
     require(status not in ("finished", "diverged"), field, "must name a run that was cut short", status)
     if not setup.settings.checkpoint.is_on:
         raise UserError(f"{field} names a run without checkpoints: start a new one with checkpoint.every_s=600")
-    before = _with_defaults(manifest["config"], info.config)
+    before = _with_defaults(manifest["config"], info.config, setup)
     then = {key: before.get(key) for key in FIXED} | {key: manifest[key] for key in ("num_workers", "kind")}
     now = {key: info.config.get(key) for key in FIXED} | {"num_workers": info.num_workers, "kind": info.kind}
     then["weights.load"], now["weights.load"] = manifest["config"]["weights"]["load"], setup.settings.weights.load
@@ -97,13 +98,24 @@ def resumed(setup: Setup, info: RunInfo, record: Record) -> tuple[RunInfo, list[
     return replace(info, **kept), notes
 
 
-def _with_defaults(config: dict[str, Any], now: dict[str, Any]) -> dict[str, Any]:
+def _with_defaults(config: dict[str, Any], now: dict[str, Any], setup: Setup) -> dict[str, Any]:
     """Return the settings of a stored run, with the defaults of those that its version did not have yet."""
     filled = dict(config)
     for section, kind in (("budget", Budget), ("target", Target)):
         defaults = {each.name: each.default for each in fields(kind) if each.name in now[section]}
         filled[section] = defaults | config.get(section, {})
+    for group in {"algorithm", "problem", "data", "hardware"} & config.keys() & now.keys():
+        filled[group] = _with_optional(config[group], now[group], getattr(setup, group))
     return filled
+
+
+def _with_optional(stored: Any, now: Any, component: Any) -> Any:
+    """Return a component's stored settings, with the optional ones that they lack and that are at their defaults."""
+    if not (is_dataclass(component) and isinstance(stored, dict) and isinstance(now, dict)):
+        return stored
+    at_default = {each.name for each in fields(component)} - given_settings(component).keys()
+    parts = {key: _with_optional(value, now.get(key), getattr(component, key, None)) for key, value in stored.items()}
+    return {key: plain(now[key]) for key in now if key in at_default} | parts
 
 
 @contextmanager

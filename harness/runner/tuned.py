@@ -114,9 +114,8 @@ def result_of(setup: Setup, outcome: Outcome) -> Result:
     if failure is not None:
         return Result(error=str(failure), is_refused=isinstance(failure, UserError))
     budget = setup.settings.budget
-    is_cut = (
-        not budget.until_target and setup.epochs == setup.stop_epochs
-    )  # it cannot end early, and got a small budget
+    # A trial that cannot end early is given a small budget instead.
+    is_cut = not budget.until_target and setup.epochs == setup.stop_epochs
     is_spent = setup.stop_epochs >= setup.epochs and not is_cut
     left = target.gap(outcome.rows[-1]) / target.gap(outcome.rows[0])
     return Result(left=left, spent_epochs=math.inf if is_spent else setup.stop_epochs)
@@ -127,11 +126,11 @@ def why_missed(found: Tuned, setup: Setup) -> str:
     first, rates = found.best.first, found.best.tried
     if first.error:
         return first.error if first.is_refused else f"every trial failed: {first.error}"
-    tried_rates = (
-        f"no learning rate from {min(rates):g} to {max(rates):g} reached {setup.settings.target} with every seed"
-    )
-    closest = f"{found.best.rate:g} came closest" + f", {1 - first.left:.0%} of the way" * (not first.reached)
-    return f"{tried_rates}; {closest}: choose an easier target, or a larger budget.epochs"
+    tried = f"no learning rate from {min(rates):g} to {max(rates):g} reached {setup.settings.target} with every seed"
+    if not first.reached and first.left >= 1:
+        return f"{tried}, or came closer than the initial model: check the target, the model and its loss"
+    closest = f"{found.best.rate:g} came closest" + ("" if first.reached else f", {1 - first.left:.0%} of the way")
+    return f"{tried}; {closest}: choose an easier target, or a larger budget.epochs"
 
 
 def tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Setup:

@@ -1,6 +1,5 @@
 """Carries out a tuning: runs its trials, prints its answer, and writes its files."""
 
-import re
 import shlex
 from argparse import Namespace
 from collections.abc import Callable, Sequence
@@ -138,23 +137,20 @@ def _described(scaling: Scaling) -> dict[str, Any]:
 def _upload(tracking: WandB, answers: Sequence[Answered], settings: Sequence[str]) -> str:
     """Make one run on W&B with the figures as panels, and the numbers of each row as columns."""
     from harness.commands.tune.page import figures  # noqa: PLC0415
+    from harness.compare.reports.upload import as_key  # noqa: PLC0415
     from harness.records.wandb_runs import upload_comparison  # noqa: PLC0415 - wandb takes 0.5 s to import
 
     drawn, summary = dict[str, Any](), dict[str, Any]()
     for contest, found in answers:
-        problem = _key(lines.title(contest))
+        problem = as_key(lines.title(contest))
         drawn |= {f"{problem}/{name}": figure for name, figure in figures(contest, found).items()}
         for row in contest.rows:
             numbers = {key: value for key, value in contest.entry(row).items() if isinstance(value, int | float)}
-            summary |= {f"{problem}/{_key(str(row.winner.row))}/{key}": value for key, value in numbers.items()}
+            summary |= {f"{problem}/{as_key(str(row.winner.row))}/{key}": value for key, value in numbers.items()}
         for each in found:
             for key, value in asdict(each.fit).items() if each.fit and each.fit.holds else ():
-                summary[f"{problem}/{_key(lines.name_of(each, found))}/critical_batch/{key}"] = value
+                summary[f"{problem}/{as_key(lines.name_of(each, found))}/critical_batch/{key}"] = value
     return upload_comparison(tracking, "tuning", {"settings": [*settings]}, summary, drawn)
-
-
-def _key(text: str) -> str:
-    return re.sub(r"\W+", "_", text).strip("_")
 
 
 def _save(path: Path | None, text: str) -> None:

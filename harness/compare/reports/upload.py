@@ -22,7 +22,9 @@ def upload(runs: Sequence[Run]) -> str:
     Raises:
         UserError: if W&B refuses it.
     """
-    figures = {f"{_key(table.problem)}/{plot.name}": figure for table in tables(runs) for plot, figure in drawn(table)}
+    figures = {
+        f"{as_key(table.problem)}/{plot.name}": figure for table in tables(runs) for plot, figure in drawn(table)
+    }
     summary = {key: value for record in records(runs) for key, value in _columns(record).items()}
     config = {"runs": [run.id for run in runs], "pair_ids": sorted({run.pair_id for run in runs})}
     settings = WandB.of_run(runs[0].manifest["config"])
@@ -32,14 +34,16 @@ def upload(runs: Sequence[Run]) -> str:
 def _columns(record: Record) -> Mapping[str, Any]:
     """Return the columns that W&B's table shows of a row, such as "digits_mlp/ddp_w2_cpu_sim_cpu/time_error_low"."""
     hardware = [record[f"{kind}_hardware"] for kind in ("real", "simulated") if f"{kind}_hardware" in record]
-    row = _key(f"{record['algorithm']} w{record['num_workers']} {' '.join(hardware)}")
-    return {f"{_key(record['problem'])}/{row}/{key}": value for key, value in record.items() if COLUMNS.fullmatch(key)}
+    row = as_key(f"{record['algorithm']} w{record['num_workers']} {' '.join(hardware)}")
+    return {
+        f"{as_key(record['problem'])}/{row}/{key}": value for key, value in record.items() if COLUMNS.fullmatch(key)
+    }
 
 
-def _key(text: str) -> str:
+def as_key(text: str) -> str:
     """Return text as a part of a key. W&B's charts do not find keys with spaces and other special characters.
 
-    >>> _key("hogwild(locking=atomic) w2")
+    >>> as_key("hogwild(locking=atomic) w2")
     'hogwild_locking_atomic_w2'
     """
     return re.sub(r"\W+", "_", text).strip("_")
