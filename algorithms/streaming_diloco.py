@@ -111,7 +111,8 @@ class StreamingDiLoCo(OuterAlgorithm):
             late = f"budget.epochs={epochs:g} ends after {steps} steps, before the last fragment is synchronized"
             notes.append(f"algorithm.period={self.period}: {late}")
         axes = [Axis(self.num_replicas(num_workers), alike=True)]
-        return Preflight(axes, notes=notes, period=self.period, startup_steps=self.period + 1)
+        queues = self.delay >= self.period // count  # averages that overlap each other take a period to settle
+        return Preflight(axes, notes=notes, period=self.period, startup_steps=1 + self.period * queues)
 
 
 class _Fragment(Stateful):

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from hardware.simulated.prediction.steps import Steps
 
 GROWTH = 4  # a run whose steps show no period is repeated with this many times as many
-MOST_WORK = 600  # unless its simulated ranks would together run more steps than this
+MOST_STEPS, MOST_WORK = 1200, 600  # unless a worker would take more, or the simulated ranks together would run more
 REPLAYED_WORK = 0.03  # the host's time for a replayed step, as a fraction of that for one that is run
 
 
@@ -112,7 +112,7 @@ def longer(program: Program, metrics: dict[str, Any], num_ranks: int) -> Program
     more = max(GROWTH * steps, 18)  # 18 steps show a period of 8 twice
     run = max(1, steps * metrics["predicted/simulated_ranks"] - metrics["sim/replayed_steps"])
     cost = REPLAYED_WORK if metrics["sim/replayed_steps"] else 1
-    if run + cost * (more * metrics["predicted/simulated_ranks"] - run) > MOST_WORK:
+    if more > MOST_STEPS or run + cost * (more * metrics["predicted/simulated_ranks"] - run) > MOST_WORK:
         return None
     budget = min(more * step_samples, program.most_samples)
     return replace(program, budget_samples=budget, milestones=[budget])
