@@ -83,6 +83,7 @@ class Algorithm(EarlierHooks, ABC):
     splits_model: ClassVar[bool] = False  # whether each worker holds and observes a shard of one model
     needs_shared_memory: ClassVar[bool] = False  # whether workers call `worker.memory.shared`
     supports_fake_tensors: ClassVar[bool] = False  # whether steps can be predicted with fake tensors
+    why_no_fake_tensors: ClassVar[str] = "it does not set supports_fake_tensors, and so may read values"
     is_sgd: ClassVar[bool] = True  # whether one worker alone does what sequential SGD does with the same settings
     max_workers: ClassVar[int | None] = None
     tracks_state: ClassVar[bool] = False  # whether `worker.state.track` gets all its state; this is not inherited

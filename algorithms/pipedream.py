@@ -55,7 +55,7 @@ class PipeDream(GradientAlgorithm):
 
     synchronous: ClassVar[bool] = True  # all stages see the same batches in the same order, though with stale weights
     splits_model: ClassVar[bool] = True
-    supports_fake_tensors: ClassVar[bool] = False  # a prediction's few steps would end before the pipeline is full
+    why_no_fake_tensors: ClassVar[str] = "its batches overlap, so that a step has no end that could be timed"
     tracks_state: ClassVar[bool] = True
 
     balance: Balance

@@ -27,10 +27,9 @@ from hardware.simulated.execution.simulation import Simulation
 from hardware.simulated.network.base import Network
 from hardware.simulated.network.protocol import Nccl, Protocol
 from hardware.simulated.place import SimulatedPlace
-from hardware.simulated.prediction.known_error import is_slow
+from hardware.simulated.prediction.outcome import add_prediction
 from hardware.simulated.prediction.replay.device import TapedDevice
 from hardware.simulated.prediction.replay.run import Replay, can_replay
-from hardware.simulated.prediction.steps import Predicted
 from hardware.simulated.prediction.symmetry import HINT, Symmetry
 from hardware.simulated.prediction.windows import longer
 from hardware.simulated.shared_memory.memory import SharedMemory
@@ -193,7 +192,7 @@ class Simulated(Hardware):
     def followed(self, program: Program, progress: Callable[[int], None], follower: Follower) -> Execution:
         """Do what `execute` does, with a follower of the ranks."""
         execution = self._replayed(program, progress, follower)
-        if program.algorithm.decentralised and HINT in str(execution.failure) and self.collapse == "auto":
+        if program.has_replicas and HINT in str(execution.failure) and self.collapse == "auto":
             return replace(self, collapse="none").followed(program, progress, follower)
         more = None if execution.failure else longer(program, execution.metrics, self.workers_offered)
         return (
@@ -266,7 +265,7 @@ class Simulated(Hardware):
         if execution.failure is None:
             execution.interleavings = [place.interleaving for place in simulation.places]
         if machine.fake and execution.failure is None and any(place.steps.begins for place in simulation.places):
-            _predict(simulation, self.network, program, execution)
+            add_prediction(simulation, self.network, program, execution)
             execution.metrics |= replay.metrics()
         accounts = {place.rank: place.timelines.account for place in simulation.places}
         name_of = partial(program.name_of, num_ranks=self.workers_offered)
@@ -347,30 +346,6 @@ class Simulated(Hardware):
             if self.cores is None:
                 factor *= self.memory.oversubscription(rank, self.workers_offered - num_servers)
         return Pace(factor, slowdowns, device_of(rank, self.compute, self.compute_from_rank).jitter, (seed, rank))
-
-
-def _predict(simulation: Simulation, network: Network, program: Program, execution: Execution) -> None:
-    """Add the prediction to an execution with fake tensors, which fails if a worker lacks memory."""
-    machine, num_workers = simulation.machine, program.workers(simulation.machine.num_ranks)
-    samples: float = program.algorithm.batch_size * program.preflight.batch_of(0, num_workers)[1]
-    if program.algorithm.synchronous and program.preflight.period is None:  # a small budget may cut the last batch
-        samples = machine.counters["samples"] / max(1, machine.counters["updates"])
-    workers = [place for place in simulation.places if place.rank < num_workers]
-    for place in workers:
-        place.steps.sent.cut()
-    servers = range(num_workers, num_workers + program.algorithm.servers())
-    predicted = Predicted(
-        {place.rank: place.steps for place in workers},
-        [place.finish_s for place in workers],
-        machine.num_ranks,
-        samples,
-        machine.compute_of,
-        {place.rank: place.steps for place in simulation.places if place.rank in servers},
-        machine.fabric.symmetry,
-        is_slow(network.wires(machine.num_ranks), simulation.traffic()),
-    )
-    execution.metrics |= predicted.metrics(program)
-    execution.failure = predicted.shortage(program)
 
 
 def _deaths(machine: Machine, budget_samples: int) -> dict[str, Any]:

@@ -7,6 +7,7 @@ from typing import Any
 
 import torch
 
+from algorithms.base import Algorithm
 from algorithms.earlier import ask
 from algorithms.parts.optimizers.built_in import Adam
 from hardware.real.world.world import TORCHRUN, find_world
@@ -67,7 +68,7 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
     setup.data.parts(setup.problem, setup.num_workers, setup.settings.seed)
     notices += [*setup.problem.notices(), *_notices_of_room(setup), *check_model(setup)]
     if setup.problem.is_fake:
-        if not (setup.algorithm.decentralised or setup.num_servers):  # all their ranks are simulated if they differ
+        if not (setup.program().has_replicas or setup.num_servers):  # all their ranks are simulated if they differ
             setup.machine.check_alike(setup.preflight.axes)
         notices += _notices_of_memory(setup)
     notices += [*_notices_of_settings(setup), *_notices_of_steps(setup), *setup.preflight.notes]
@@ -178,8 +179,16 @@ def _check_values(setup: Setup) -> None:
         raise UserError(f"{problem} has shapes and no values, and {hardware} {reason}: use hardware=sim_dgx")
     if not setup.algorithm.supports_fake_tensors:
         able = names_of("algorithm", lambda each: each.supports_fake_tensors)
-        rule = f"without which {algorithm} cannot be predicted"
+        rule = f"and {algorithm} is not predicted, as {_why_not_predicted(setup.algorithm)}"
         raise UserError(f"{problem} has shapes and no values, {rule}: use algorithm={able}")
+
+
+def _why_not_predicted(algorithm: Algorithm) -> str:
+    if algorithm.needs_shared_memory:
+        return "its workers share memory, whose cost depends on values"
+    if algorithm.compared_with == "nothing":
+        return "it trains no model"
+    return algorithm.why_no_fake_tensors
 
 
 def _check_gpus(setup: Setup) -> None:

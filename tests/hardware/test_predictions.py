@@ -124,8 +124,10 @@ REFUSED = {
     "hardware.stragglers makes ranks differ.*hardware.collapse=none": (*SHARDED, "hardware.stragglers={3: 2.0}"),
     "hardware.compute.jitter makes ranks differ": (*SHARDED, "hardware.compute.jitter=exponential"),
     "network.changes makes ranks differ": (*SHARDED, "hardware.network.changes={card0.up: {1.0: 0.5}}"),
-    "without which algorithm=pipedream cannot be predicted: use algorithm=.*pipeline": ("algorithm=pipedream",),
-    "without which algorithm=sgd cannot be predicted": ("algorithm=sgd", "hardware.num_workers=1"),
+    "algorithm=pipedream is not predicted, as its batches overlap.*: use algorithm=.*pipeline": (
+        "algorithm=pipedream",
+    ),
+    "algorithm=sgd is not predicted, as its step is that of all_reduce": ("algorithm=sgd", "hardware.num_workers=1"),
     "algorithm/compression must be none for": ("algorithm=all_reduce", "algorithm/compression=half"),
     "hardware=cpu computes with values": ("algorithm=fsdp", "hardware=cpu", "hardware.num_workers=1"),
     "hardware/compute": (*SHARDED, "hardware/compute=fixed"),

@@ -50,15 +50,15 @@ def results(setup, replays):
     return found | {f"{name}.bytes": link["wire_bytes"] for name, link in execution.facts.get("links", {}).items()}
 
 
-def replayed(setup):
-    """Compare both ways, and return the numbers of passes and blocks that were replayed."""
+def replayed(setup, with_steps=False):
+    """Compare both ways, and return the numbers of passes and blocks (and steps) that were replayed."""
     short, full = results(setup, True), results(setup, False)
-    counts = short.pop("sim/replayed_passes"), short.pop("sim/replayed_blocks")
-    assert (full.pop("sim/replayed_passes"), full.pop("sim/replayed_blocks")) == (0, 0)
+    counts = tuple(short.pop(f"sim/replayed_{kind}") for kind in ("passes", "blocks", "steps"))
+    assert not any([full.pop(f"sim/replayed_{kind}") for kind in ("passes", "blocks", "steps")])
     assert short["predicted/peak_memory_bytes_max"] == full["predicted/peak_memory_bytes_max"]
     close = partial(pytest.approx, rel=1e-9, abs=1e-12)  # the same seconds are summed in another order
     assert short == {key: close(value) if isinstance(value, float) else value for key, value in full.items()}
-    return counts
+    return counts if with_steps else counts[:2]
 
 
 @pytest.mark.parametrize(
@@ -68,6 +68,28 @@ def test_replay_gives_the_times_and_memory_of_the_full_simulation(case):
     passes, blocks = replayed(setup_of(*CASES[case]))
     assert passes > 0
     assert blocks > 0 or case in ("ddp", "zero bubble")
+
+
+SITES = ("hardware=sim_sites", "hardware.network.devices_per_host=4", "hardware.network.site_bandwidth_bytes_per_s=5e9")
+OUTER = (*SITES, *WIDE, "algorithm.period=4", "algorithm.inner.num_workers=4")
+PIPELINED = ("algorithm/inner=parallel_3d", FOUR, "algorithm.inner.micro_batches=4", "algorithm.inner.mesh.pipeline=2")
+PERIODIC = {
+    "averages in flight": ("algorithm=streaming_diloco", "algorithm/inner=fsdp", *OUTER),
+    "averages that queue": ("algorithm=streaming_diloco", "algorithm/inner=fsdp", *OUTER, "algorithm.delay=3"),
+    "accumulation": ("algorithm=diloco", "algorithm/inner=all_reduce", *OUTER, *ACCUMULATING, FUSED),
+    "stages": ("algorithm=diloco", *PIPELINED, *OUTER, "algorithm.inner.mesh.tensor=2"),
+    "sharded stages": ("algorithm=streaming_diloco", *PIPELINED, *OUTER, "algorithm.inner.shard_data=true"),
+    "a straggler": ("algorithm=diloco", "algorithm.period=4", "hardware.num_workers=2", "hardware.stragglers={1: 1.5}"),
+    "clients": ("algorithm=federated", "algorithm.participation=0.01", "problem.samples=100", "hardware.num_workers=2"),
+}
+
+
+@pytest.mark.parametrize(
+    "case", ["averages in flight", *(pytest.param(name, marks=pytest.mark.slow) for name in [*PERIODIC][1:])]
+)
+def test_replayed_steps_give_the_times_and_memory_of_the_full_simulation(case):
+    _, _, steps = replayed(setup_of(*PERIODIC[case]), with_steps=True)
+    assert steps > 0
 
 
 def test_the_run_is_repeated_if_a_collective_was_not_alone(monkeypatch):

@@ -113,6 +113,11 @@ class Program:
         return self.algorithm.decentralised or self.algorithm.splits_model
 
     @property
+    def has_replicas(self) -> bool:
+        """Whether workers, or groups of them, train models of their own."""
+        return self.algorithm.decentralised or any(axis.name == "replica" for axis in self.preflight.axes)
+
+    @property
     def compute_dtype(self) -> str:
         """The dtype of the model's matmuls."""
         return self.preflight.compute_dtype or self.problem.dtype

@@ -156,6 +156,6 @@ class Player:
         key = collective.group, collective.kind, collective.payload_bytes, collective.root
         if key not in self._alone_by_call:
             fabric, devices = self._fabric, self._group(collective)._channel._devices
-            plan = fabric._plan(fabric.protocol, *key[1:], None, devices)
+            plan = fabric._plans.get(fabric.protocol, *key[1:], None, devices)
             self._alone_by_call[key] = fabric.links.alone(plan, devices) if len(devices) > 1 else None
         return self._alone_by_call[key]

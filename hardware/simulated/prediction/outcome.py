@@ -1,0 +1,32 @@
+"""Turns a finished simulation with fake tensors into its prediction."""
+
+from hardware.base import Execution
+from hardware.simulated.execution.simulation import Simulation
+from hardware.simulated.network.base import Network
+from hardware.simulated.prediction.known_error import is_slow
+from hardware.simulated.prediction.steps import Predicted
+from harness.core.worker.program import Program
+
+
+def add_prediction(simulation: Simulation, network: Network, program: Program, execution: Execution) -> None:
+    """Add the prediction to an execution with fake tensors, which fails if a worker lacks memory."""
+    machine, num_workers = simulation.machine, program.workers(simulation.machine.num_ranks)
+    samples: float = program.algorithm.batch_size * program.preflight.batch_of(0, num_workers)[1]
+    if program.algorithm.synchronous and program.preflight.period is None:  # a small budget may cut the last batch
+        samples = machine.counters["samples"] / max(1, machine.counters["updates"])
+    workers = [place for place in simulation.places if place.rank < num_workers]
+    for place in workers:
+        place.steps.sent.cut()
+    servers = range(num_workers, num_workers + program.algorithm.servers())
+    predicted = Predicted(
+        {place.rank: place.steps for place in workers},
+        [place.finish_s for place in workers],
+        machine.num_ranks,
+        samples,
+        machine.compute_of,
+        {place.rank: place.steps for place in simulation.places if place.rank in servers},
+        machine.fabric.symmetry,
+        is_slow(network.wires(machine.num_ranks), simulation.traffic()),
+    )
+    execution.metrics |= predicted.metrics(program)
+    execution.failure = predicted.shortage(program)
