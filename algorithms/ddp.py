@@ -21,8 +21,8 @@ from typing_extensions import override
 
 from algorithms.base import Preflight
 from algorithms.parts.compression.ddp_hooks import check_hook, register_hook
+from algorithms.parts.step.averages import WithLoss, passes_through
 from algorithms.parts.step.data_parallel import DataParallel
-from algorithms.parts.step.ddp_passes import WithLoss, passes_through
 from algorithms.parts.step.flat_model import Average
 from algorithms.parts.step.gradient import Block
 from harness.core.worker import Worker

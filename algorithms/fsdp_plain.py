@@ -19,8 +19,7 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
-from algorithms.parts.fsdp.plain_layers import LayerShard, allocated
-from algorithms.parts.fsdp.plain_model import ShardedModel
+from algorithms.parts.fsdp.plain_layers import LayerShard, ShardedModel, allocated
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.pipeline.chain_checks import why_no_chain

@@ -14,13 +14,12 @@ from algorithms.base import Algorithm, Axis, Preflight
 from algorithms.parts.compression.compressor import Compression, Uncompressed
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.step.averages import passes_then_average
 from algorithms.parts.step.flat_model import Average, FlatModel
-from algorithms.parts.step.gradient import Block, GradientAlgorithm, backward
-from algorithms.parts.step.unused import UnusedParameters
+from algorithms.parts.step.gradient import Block, GradientAlgorithm
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
-from harness.problems.batch import Samples
 from harness.rules import Count
 
 
@@ -115,7 +114,7 @@ class DataParallel(GradientAlgorithm, Replicated, ABC):
         """Return a function of a batch that leaves the mean of the workers' gradients in `gradient`.
 
         Override it to average in another way. `gradient` is zero when that function is called. The function may return
-        the result of `UnusedParameters.mark`.
+        the names of the parameters that it has marked as unused, as those in `averages.py` do.
 
         Args:
             gradient: the model's flat gradient.
@@ -123,13 +122,4 @@ class DataParallel(GradientAlgorithm, Replicated, ABC):
         """
         averaging = self.compression.averaging(model, worker)
         worker.state.track(averaging=averaging)
-        loss_of, unused = self.loss_of(problem, model), UnusedParameters(model)
-
-        def average(batch: Samples) -> list[str]:
-            unused.reset()
-            backward(loss_of, batch, self.micro_batches_of(problem, batch), first_forward=first_forward)
-            marked = unused.mark()
-            averaging.average_(gradient)
-            return marked
-
-        return average
+        return passes_then_average(model, gradient, averaging, self, problem, first_forward)

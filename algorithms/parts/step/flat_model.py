@@ -70,7 +70,7 @@ class FlatModel:
         self._is_data_parallel = bool(worker) or _has_one_model(algorithm)
         self._marked: Collection[str] | None = None  # None if only this worker's use of a parameter counts
         self._zeroed = self.gradient._version
-        self._footprint = worker and Footprint(worker)
+        self._footprint = Footprint(worker) if worker else None
         self.first_forward: Block = partial(self._footprint.forward, [self.weights]) if self._footprint else nullcontext
         self._never_used = None
         if worker and is_compressed:

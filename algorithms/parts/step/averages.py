@@ -1,4 +1,7 @@
-"""Runs a batch through torch's DistributedDataParallel, with gradient accumulation and unused parameters."""
+"""The functions that `DataParallel.averaged` returns: from a batch to the mean of the workers' gradients.
+
+They accumulate over micro-batches, and return the names of the parameters that they have marked as unused.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -7,6 +10,7 @@ import torch
 from torch import nn
 from torch.nn.parallel import DistributedDataParallel
 
+from algorithms.parts.compression.averaging import Averaging
 from algorithms.parts.step.flat_model import Average
 from algorithms.parts.step.gradient import Block, GradientAlgorithm, Loss, backward
 from algorithms.parts.step.unused import MARK, UnusedParameters
@@ -14,6 +18,27 @@ from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 from harness.state.parameters import trainable
+
+
+def passes_then_average(
+    model: nn.Module,
+    gradient: torch.Tensor,
+    averaging: Averaging,
+    algorithm: GradientAlgorithm,
+    problem: Problem,
+    first_forward: Block,
+) -> Average:
+    """Return a function that averages the flat gradient after all backward passes."""
+    loss_of, unused = algorithm.loss_of(problem, model), UnusedParameters(model)
+
+    def average(batch: Samples) -> list[str]:
+        unused.reset()
+        backward(loss_of, batch, algorithm.micro_batches_of(problem, batch), first_forward=first_forward)
+        marked = unused.mark()
+        averaging.average_(gradient)
+        return marked
+
+    return average
 
 
 class WithLoss(nn.Module):
@@ -40,7 +65,7 @@ def passes_through(
     problem: Problem,
     first_forward: Block,
 ) -> Average:
-    """Return the function of `DataParallel.averaged` for a wrapped `WithLoss`, whose flat gradient is given."""
+    """Return a function whose backward passes average, through torch's wrapper around a `WithLoss`."""
     model = parallel.module.model
     parameters, unused = trainable(model), UnusedParameters(model)
     unused_in_last_pass = UnusedParameters(model) if algorithm.accumulate > 1 else unused
