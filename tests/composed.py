@@ -111,8 +111,9 @@ def _node(component):
 
 
 def options(group):
-    """The names of a group's options, without the presets of parallel_3d, which test_recipes.py runs."""
-    return sorted({path.stem for path in (CONF / group).glob("*.yaml")} - {"megatron", "torchtitan"})
+    """The names of a group's options, without the presets that test_recipes.py and test_published_rules.py run."""
+    presets = {"megatron", "torchtitan", "muloco", "sparseloco", "demo"}
+    return sorted({path.stem for path in (CONF / group).glob("*.yaml")} - presets)
 
 
 def execution(*overrides):

@@ -29,6 +29,16 @@ def unpacked(packed: torch.Tensor, bits: int, size: int) -> torch.Tensor:
     return ((packed[:, None] >> shifts) & (2**bits - 1)).view(-1)[:size]
 
 
+def unpacked_rows(rows: torch.Tensor, bits: int, size: int) -> torch.Tensor:
+    """Undo `packed` for each row of a matrix, shape (rows, size)."""
+    return unpacked(rows.reshape(-1), bits, rows.numel() * 8 // bits).view(len(rows), -1)[:, :size]
+
+
+def viewed_rows(rows: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
+    """Return the values whose bytes are the rows of a matrix. It is a copy, which is aligned in memory."""
+    return rows.clone(memory_format=torch.contiguous_format).view(-1).view(dtype).view(len(rows), -1)
+
+
 def joined(first: torch.Tensor, second: torch.Tensor) -> torch.Tensor:
     """Join the bytes of two tensors into one."""
     return torch.cat([first.view(torch.uint8), second.view(torch.uint8)])

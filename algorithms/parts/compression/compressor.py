@@ -4,9 +4,12 @@
     half       x, in float16 or bfloat16                                       quantization.py
     sign, qsgd x, in one bit or a few per entry
     top_k, random_k  a few entries of x                                        sparsification.py
+    float4     x, as a sign and a power of two per entry                       float4.py
+    bins       each tensor of x, in bins around its mean                       bins.py
+    block_top_k  a few entries of each block of each tensor of x               block_top_k.py
     power_sgd  low-rank factors of the mean of all x                           power_sgd.py
 
-To average vectors over all workers, an algorithm asks for an `Averaging`, which every compression has. To send a vector
+To average vectors over workers, an algorithm asks for an `Averaging`, which every compression has. To send a vector
 to one rank it needs a message, which a `Compressor` makes. For many messages it needs a `Sender`, which feeds errors
 back, or `Known`, for a vector that changes.
 """
@@ -95,13 +98,16 @@ class Compressor(Compression):
         """Return the message, uint8, shape (num_bytes,). It may be a view of the vector.
 
         Args:
-            vector: float32 or float64, shape (n,).
+            vector: of a floating-point dtype, shape (n,).
             generator: the sender's random number generator.
         """
 
     @abstractmethod
     def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
         """Return the vector in a message, shaped like `like`. It may be a view of the message."""
+
+    def check_send_recv(self, algorithm: str) -> None:
+        """Refuse settings that only an `Averaging` can follow, for an algorithm in which one rank sends to another."""
 
     def sender(self, generator: torch.Generator) -> Sender:
         """Return an encoder for a sequence of vectors that go to the same receivers.
@@ -167,9 +173,10 @@ def messages(compression: Compression, algorithm: str) -> Compressor:
         UserError: if it can only average over all workers.
     """
     if isinstance(compression, Compressor):
+        compression.check_send_recv(algorithm)
         return compression
     name = type(compression).__name__
     raise UserError(
         f"algorithm/compression must support send/recv with algorithm={algorithm}, got {name}, which "
-        "works only in an all-reduce: use none, half, sign, qsgd, top_k or random_k"
+        "works only in an all-reduce: use none, half, float4, bins, sign, qsgd, top_k, block_top_k or random_k"
     )

@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 class ErrorFeedback(Stateful):
     """Accumulates the compression error of a sender's vectors.
 
+    Args:
+        decay: multiplies the residual before each vector, so that old errors are forgotten.
+
     Attributes:
         residual: e, shaped like the vectors; None before the first one.
 
@@ -36,12 +39,20 @@ class ErrorFeedback(Stateful):
 
     stateful = ("residual",)
 
-    def __init__(self) -> None:
+    def __init__(self, decay: float = 1.0) -> None:
         self.residual: torch.Tensor | None = None
+        self._decay = decay
 
     def corrected(self, vector: torch.Tensor) -> torch.Tensor:
         """Return the vector plus the residual, which is to be sent now."""
-        return vector.clone() if self.residual is None else vector + self.residual
+        return vector.clone() if self.residual is None else vector.add(self.residual, alpha=self._decay)
+
+    def add_(self, vector: torch.Tensor) -> torch.Tensor:
+        """Do what `corrected` does in the residual itself, and return it. The caller subtracts what it sends."""
+        if self.residual is None:
+            self.residual = vector.clone()
+            return self.residual
+        return torch.add(vector, self.residual, alpha=self._decay, out=self.residual)
 
     def record(self, corrected: torch.Tensor, heard: torch.Tensor) -> None:
         """Remember the difference between what was to be sent and what receivers decode."""
@@ -54,13 +65,16 @@ class Sender(Stateful):
     Args:
         generator: this rank's random number generator.
         error_feedback: whether the compression error is added to the next vector.
+        decay: multiplies the residual before each vector.
     """
 
     stateful = ("feedback",)
 
-    def __init__(self, compressor: Compressor, generator: torch.Generator, error_feedback: bool) -> None:
+    def __init__(
+        self, compressor: Compressor, generator: torch.Generator, error_feedback: bool, decay: float = 1.0
+    ) -> None:
         self._compressor, self._generator = compressor, generator
-        self.feedback = ErrorFeedback() if error_feedback else None
+        self.feedback = ErrorFeedback(decay) if error_feedback else None
 
     def encode(self, vector: torch.Tensor) -> torch.Tensor:
         """Return the next message, uint8. The vector is not changed."""

@@ -8,7 +8,8 @@
 
 A layer with more than two dimensions is flattened to a matrix from dimension 1 on. Vectors are not compressed,
 nor is an n x m matrix whose factors would be no smaller: r (n + m) >= n m. Each step sends two messages: one with P
-of all layers and the uncompressed tensors, and one with Q of all layers. `begin` overlaps only the first.
+of all layers and the uncompressed tensors, and one with Q of all layers. `begin` overlaps only the first. A
+large model sends these two for each bucket (`buckets.py`).
 
 We deviate in the feedback. A worker adds what its own part of P Q' left out of its own matrix, not what the mean left
 out. The mean over workers is the same, and so are all models, but differences between workers do not accumulate in
@@ -17,6 +18,7 @@ their feedback. Columns are made orthonormal by QR, which can handle zeros, not 
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from math import prod
 
 import torch
@@ -24,8 +26,10 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, CollectiveAveraging
+from algorithms.parts.compression.buckets import BUCKET, InBuckets, is_large, numel
 from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.compression.error_feedback import ErrorFeedback
+from algorithms.parts.compression.pieces import wide
 from harness.core.worker import Worker
 from harness.rules import Count
 
@@ -46,7 +50,8 @@ class PowerSGD(Compression):
 
     @override
     def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
-        return MeanOfMatrices(self, shapes, worker, group)
+        averaging_of = partial(MeanOfMatrices, self, worker=worker, group=group)
+        return InBuckets(shapes, BUCKET, averaging_of) if is_large(numel(shapes), group) else averaging_of(shapes)
 
     def is_smaller(self, shape: Sequence[int]) -> bool:
         """Return whether the factors of a parameter are smaller than the parameter."""
@@ -86,7 +91,7 @@ class MeanOfMatrices(CollectiveAveraging):
         total = _flat(first)
         yield dist.all_reduce(total, group=self._group, async_op=async_op)
         means = self._means(total, first)
-        p = [torch.linalg.qr(mean).Q for mean in means[len(wholes) :]]
+        p = [torch.linalg.qr(mean.to(wide(mean.dtype))).Q.to(mean.dtype) for mean in means[len(wholes) :]]
         own = [matrix.T @ left for matrix, left in zip(matrices, p, strict=True)]
         if self.feedback is not None:
             self.feedback.record(corrected, self._joined(wholes, p, own))

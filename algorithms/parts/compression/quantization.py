@@ -21,8 +21,10 @@ from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, MeanInHalf
 from algorithms.parts.compression.bits import joined, packed, split, unpacked
+from algorithms.parts.compression.buckets import BUCKET, InBuckets, cut, is_large, numel
 from algorithms.parts.compression.compressor import LossyCompressor
 from algorithms.parts.compression.error_feedback import require_contraction
+from algorithms.parts.compression.pieces import Piecewise
 from harness.core.worker import Worker
 
 
@@ -50,7 +52,11 @@ class Half(LossyCompressor):
 
     @override
     def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
-        return MeanInHalf(self.sender(worker.generator), self.dtype, group)
+        def averaging_of(bucket: Sequence[torch.Size]) -> MeanInHalf:
+            return MeanInHalf(self.sender(worker.generator), self.dtype, group)
+
+        size = numel(shapes)
+        return InBuckets(cut(size), BUCKET, averaging_of) if is_large(size, group) else averaging_of(shapes)
 
     @property
     def dtype(self) -> torch.dtype:
@@ -59,26 +65,26 @@ class Half(LossyCompressor):
 
 
 @dataclass(frozen=True)
-class Sign(LossyCompressor):
+class Sign(Piecewise):
     """Sends signs, and the mean magnitude."""
 
     @override
-    def num_bytes(self, vector: torch.Tensor) -> int:
-        return vector.element_size() + math.ceil(len(vector) / 8)
+    def _num_bytes(self, piece: torch.Tensor) -> int:
+        return piece.element_size() + math.ceil(len(piece) / 8)
 
     @override
-    def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+    def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return the mean magnitude, then a bit for each sign."""
-        return joined(vector.abs().mean().view(1), packed(vector >= 0, 1))
+        return joined(piece.abs().mean().view(1), packed(piece >= 0, 1))
 
     @override
-    def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+    def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
         scale, signs = split(message, like.element_size())
         return (2 * unpacked(signs, 1, len(like)).to(like.dtype) - 1) * scale.view(like.dtype)
 
 
 @dataclass(frozen=True)
-class QSGD(LossyCompressor):
+class QSGD(Piecewise):
     """Quantizes each element's magnitude with stochastic rounding.
 
     Args:
@@ -99,20 +105,19 @@ class QSGD(LossyCompressor):
         return not self.unbiased
 
     @override
-    def num_bytes(self, vector: torch.Tensor) -> int:
-        return vector.element_size() + math.ceil(len(vector) * self.bits / 8)
+    def _num_bytes(self, piece: torch.Tensor) -> int:
+        return piece.element_size() + math.ceil(len(piece) * self.bits / 8)
 
     @override
-    def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+    def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return the norm, then the levels, shifted to be positive."""
-        norm, chance = vector.norm(), torch.rand(len(vector), generator=generator, dtype=vector.dtype)
-        chance = chance.to(vector.device)  # drawn on the host, so that it is the same on every device
-        exact = vector.abs() * (self._levels / norm.clamp_min(torch.finfo(vector.dtype).tiny))
+        norm, chance = piece.norm(), self._uniform(piece, generator)
+        exact = piece.abs() * (self._levels / norm.clamp_min(torch.finfo(piece.dtype).tiny))
         level = (exact + chance).floor().clamp_max(self._levels)  # rounding errors may exceed the last level
-        return joined(norm.view(1), packed(level * vector.sign() + self._levels, self.bits))
+        return joined(norm.view(1), packed(level * piece.sign() + self._levels, self.bits))
 
     @override
-    def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+    def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
         norm, codes = split(message, like.element_size())
         level = unpacked(codes, self.bits, len(like)).to(like.dtype) - self._levels
         rough = math.sqrt(len(like)) / self._levels
@@ -122,3 +127,22 @@ class QSGD(LossyCompressor):
     @property
     def _levels(self) -> int:
         return 2 ** (self.bits - 1) - 1
+
+    @property
+    @override
+    def _of_pieces(self) -> Piecewise:
+        return _QSGDOfPieces(self.error_feedback, self.bits, self.unbiased)
+
+    def _uniform(self, like: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        """Return random numbers in [0, 1). They are drawn on the host, so that they are the same on every device."""
+        return torch.rand(len(like), generator=generator, dtype=like.dtype).to(like.device)
+
+
+class _QSGDOfPieces(QSGD):
+    """Draws random numbers on the device, because a host would take many seconds for a large model."""
+
+    @override
+    def _uniform(self, like: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        if like.device != generator.device:
+            generator = torch.Generator(like.device).manual_seed(int(torch.randint(2**62, (), generator=generator)))
+        return torch.rand(len(like), generator=generator, dtype=like.dtype, device=like.device)

@@ -8,22 +8,23 @@ E |Q(x) - x|^2 <= (1 - delta) |x|^2, as top_k is, and as error feedback and CHOC
 NeurIPS 2018, section 2; Koloskova et al., ICML 2019, section 3.2).
 """
 
+from abc import abstractmethod
 from dataclasses import dataclass
 
 import torch
 from typing_extensions import override
 
 from algorithms.parts.compression.bits import joined, split
-from algorithms.parts.compression.compressor import LossyCompressor
 from algorithms.parts.compression.error_feedback import require_contraction
+from algorithms.parts.compression.pieces import Piecewise
 from harness.rules import Fraction
 
 SEED_BYTES = 8
 
 
 @dataclass(frozen=True)
-class TopK(LossyCompressor):
-    """Sends the entries of largest magnitude.
+class _Sparse(Piecewise):
+    """Sends some entries of a vector.
 
     Args:
         fraction: the fraction of entries that is sent; at least one entry always is.
@@ -31,32 +32,52 @@ class TopK(LossyCompressor):
 
     fraction: Fraction
 
-    @override
-    def num_bytes(self, vector: torch.Tensor) -> int:
-        return _kept(self.fraction, vector) * (vector.element_size() + 4)
+    @abstractmethod
+    def _entries(self, message: torch.Tensor, like: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+        """Return the indices and the values in a message."""
 
     @override
-    def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
-        """Return the values, then their indices."""
-        indices = vector.abs().topk(_kept(self.fraction, vector), sorted=False).indices
-        return joined(vector[indices], indices.to(torch.int32))
+    def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+        indices, values = self._entries(message, like)
+        return torch.zeros_like(like).index_copy_(0, indices, values)
 
     @override
-    def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
-        values, indices = split(message, _kept(self.fraction, like) * like.element_size())
-        return torch.zeros_like(like).index_copy_(0, indices.view(torch.int32).long(), values.view(like.dtype))
+    def _add_(self, total: torch.Tensor, message: torch.Tensor, like: torch.Tensor, alpha: int = 1) -> None:
+        indices, values = self._entries(message, like)
+        total.index_add_(0, indices, values.to(total.dtype), alpha=alpha)
+
+    def _kept(self, piece: torch.Tensor) -> int:
+        return max(1, round(self.fraction * len(piece)))
 
 
 @dataclass(frozen=True)
-class RandomK(LossyCompressor):
+class TopK(_Sparse):
+    """Sends the entries of largest magnitude."""
+
+    @override
+    def _num_bytes(self, piece: torch.Tensor) -> int:
+        return self._kept(piece) * (piece.element_size() + 4)
+
+    @override
+    def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        """Return the values, then their indices."""
+        indices = piece.abs().topk(self._kept(piece), sorted=False).indices
+        return joined(piece[indices], indices.to(torch.int32))
+
+    @override
+    def _entries(self, message: torch.Tensor, like: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+        values, indices = split(message, self._kept(like) * like.element_size())
+        return indices.view(torch.int32).long(), values.view(like.dtype)
+
+
+@dataclass(frozen=True)
+class RandomK(_Sparse):
     """Sends entries at random indices.
 
     Args:
-        fraction: the fraction of entries that is sent; at least one entry always is.
         unbiased: whether to multiply them by n / k.
     """
 
-    fraction: Fraction
     unbiased: bool
 
     def __post_init__(self) -> None:
@@ -68,30 +89,38 @@ class RandomK(LossyCompressor):
     def is_contraction(self) -> bool:
         return not self.unbiased
 
+    @property
     @override
-    def num_bytes(self, vector: torch.Tensor) -> int:
-        return _kept(self.fraction, vector) * vector.element_size() + SEED_BYTES
+    def _of_pieces(self) -> Piecewise:
+        return _EvenlySpaced(self.error_feedback, self.fraction, self.unbiased)
 
     @override
-    def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+    def _num_bytes(self, piece: torch.Tensor) -> int:
+        return self._kept(piece) * piece.element_size() + SEED_BYTES
+
+    @override
+    def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return the values, then the seed of their indices."""
         seed = torch.randint(2**62, (1,), generator=generator)
-        values = vector[self._indices(seed, vector)]
+        values = piece[self._indices(seed, piece)]
         if self.unbiased:
-            values *= len(vector) / len(values)
+            values *= len(piece) / len(values)
         return joined(values, seed.to(values.device))
 
     @override
-    def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+    def _entries(self, message: torch.Tensor, like: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         values, seed = split(message, len(message) - SEED_BYTES)
-        return torch.zeros_like(like).index_copy_(
-            0, self._indices(seed.view(torch.int64), like), values.view(like.dtype)
-        )
+        return self._indices(seed.view(torch.int64), like), values.view(like.dtype)
 
     def _indices(self, seed: torch.Tensor, vector: torch.Tensor) -> torch.Tensor:
-        generator = torch.Generator().manual_seed(int(seed))
-        return torch.randperm(len(vector), generator=generator)[: _kept(self.fraction, vector)].to(vector.device)
+        generator = torch.Generator().manual_seed(int(seed) if type(seed) is torch.Tensor else 0)  # else it is fake
+        return torch.randperm(len(vector), generator=generator)[: self._kept(vector)].to(vector.device)
 
 
-def _kept(fraction: float, vector: torch.Tensor) -> int:
-    return max(1, round(fraction * len(vector)))
+class _EvenlySpaced(RandomK):
+    """Sends evenly spaced entries from a random offset on. Each has the probability k / n, without a shuffle of n."""
+
+    @override
+    def _indices(self, seed: torch.Tensor, vector: torch.Tensor) -> torch.Tensor:
+        size, kept = len(vector), self._kept(vector)
+        return (torch.arange(kept, device=vector.device) * size // kept + seed.to(vector.device)) % size

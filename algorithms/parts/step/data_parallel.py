@@ -14,14 +14,13 @@ from typing_extensions import override
 
 from algorithms.base import Algorithm, Axis, Preflight
 from algorithms.flat import flatten_, layout_behind
-from algorithms.parts.compression.compressor import Compression, Uncompressed
+from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.step.footprint import Footprint
 from algorithms.parts.step.gradient import Block, GradientAlgorithm, clip_flat_
 from algorithms.parts.step.unused import NeverUsed, still_marked
 from harness.core.worker import Worker
-from harness.errors import require
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 from harness.rules import Count
@@ -82,9 +81,6 @@ class DataParallel(GradientAlgorithm, Replicated, ABC):
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        whole = not problem.is_fake or isinstance(self.compression, Uncompressed)
-        rule = "must be none for a problem with fake tensors, since a compressed message depends on values"
-        require(whole, "algorithm/compression", rule, type(self.compression).__name__)
         return Preflight([Axis(num_workers, alike=True)])
 
     @override

@@ -22,12 +22,13 @@ SHAPES = (6, 4), (5, 3)  # outputs and inputs of the layers of a model, which ha
 SIZE = 6 * 4 + 6 + 5 * 3 + 5
 COMPRESSORS = [Uncompressed(), Half(False, "float16"), Half(True, "bfloat16"), TopK(True, 0.2), Sign(True)]
 COMPRESSORS += [RandomK(True, 0.2, False), RandomK(False, 0.2, True), QSGD(True, 4, False), QSGD(False, 4, True)]
-MESSAGES = sorted({*options("algorithm/compression")} - {"power_sgd"})
+MESSAGES = sorted({*options("algorithm/compression")} - {"power_sgd", "quantized_top_k", "dct_top_k"})
 
 CONVEX = ["problem=least_squares", "problem.samples=240", "problem.features=12", "problem.condition=3.0"]
 CONVEX += ["problem.dtype=float64", "budget.observations=1", "tracking=none", "algorithm.batch_size=40"]
 CONVEX += ["hardware=sim_ethernet", "hardware.num_workers=2", "algorithm.learning_rate=0.3", "budget.epochs=20"]
 FEW = dict.fromkeys(("top_k", "random_k"), ("algorithm.compression.fraction=0.5",))  # one of 12 entries is late
+FEW |= dict.fromkeys(("block_top_k", "quantized_top_k"), ("algorithm.compression.k=2048",))
 
 STEPS = 5
 MLP = ["problem=digits_mlp", "problem.dtype=float64", "budget.observations=1", "tracking=none"]
@@ -41,6 +42,7 @@ BYTES = {  # of one message of so many float64 numbers
     "random_k": lambda n: 8 * round(0.1 * n) + 8,
     "sign": lambda n: 8 + -(-n // 8),
     "qsgd": lambda n: 8 + -(-n // 2),
+    "float4": lambda n: -(-n // 128) + -(-n // 2),
     "power_sgd": lambda n: 8 * (64 + 10 + sum(2 * (rows + columns) for rows, columns in LAYERS)),
 }
 
@@ -215,7 +217,7 @@ def test_compressed_all_reduce_is_equal_in_real_and_simulated_runs(compression):
     torch.testing.assert_close(real[1], simulated[1], rtol=1e-12, atol=1e-13)
 
 
-@pytest.mark.parametrize("compression", MESSAGES)
+@pytest.mark.parametrize("compression", [each for each in MESSAGES if each in BYTES])
 def test_compressed_pushes_have_the_expected_bytes(compression):
     """The pull is whole; a push has its number of samples too, and one more says goodbye."""
     chosen = ["algorithm=parameter_server", f"algorithm/compression={compression}", "algorithm.consistency=synchronous"]

@@ -1,0 +1,85 @@
+"""Statistical quantization, the Q of MuLoCo (Therien et al., arXiv:2505.23725) and SparseLoCo, with n bins.
+
+    for every tensor:
+        step  <-  6 * standard deviation / n
+        bin of a value  <-  round((value - mean) / step + n / 2),  clamped to 0 .. n - 1
+        a bin decodes to the mean of its members
+
+A message has the n means of each tensor, and log2(n) bits for each element.
+
+We deviate from MuLoCo's code in two ways. It feeds back e <- beta e + rate * d, and so applies the outer learning rate
+twice. Since Q(c x) = c Q(x), that is our result with the square of its rate. And by default it quantizes the mean once
+more, as a reduce-scatter by all-to-all would; we all-gather.
+"""
+
+from dataclasses import dataclass
+from typing import Literal
+
+import torch
+from typing_extensions import override
+
+from algorithms.parts.compression.bits import joined, packed, unpacked_rows, viewed_rows
+from algorithms.parts.compression.pieces import PerTensor, wide
+
+_DEVIATIONS = 6  # the standard deviations that all bins span
+_ROW = 4096  # values that are summed one after the other; float32 would lose the small terms of a longer sum
+
+
+@dataclass(frozen=True)
+class Bins(PerTensor):
+    """Quantizes each tensor to bins around its mean.
+
+    Args:
+        bits: the bits of an element, for 4, 16 or 256 bins.
+    """
+
+    bits: Literal[2, 4, 8]
+
+    @override
+    def _num_bytes(self, piece: torch.Tensor) -> int:
+        return quantized_bytes(piece.numel(), self.bits, piece.dtype)
+
+    @override
+    def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        return quantized(piece.reshape(-1), self.bits)
+
+    @override
+    def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+        return dequantized(message[None], like.numel(), self.bits, like.dtype).view_as(like)
+
+
+def quantized_bytes(size: int, bits: int, dtype: torch.dtype) -> int:
+    """Return the size of the message of this many values."""
+    return 2**bits * dtype.itemsize + -(-size * bits // 8)
+
+
+def quantized(values: torch.Tensor, bits: int) -> torch.Tensor:
+    """Return the message of a flat tensor: the mean of each bin, then the bin of each value.
+
+    >>> dequantized(quantized(torch.tensor([-4.0, -0.5, 0.0, 2.0, 3.0]), 2)[None], 5, 2, torch.float32)
+    tensor([[-4.0000,  0.5000,  0.5000,  0.5000,  3.0000]])
+    """
+    num_bins, exact = 2**bits, values.to(wide(values.dtype))
+    deviation, mean = torch.std_mean(exact, correction=min(1, len(values) - 1))
+    step = (_DEVIATIONS / num_bins * deviation).clamp_min(torch.finfo(exact.dtype).tiny)
+    bins = (exact - mean).div_(step).add_(num_bins // 2).round_().nan_to_num_().clamp_(0, num_bins - 1).to(torch.uint8)
+    return joined(_means(exact, bins, num_bins).to(values.dtype), packed(bins, bits))
+
+
+def dequantized(messages: torch.Tensor, size: int, bits: int, dtype: torch.dtype) -> torch.Tensor:
+    """Return the values in messages of shape (senders, bytes), shape (senders, size)."""
+    table_bytes = 2**bits * dtype.itemsize
+    means, bins = viewed_rows(messages[:, :table_bytes], dtype), unpacked_rows(messages[:, table_bytes:], bits, size)
+    return means.gather(1, bins.long())
+
+
+def _means(values: torch.Tensor, bins: torch.Tensor, num_bins: int) -> torch.Tensor:
+    """Return the mean of the values in each bin; 0 for an empty bin."""
+    sums, counts = values.new_zeros(num_bins), values.new_zeros(num_bins)
+    sizes = [size for size in (len(values) // _ROW * _ROW, len(values) % _ROW) if size]
+    for part, its_bins in zip(values.split(sizes), bins.split(sizes), strict=True):
+        rows = part.view(-1, min(_ROW, len(part)))
+        index, ones = its_bins.view_as(rows).long(), rows.new_ones(()).expand_as(rows)
+        for total, terms in ((sums, rows), (counts, ones)):
+            total += rows.new_zeros(len(rows), num_bins).scatter_add_(1, index, terms).sum(dim=0)
+    return sums / counts.clamp_min(1)

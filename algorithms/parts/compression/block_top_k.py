@@ -1,0 +1,157 @@
+"""Top-k in blocks, as in DeMo (Peng et al., arXiv:2411.19870) and SparseLoCo (Sarfi et al., arXiv:2508.15706).
+
+    for every tensor:
+        e  <-  beta e + x                                                     error feedback
+        cut e into blocks of up to 64 x 64                                    DeMo: and take the DCT of each
+        send the k entries of largest magnitude of each block                 SparseLoCo: quantized (`bins.py`)
+        e  <-  e - what was sent
+    receivers average each entry over the workers that sent it, or over all   DeMo: and take the inverse DCT
+
+A side of a block is the largest divisor of the tensor's dimension up to 64. A vector is a matrix of one row, and a
+tensor with more dimensions is flattened from dimension 1 on. With send/recv, a block is 64 x 64 consecutive elements.
+
+An index has 12 bits. SparseLoCo's authors entropy-code them, to 8.9 bits at k = 32 and 6.6 at k = 128. DeMo's code
+sends int64.
+"""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cache
+from typing import Annotated, Literal
+
+import torch
+from typing_extensions import override
+
+from algorithms.parts.compression.bins import dequantized, quantized, quantized_bytes
+from algorithms.parts.compression.bits import packed, unpacked_rows, viewed_rows
+from algorithms.parts.compression.buckets import PIECE, cut
+from algorithms.parts.compression.pieces import PerTensor, wide
+from harness.errors import require
+from harness.rules import Count, Why, Within
+
+
+@dataclass(frozen=True)
+class BlockTopK(PerTensor):
+    """Sends the entries of largest magnitude of each block of each tensor.
+
+    Args:
+        block_size: the longest side of a block.
+        k: the entries that are sent of a full block.
+        same_fraction: whether a smaller block sends the same fraction of its entries, at least one, and not k.
+        bits: the bits to which the sent values of a tensor are quantized; None to send them in their dtype.
+        dct: whether to send coefficients of each block's orthonormal DCT-II.
+        mean_over: whether the sum of an entry is divided by the number of all workers, or of those that sent it.
+    """
+
+    block_size: Annotated[int, Within(1, 64), Why("an index in a block has 12 bits")]
+    k: Count
+    same_fraction: bool
+    bits: Literal[2, 4, 8] | None
+    dct: bool
+    mean_over: Literal["workers", "senders"]
+
+    @override
+    def check_send_recv(self, algorithm: str) -> None:
+        rule = f"must be workers with algorithm={algorithm}, whose receivers decode each message by itself"
+        require(self.mean_over == "workers", "algorithm.compression.mean_over", rule, self.mean_over)
+
+    @override
+    def _pieces(self, size: int, shapes: Sequence[torch.Size] | None = None) -> Sequence[torch.Size]:
+        if shapes is not None:
+            return shapes
+        side = self.block_size
+        full = [torch.Size([each[0] * side, side]) for each in cut(size // side**2, PIECE // side**2)]
+        return [*full, torch.Size([size % side**2 // side, side]), torch.Size([size % side])]
+
+    @override
+    def _num_bytes(self, piece: torch.Tensor) -> int:
+        return sum(self._sizes(piece))
+
+    @override
+    def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        """Return the values, then the low 8 bits of their indices, then the high 4 bits."""
+        blocks = self._blocks(piece)
+        if self.dct:
+            blocks = _dct(blocks.shape[-2], piece) @ blocks @ _dct(blocks.shape[-1], piece).T
+        rows = blocks.reshape(-1, blocks.shape[-2] * blocks.shape[-1])  # (blocks, entries)
+        indices = rows.abs().topk(self._kept(piece)[1], sorted=False).indices
+        values, indices = rows.gather(1, indices).view(-1), indices.view(-1)
+        sent = values.view(torch.uint8) if self.bits is None else quantized(values, self.bits)
+        return torch.cat([sent, (indices & 255).to(torch.uint8), packed(indices >> 8, 4)])
+
+    @override
+    def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+        return self._mean(message[None], like)
+
+    @override
+    def _mean(self, messages: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+        values, indices = self._entries(messages, like)
+        shape, values = self._blocks(like).shape, values.to(wide(like.dtype))
+        rows = like.new_zeros(len(values), shape[-2] * shape[-1])  # (blocks, entries)
+        if len(messages) > 1:
+            senders = len(messages) if self.mean_over == "workers" else _sums(torch.ones_like(values), indices, rows)
+            values = _sums(values, indices, rows) / senders
+        blocks = rows.scatter_(1, indices, values.to(like.dtype)).view(shape)
+        if self.dct:
+            blocks = _dct(shape[-2], like).T @ blocks @ _dct(shape[-1], like)
+        return blocks.transpose(1, 2).reshape(like.shape)
+
+    def _entries(self, messages: torch.Tensor, like: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+        """Return the values and the indices in messages, each of shape (blocks, senders * k)."""
+        (num_blocks, k), (sent, low, high) = self._kept(like), messages.split(self._sizes(like), dim=1)
+        size = num_blocks * k
+        values = viewed_rows(sent, like.dtype) if self.bits is None else dequantized(sent, size, self.bits, like.dtype)
+        indices = unpacked_rows(high, 4, size).long() << 8 | low
+
+        def by_block(entries: torch.Tensor) -> torch.Tensor:
+            return entries.view(-1, num_blocks, k).transpose(0, 1).reshape(num_blocks, -1)
+
+        return by_block(values), by_block(indices)
+
+    def _blocks(self, piece: torch.Tensor) -> torch.Tensor:
+        """Return a view of shape (blocks down, blocks across, rows of a block, columns of a block)."""
+        down, rows, across, columns = _grid(piece.shape, self.block_size)
+        return piece.view(down, rows, across, columns).transpose(1, 2)
+
+    def _kept(self, piece: torch.Tensor) -> tuple[int, int]:
+        """Return the number of blocks, and the entries that are sent of each."""
+        down, rows, across, columns = _grid(piece.shape, self.block_size)
+        k = max(1, round(self.k * rows * columns / self.block_size**2)) if self.same_fraction else self.k
+        return down * across, min(k, rows * columns)
+
+    def _sizes(self, piece: torch.Tensor) -> list[int]:
+        """Return the bytes of the three parts of a message."""
+        size = math.prod(self._kept(piece))
+        values = size * piece.element_size() if self.bits is None else quantized_bytes(size, self.bits, piece.dtype)
+        return [values, size, -(-size // 2)]
+
+
+@cache
+def _grid(shape: torch.Size, block_size: int) -> tuple[int, int, int, int]:
+    """Return the number of blocks down a tensor, their rows, the number of blocks across, and their columns.
+
+    >>> _grid(torch.Size([128, 100]), 64), _grid(torch.Size([10]), 64)
+    ((2, 64, 2, 50), (1, 1, 1, 10))
+    """
+    height = shape[0] if len(shape) > 1 else 1
+    width = math.prod(shape) // height
+    rows, columns = (max(side for side in range(1, block_size + 1) if n % side == 0) for n in (height, width))
+    return height // rows, rows, width // columns, columns
+
+
+def _dct(size: int, like: torch.Tensor) -> torch.Tensor:
+    """Return the matrix of the orthonormal DCT-II, with one frequency in each row."""
+    index = torch.arange(size, dtype=wide(like.dtype), device=like.device)
+    matrix = torch.outer(index * (math.pi / size), index + 0.5).cos_()
+    return torch.nn.functional.normalize(matrix, dim=1).to(like.dtype)
+
+
+def _sums(values: torch.Tensor, indices: torch.Tensor, rows: torch.Tensor) -> torch.Tensor:
+    """Return for each value the sum of those in its row that have the same index, added in a fixed order."""
+    total = torch.zeros_like(rows, dtype=values.dtype)
+    if total.is_cuda:  # scatter_add_ uses atomics there, so workers would round differently
+        total.index_put_((torch.arange(len(total), device=total.device)[:, None], indices), values, accumulate=True)
+    else:
+        total.scatter_add_(1, indices, values)
+    return total.gather(1, indices)

@@ -1,0 +1,84 @@
+"""Averages a large vector one bucket after the other, so that temporary tensors and gathered messages stay small."""
+
+from collections.abc import Callable, Sequence
+from math import prod
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from typing_extensions import override
+
+from algorithms.parts.compression.averaging import Averaging, CollectiveAveraging
+
+MAX_WHOLE = 2**31  # the most elements that are compressed as one vector; int32 indices reach no further
+PIECE = 2**27  # the elements that are compressed at once otherwise
+BUCKET = 2**29  # the elements of a bucket that is all-reduced
+
+
+def is_large(size: int, group: dist.ProcessGroup | None = None) -> bool:
+    """Return whether a vector is too large to be compressed as a whole. In a group it is usually a shard of a model."""
+    return size > (MAX_WHOLE if group is None or group is dist.group.WORLD else PIECE)
+
+
+def cut(size: int, most: int = PIECE) -> list[torch.Size]:
+    """Return the shapes of the pieces of a flat vector.
+
+    >>> [each[0] for each in cut(10, most=4)]
+    [4, 4, 2]
+    """
+    return [torch.Size([min(most, size - start)]) for start in range(0, size, most)]
+
+
+def numel(shapes: Sequence[Sequence[int]]) -> int:
+    """Return the elements of all these tensors together."""
+    return sum(map(prod, shapes))
+
+
+class InBuckets(Averaging):
+    """Puts consecutive tensors into buckets, each with an averaging of its own.
+
+    Args:
+        shapes: the tensors that a vector consists of. A tensor is never split.
+        size: the elements at which a bucket is full.
+        averaging_of: returns the averaging of a bucket, given its shapes.
+    """
+
+    def __init__(
+        self, shapes: Sequence[torch.Size], size: int, averaging_of: Callable[[list[torch.Size]], CollectiveAveraging]
+    ) -> None:
+        buckets: list[list[torch.Size]] = []
+        self._sizes: list[int] = []
+        for shape in shapes:
+            if not buckets or self._sizes[-1] >= size:
+                buckets.append([])
+                self._sizes.append(0)
+            buckets[-1].append(shape)
+            self._sizes[-1] += prod(shape)
+        self._averagings = [averaging_of(bucket) for bucket in buckets]
+
+    @override
+    def average_(self, vector: torch.Tensor) -> None:
+        for averaging, bucket in self._buckets(vector):
+            averaging.average_(bucket)
+
+    @override
+    def begin(self, vector: torch.Tensor) -> Callable[[], None]:
+        in_flight = [averaging.begin(bucket) for averaging, bucket in self._buckets(vector)]
+
+        def finish() -> None:
+            for each in in_flight:
+                each()
+
+        return finish
+
+    def state_dict(self) -> list[dict[str, Any]]:
+        """Return the state of each bucket."""
+        return [each.state_dict() for each in self._averagings]
+
+    def load_state_dict(self, state: Sequence[dict[str, Any]]) -> None:
+        """Restore what `state_dict` has returned."""
+        for averaging, saved in zip(self._averagings, state, strict=True):
+            averaging.load_state_dict(saved)
+
+    def _buckets(self, vector: torch.Tensor) -> list[tuple[CollectiveAveraging, torch.Tensor]]:
+        return [*zip(self._averagings, vector.split(self._sizes), strict=True)] if self._sizes else []

@@ -1,0 +1,126 @@
+"""Floats of four bits, E3M0, in which Streaming DiLoCo sends pseudogradients (Douillard et al., arXiv:2501.18512).
+
+A sign and three exponent bits hold zero and seven powers of two of either sign. Each worker's vector is rounded to the
+nearest of them, and receivers sum in float32 (section 2.4). The paper does not say which seven powers. Here a block
+of consecutive elements shares one byte: the exponent of its largest magnitude, after rounding.
+
+The paper names no collective either. With M workers and messages of b bytes, each worker sends and receives:
+
+    all_gather  (M - 1) b           every value is rounded once, as in the paper
+    all_to_all  2 (M - 1) / M b     as a ring all-reduce of 4 bits would. Each worker averages one slice of all vectors,
+                                    and rounds the mean again before an all-gather. `begin` overlaps only the first half
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Literal
+
+import torch
+import torch.distributed as dist
+from torch.nn.functional import pad
+from typing_extensions import override
+
+from algorithms.parts.compression.averaging import Averaging, CollectiveAveraging
+from algorithms.parts.compression.bits import joined, packed, unpacked
+from algorithms.parts.compression.buckets import InBuckets, cut, numel
+from algorithms.parts.compression.pieces import PieceSender, Piecewise
+from harness.core.worker import Worker
+from harness.rules import Count
+
+_POWERS = 7
+_BIAS = 127  # of a block's exponent, as in float32; 255 decodes to infinity, so that divergence shows
+
+
+@dataclass(frozen=True)
+class Float4(Piecewise):
+    """Rounds each element to a sign and a power of two.
+
+    Args:
+        block_size: the number of consecutive elements that share a scale.
+        collective: how workers average; it has no effect on send/recv.
+    """
+
+    block_size: Count
+    collective: Literal["all_gather", "all_to_all"]
+
+    @override
+    def _is_whole(self, size: int, group: dist.ProcessGroup | None = None) -> bool:
+        return False
+
+    @override
+    def _num_bytes(self, piece: torch.Tensor) -> int:
+        return self._num_blocks(piece) + -(-len(piece) // 2)
+
+    @override
+    def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        """Return the exponent of each block, then the index of each element among the 15 levels."""
+        blocks, levels = self._blocks(piece), _levels(piece)
+        largest = blocks.abs().amax(dim=1).float()
+        nearest = (largest * (4 / 3)).log2().floor()  # 1.5 lies between 1 and 2
+        exponents = (nearest + _BIAS).nan_to_num(255).clamp(1, 255).to(torch.uint8)
+        codes = torch.bucketize(blocks / _scales(exponents, piece), (levels[1:] + levels[:-1]) / 2, out_int32=True)
+        return joined(exponents, packed(codes.view(-1)[: len(piece)], 4))
+
+    @override
+    def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+        exponents, codes = message.tensor_split([self._num_blocks(like)])
+        values = _levels(like).index_select(0, unpacked(codes, 4, len(like)).int())
+        return self._blocks(values).mul_(_scales(exponents, like)).view(-1)[: len(like)]
+
+    @override
+    def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
+        if self.collective == "all_gather":
+            return super()._averaging(shapes, worker, group)
+        return InBuckets(cut(numel(shapes), 2**29), 1, lambda one: MeanOfSlices(self, one[0][0], worker, group))
+
+    def _num_blocks(self, piece: torch.Tensor) -> int:
+        return -(-len(piece) // self.block_size)
+
+    def _blocks(self, piece: torch.Tensor) -> torch.Tensor:
+        """Return a piece with one block in each row, the last one filled with zeros."""
+        size = min(self.block_size, len(piece))
+        return _padded(piece, self._num_blocks(piece) * size).view(-1, size)
+
+
+class MeanOfSlices(CollectiveAveraging):
+    """Reduce-scatters by an all-to-all of compressed slices, then all-gathers the compressed mean of each slice.
+
+    Args:
+        size: the elements of a vector.
+    """
+
+    stateful = ("_sender", "_mean_sender")
+
+    def __init__(self, compressor: Piecewise, size: int, worker: Worker, group: dist.ProcessGroup | None) -> None:
+        super().__init__(group)
+        self._compressor, self._num_workers = compressor, dist.get_world_size(group)
+        self._slice = torch.Size([-(-size // self._num_workers)])
+        self._sender = PieceSender(compressor, worker.generator, [self._slice] * self._num_workers)
+        self._mean_sender = PieceSender(compressor, worker.generator, [self._slice])
+
+    @override
+    def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
+        like = vector[: self._slice[0]]
+        sent = self._sender.encode(_padded(vector, self._num_workers * len(like)))
+        received = torch.empty_like(sent)
+        yield dist.all_to_all_single(received, sent, group=self._group, async_op=async_op)
+        messages = received.view(self._num_workers, -1)
+        mean = self._compressor._mean(messages, like).to(vector.dtype)
+        dist.all_gather([*messages], self._mean_sender.encode(mean), group=self._group)
+        for part, message in zip(vector.split(len(like)), messages, strict=False):  # the last may be only padding
+            part.copy_(self._compressor._decode(message, like)[: len(part)])
+
+
+def _levels(like: torch.Tensor) -> torch.Tensor:
+    """Return -1, -1/2, ..., -1/64, 0, 1/64, ..., 1."""
+    index = torch.arange(-_POWERS, _POWERS + 1, dtype=like.dtype, device=like.device)
+    return index.sign() * (index.abs() - _POWERS).exp2()
+
+
+def _scales(exponents: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+    """Return the largest level of each block, shape (blocks, 1)."""
+    return (exponents.float() - _BIAS).exp2().to(like.dtype)[:, None]
+
+
+def _padded(vector: torch.Tensor, size: int) -> torch.Tensor:
+    return vector if len(vector) == size else pad(vector, (0, size - len(vector)))

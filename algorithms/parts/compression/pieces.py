@@ -1,0 +1,218 @@
+"""Compresses a vector piece by piece: the messages of the pieces are joined, and errors are fed back in place.
+
+A piece is a tensor of the model for methods that work on tensors, such as `bins` and `block_top_k`. Methods that work
+on the whole vector, such as `sign` and `top_k`, have pieces only if it is large (`buckets.py`). Each piece then has
+its own scale, or its own k entries, and no temporary tensor has the size of the model.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from math import prod
+
+import torch
+import torch.distributed as dist
+from typing_extensions import override
+
+from algorithms.parts.compression.averaging import Averaging, CollectiveAveraging
+from algorithms.parts.compression.buckets import InBuckets, cut, is_large, numel
+from algorithms.parts.compression.compressor import LossyCompressor
+from algorithms.parts.compression.error_feedback import Sender
+from harness.core.worker import Worker
+from harness.rules import UpToOne
+
+GATHERED_BYTES = 2**31  # of the messages of all workers, at which a bucket is full
+SAMPLE = 2**20  # the elements of a vector whose message shows the bytes for each element
+
+
+@dataclass(frozen=True)
+class Piecewise(LossyCompressor):
+    """A compressor that defines the message of one piece. It cuts only large vectors into several."""
+
+    @abstractmethod
+    def _num_bytes(self, piece: torch.Tensor) -> int:
+        """Return the size of the message of a piece."""
+
+    @abstractmethod
+    def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        """Return the message of a piece."""
+
+    @abstractmethod
+    def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+        """Return the piece in a message, shaped like `like`."""
+
+    def _add_(self, total: torch.Tensor, message: torch.Tensor, like: torch.Tensor, alpha: int = 1) -> None:
+        """Add a multiple of the piece in a message to a tensor, whose dtype may be wider than that of `like`."""
+        total.add_(self._decode(message, like), alpha=alpha)
+
+    def _mean(self, messages: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+        """Return the mean of the pieces in messages of shape (workers, bytes), summed in float32 at least."""
+        total = torch.zeros_like(like, dtype=wide(like.dtype))
+        for message in messages:
+            self._add_(total, message, like)
+        return total.div_(len(messages))
+
+    def _is_whole(self, size: int, group: dist.ProcessGroup | None = None) -> bool:
+        """Return whether a vector is compressed at once."""
+        return size > 0 and not is_large(size, group)
+
+    def _pieces(self, size: int, shapes: Sequence[torch.Size] | None = None) -> Sequence[torch.Size]:
+        """Return the shapes of the pieces of a vector, which consists of tensors of these shapes if they are known."""
+        return cut(size)
+
+    @property
+    def _of_pieces(self) -> Piecewise:
+        """The compressor of the pieces of a vector that is not compressed at once."""
+        return self
+
+    @property
+    def _decay(self) -> float:
+        """The factor by which the residual of error feedback is multiplied before each message."""
+        return 1.0
+
+    @override
+    def num_bytes(self, vector: torch.Tensor) -> int:
+        if self._is_whole(len(vector)):
+            return self._num_bytes(vector)
+        return sum(map(self._num_bytes, _views(vector, self._pieces(len(vector)))))
+
+    @override
+    def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        if self._is_whole(len(vector)):
+            return self._encode(vector, generator)
+        pieces = _views(vector, self._pieces(len(vector)))
+        return _joined([self._of_pieces._encode(piece, generator) for piece in pieces], vector)
+
+    @override
+    def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+        if self._is_whole(len(like)):
+            return self._decode(message, like)
+        pieces = _views(vector := torch.empty_like(like), self._pieces(len(like)))
+        for piece, part in zip(pieces, _parts(self, message, pieces), strict=True):
+            piece.copy_(self._of_pieces._decode(part, piece))
+        return vector
+
+    @override
+    def sender(self, generator: torch.Generator) -> Sender:
+        return PieceSender(self, generator)
+
+    @override
+    def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
+        if self._is_whole(numel(shapes), group) or _has_own_messages(self):
+            return super()._averaging(shapes, worker, group)
+        gathered_bytes = self.num_bytes(torch.empty(SAMPLE, device="meta")) * dist.get_world_size(group)
+        size = GATHERED_BYTES * SAMPLE // gathered_bytes
+        pieces = self._pieces(numel(shapes), shapes)
+        return InBuckets(pieces, size, lambda bucket: MeanOfPieces(self, bucket, worker.generator, group))
+
+
+@dataclass(frozen=True)
+class PerTensor(Piecewise):
+    """A compressor whose pieces are the tensors of the model. Algorithms that use send/recv pass only a flat vector.
+
+    Args:
+        error_decay: beta of error feedback: e <- beta e + x;  send Q(e);  e <- e - Q(e).
+    """
+
+    error_decay: UpToOne
+
+    @override
+    def _is_whole(self, size: int, group: dist.ProcessGroup | None = None) -> bool:
+        return False
+
+    @override
+    def _pieces(self, size: int, shapes: Sequence[torch.Size] | None = None) -> Sequence[torch.Size]:
+        return cut(size) if shapes is None else shapes
+
+    @property
+    @override
+    def _decay(self) -> float:
+        return self.error_decay
+
+
+class PieceSender(Sender):
+    """Encodes a sequence of vectors piece by piece, and updates the residual in place.
+
+    Args:
+        pieces: the shapes of the pieces; None to cut vectors as `encode` does.
+    """
+
+    _compressor: Piecewise
+
+    def __init__(
+        self, compressor: Piecewise, generator: torch.Generator, pieces: Sequence[torch.Size] | None = None
+    ) -> None:
+        super().__init__(compressor, generator, compressor.error_feedback, compressor._decay)
+        self._pieces = pieces
+
+    @override
+    def encode(self, vector: torch.Tensor) -> torch.Tensor:
+        compressor, shapes = self._compressor, self._pieces
+        if shapes is None and (compressor._is_whole(len(vector)) or _has_own_messages(compressor)):
+            return super().encode(vector)
+        corrected = vector if self.feedback is None else self.feedback.add_(vector)
+        messages = []
+        for piece in _views(corrected, compressor._pieces(len(vector)) if shapes is None else shapes):
+            messages.append(compressor._of_pieces._encode(piece, self._generator))
+            if self.feedback is not None:
+                compressor._of_pieces._add_(piece, messages[-1], piece, alpha=-1)
+        return _joined(messages, vector)
+
+
+class MeanOfPieces(CollectiveAveraging):
+    """All-gathers one message of each worker, then averages it piece by piece.
+
+    Args:
+        pieces: the shapes of the pieces, in their order in the vector.
+    """
+
+    stateful = ("_sender",)
+
+    def __init__(
+        self,
+        compressor: Piecewise,
+        pieces: Sequence[torch.Size],
+        generator: torch.Generator,
+        group: dist.ProcessGroup | None,
+    ) -> None:
+        super().__init__(group)
+        self._compressor, self._pieces = compressor._of_pieces, pieces
+        self._sender = PieceSender(compressor, generator, pieces)
+
+    @override
+    def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
+        message = self._sender.encode(vector)
+        messages = message.new_empty(dist.get_world_size(self._group), len(message))
+        yield dist.all_gather([*messages], message, group=self._group, async_op=async_op)
+        pieces = _views(vector, self._pieces)
+        for piece, part in zip(pieces, _parts(self._compressor, messages, pieces), strict=True):
+            piece.copy_(self._compressor._mean(part, piece))
+
+
+def wide(dtype: torch.dtype) -> torch.dtype:
+    """Return the dtype in which values are summed: float32 for half precision, else their own."""
+    return torch.promote_types(dtype, torch.float32)
+
+
+def _has_own_messages(compressor: Piecewise) -> bool:
+    """Return whether a user's subclass overrides a public method, which must then get whole vectors."""
+    names = "encode", "decode", "sender"
+    return any(getattr(type(compressor), name) is not getattr(Piecewise, name) for name in names)
+
+
+def _views(vector: torch.Tensor, shapes: Sequence[torch.Size]) -> list[torch.Tensor]:
+    """Return the pieces of a vector in their shapes, without those that are empty."""
+    shapes = [shape for shape in shapes if prod(shape)]
+    parts = vector.split([prod(shape) for shape in shapes]) if shapes else ()
+    return [part.view(shape) for part, shape in zip(parts, shapes, strict=True)]
+
+
+def _parts(compressor: Piecewise, message: torch.Tensor, pieces: list[torch.Tensor]) -> Sequence[torch.Tensor]:
+    """Split messages along their last dimension into those of the pieces."""
+    return message.split([compressor._num_bytes(piece) for piece in pieces], dim=-1) if pieces else ()
+
+
+def _joined(messages: list[torch.Tensor], vector: torch.Tensor) -> torch.Tensor:
+    return torch.cat(messages) if messages else vector.new_empty(0, dtype=torch.uint8)

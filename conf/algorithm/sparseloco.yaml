@@ -1,0 +1,9 @@
+# SparseLoCo: DiLoCo with sparse messages of two bits, and error feedback in place of outer momentum (Sarfi et al., 2025).
+defaults:
+  - diloco
+  - override compression: quantized_top_k
+  - override optimizer@outer: sgd
+  - _self_
+
+period: 15  # local steps between two synchronizations
+outer_learning_rate: 1.0  # learning rate of the outer optimizer
