@@ -107,6 +107,7 @@ class KnownSettings:
 
     Args:
         compute: the `Compute` of simulated devices.
+        network: the `Network` of simulated devices.
         cores: the number of cores on which simulated workers take turns.
         simd: the vector instructions to which torch is limited.
         stragglers, slowdowns, deaths: what goes wrong, by rank.
@@ -118,6 +119,7 @@ class KnownSettings:
     stragglers: Mapping[int, Any] = field(default_factory=dict)
     slowdowns: Mapping[int, Any] = field(default_factory=dict)
     deaths: Mapping[int, Any] = field(default_factory=dict)
+    network: Any = None
 
 
 @dataclass(frozen=True)
@@ -217,6 +219,18 @@ class Hardware(Component, ABC):
         Raises:
             UserError: naming the setting, and what would work.
         """
+
+    def even(self) -> "Hardware":
+        """Return the same hardware without stragglers, jitter, deaths and other traffic, as a prediction takes it."""
+        return self
+
+    def check_timed(self, large: Program) -> None:
+        """Refuse to run another program on the clock of this one, whose tensors are fake. This predicts it.
+
+        Raises:
+            UserError: if it has no prediction, as for lack of memory.
+        """
+        raise UserError(f"{type(self).__name__} has no clock of a larger model: use hardware=sim_dgx or sim_sites")
 
     @abstractmethod
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:

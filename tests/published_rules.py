@@ -1,6 +1,7 @@
-"""MuLoCo, SparseLoCo and DeMo as loops of plain PyTorch, one tensor and one block at a time. It imports nothing of ours.
+"""MuLoCo, SparseLoCo and DeMo as loops of plain PyTorch, one tensor and one block at a time.
 
-Each function trains one model for each worker in place. `losses(step)` yields the loss of each worker's model.
+It imports nothing of Twinclock. Each function trains one model for each worker in place.
+`losses(step)` yields the loss of each worker's model.
 """
 
 import math

@@ -21,8 +21,10 @@ from harness.runner.budget_check import check_budget
 from harness.runner.model_check import check_model, with_embeddings_named
 from harness.runner.resuming import check_lasting
 from harness.runner.setup import Setup, changed, run_info
+from harness.runner.timed_as import checked_large
 from harness.sampling.local_policies import LocalData
 from harness.settings.build import class_path
+from harness.settings.folders import CONF
 from harness.settings.options import names_of
 from harness.terminal.commands import typed
 
@@ -43,6 +45,7 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
         UserError: with a sentence that names what would work.
     """
     torch_private.require("training")
+    setup, of_large = checked_large(setup, check)
     for refuse in (_check_launcher, _check_values, _check_gpus, _check_memory, _check_kernel, _check_rows):
         refuse(setup)
     _check_dealer(setup)
@@ -50,7 +53,7 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
     setup.hardware.check_there()
     assert setup.problem.num_samples > 0  # loads the data, so that missing files are reported before anything starts
     _check_weights(setup)
-    notices = [*torch_versions.notes(), *_notices_of_kernels(setup), *_notices_of_workers(setup)]
+    notices = [*of_large, *torch_versions.notes(), *_notices_of_kernels(setup), *_notices_of_workers(setup)]
     setup = replace(setup, algorithm=with_embeddings_named(setup.algorithm, setup.problem))
     setup = setup.with_workers(setup.num_workers)
     _ask_algorithm(setup)
@@ -64,10 +67,16 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
     setup.data.parts(setup.problem, setup.num_workers, setup.settings.seed)
     notices += [*setup.problem.notices(), *_notices_of_room(setup), *check_model(setup)]
     if setup.problem.is_fake:
-        setup.machine.check_alike(setup.preflight.axes)
+        if not (setup.algorithm.decentralised or setup.num_servers):  # all their ranks are simulated if they differ
+            setup.machine.check_alike(setup.preflight.axes)
         notices += _notices_of_memory(setup)
     notices += [*_notices_of_settings(setup), *_notices_of_steps(setup), *setup.preflight.notes]
-    return setup, [*notices, *_notices_of_tasks(setup), *setup.machine.check(setup.num_servers)]
+    return setup, [
+        *notices,
+        *_notices_of_tasks(setup),
+        *_notices_of_network(setup),
+        *setup.machine.check(setup.num_servers),
+    ]
 
 
 def _ask_algorithm(setup: Setup) -> None:
@@ -326,6 +335,15 @@ def _notices_of_settings(setup: Setup) -> list[str]:
     if setup.algorithm.compared_with != "nothing" and size > num_samples:
         notices.append(f"algorithm.batch_size={size}: a batch has some of the {num_samples:,} samples more than once")
     return notices
+
+
+def _notices_of_network(setup: Setup) -> list[str]:
+    """Return a warning for each setting of the network that the user may have chosen with another meaning in mind."""
+    meanings = getattr(setup.hardware.known_settings.network, "unusual_meanings", {})
+    is_preset = meanings and (CONF / "hardware" / f"{setup.choices['hardware']}.yaml").exists()
+    typed_keys = {each.partition("=")[0].lstrip("+") for each in setup.invocation.overrides} if meanings else ()
+    named = {f"hardware.network.{key}": meaning for key, meaning in meanings.items()}
+    return [f"{key} {meaning}" for key, meaning in named.items() if key in typed_keys or not is_preset]
 
 
 def _notices_of_memory(setup: Setup) -> list[str]:

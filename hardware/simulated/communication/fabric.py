@@ -5,7 +5,7 @@ receives has arrived.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import count
@@ -19,6 +19,8 @@ from hardware.simulated.communication.exchange import OVER_NCCL, Carry, Exchange
 from hardware.simulated.communication.gloo_threads import GlooThreads
 from hardware.simulated.communication.host_route import GLOO, HostRoute, after_both
 from hardware.simulated.communication.mailbox import Mailbox
+from hardware.simulated.communication.plan_cache import PlanCache
+from hardware.simulated.communication.sizing import Sizing
 from hardware.simulated.communication.slow_start import SlowStart
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.network.base import Network, Wires
@@ -28,9 +30,9 @@ from hardware.simulated.network.protocol import Nccl, Protocol
 from hardware.simulated.prediction.replay.links import ReservedLinks
 from hardware.simulated.prediction.symmetry import HINT, Symmetry
 from hardware.simulated.torch_backend.values import Call, described, nbytes, unwatched
+from harness.core.contract.periods import SentLog
 from harness.errors import UserError, WorkerFailed
 
-_KEPT_BYTES = 32 * 2**20  # size of the cache of plans, which programs use again and again
 ROOTED = ("broadcast", "reduce", "gather", "scatter")  # collectives with a root rank
 _LISTED = 16  # the most ranks that messages list in full
 GroupKey = tuple[str, tuple[int, ...]]  # torch's name of a group, its global ranks
@@ -45,9 +47,11 @@ class Fabric:
     Attributes:
         links: the network links that carry the plans.
         sent_bytes: payload that each rank has handed in for others.
+        sent: the same by rank and step, for ranks whose steps are counted.
         host_bytes: the part of it that has passed from a GPU through the host.
         direct_pairs: the ranks whose messages go over NCCL, while others pass through the host; None if there is no
             such choice, as between CPUs and in a user's script.
+        sizing: replaces the sizes of exchanges; None if they have those of their tensors.
     """
 
     def __init__(
@@ -55,7 +59,9 @@ class Fabric:
     ) -> None:
         self.engine, self.protocol, self.symmetry = engine, protocol, symmetry
         self.sent_bytes, self.host_bytes = [0] * num_ranks, [0] * num_ranks
+        self.sent = defaultdict[int, SentLog](SentLog)
         self.direct_pairs: Pairs | None = None
+        self.sizing: Sizing | None = None
         self.links: Links | ReservedLinks
         if symmetry is None:
             self.links = Links(network, engine, num_ranks)
@@ -63,8 +69,7 @@ class Fabric:
             self.links = ReservedLinks(network, engine, symmetry)
         self.hosts, self._network = network.hosts(num_ranks), network
         self._channels: dict[GroupKey, list[Channel]] = defaultdict(list)
-        self._plans: dict[Hashable, Plan] = {}
-        self._plans_bytes = 0
+        self._plans = PlanCache(network, num_ranks)
         self._latencies_s: dict[tuple[int, int], float] = {}
         self._numbers = count()
 
@@ -82,6 +87,11 @@ class Fabric:
         number = self.protocol.collectives_at_once
         channel.members[rank] = None if number is None else GlooThreads(number)
         return channel
+
+    def count_sent(self, rank: int, size_bytes: int, group: frozenset[int] | None) -> None:
+        """Count payload that a rank hands in; see `SentLog.add`."""
+        self.sent_bytes[rank] += size_bytes
+        self.sent[rank].add(size_bytes, group)
 
     def simulated(self, ranks: np.ndarray) -> np.ndarray:
         """Return the simulated ranks of a group, as ranks in the group."""
@@ -113,12 +123,16 @@ class Fabric:
                     return  # dead ranks neither send nor receive
                 exchange.ended(indices, env.now)
 
+            if self.sizing is not None and not payload_bytes:  # see `FREE`
+                passed = env.timeout(max(0.0, exchange.began_s - env.now))
+                passed.callbacks.append(lambda _: ended(np.arange(len(exchange.parts))))
+                return
             table = None if parts is None else parts()
             if table is not None and (table == table[0, 0]).all():
                 table = None  # the parts are equal after all
             if table is not None and self.symmetry is not None:
                 self.engine.refuse(UserError(f"collapse: {kind} with parts of different sizes is not modelled: {HINT}"))
-            plan = self._plan(GLOO if through_host else self.protocol, kind, payload_bytes, root, table, devices)
+            plan = self._plans.get(GLOO if through_host else self.protocol, kind, payload_bytes, root, table, devices)
 
             def begin(_: object = None) -> None:
                 (self._begin_through_host if through_host else self._begin)(plan, devices, ended)
@@ -214,25 +228,6 @@ class Fabric:
         deaths = self.engine.deaths
         return [rank for rank in ranks if rank in deaths and deaths[rank] <= by_s]
 
-    def _plan(
-        self,
-        protocol: Protocol,
-        kind: str,
-        payload_bytes: float,
-        root: int,
-        parts: np.ndarray | None,
-        devices: np.ndarray,
-    ) -> Plan:
-        key = protocol.library, kind, payload_bytes, root, None if parts is None else parts.tobytes(), devices.tobytes()
-        plan = self._plans.get(key)
-        if plan is None:
-            if self._plans_bytes > _KEPT_BYTES:
-                self._plans.clear()
-                self._plans_bytes = 0
-            plan = self._plans[key] = protocol.plan(kind, self.hosts[devices], payload_bytes, root, parts)
-            self._plans_bytes += plan.nbytes
-        return plan
-
 
 @dataclass(slots=True, eq=False)
 class _Meeting:
@@ -262,13 +257,13 @@ class Channel:
     def __init__(self, fabric: Fabric, ranks: Sequence[int]) -> None:
         self.ranks = ranks
         self.members: dict[int, GlooThreads | None] = {}
-        self._fabric, self._devices = fabric, np.array(ranks)
+        self._fabric, self._devices, self.sizing = fabric, np.array(ranks), fabric.sizing
         simulated = fabric.simulated(self._devices)
         self._simulated = [ranks[index] for index in simulated]
         self._places = {
             rank: place for place, rank in enumerate(simulated.tolist())
         }  # among them, by rank in the group
-        self._words = listed(ranks)
+        self._words, self._group = listed(ranks), frozenset(ranks)
         self._meetings: dict[int, _Meeting] = {}
         self._mailbox = Mailbox(fabric, ranks)
 
@@ -303,7 +298,9 @@ class Channel:
         Args:
             unequal: whether the parts that a rank sends to the others differ in size.
         """
-        engine, fabric = self._fabric.engine, self._fabric
+        engine, fabric, size_bytes = self._fabric.engine, self._fabric, call.sent_bytes
+        if fabric.sizing and (size := fabric.sizing(kind, self.ranks, (payload_bytes, size_bytes))):
+            (payload_bytes, size_bytes), unequal = size, False
         if kind in ROOTED and len(self._simulated) < len(self.ranks):
             engine.refuse(UserError(f"collapse: {call} has a root, which is not symmetric to the other ranks: {HINT}"))
         if number == 0:
@@ -325,13 +322,12 @@ class Channel:
             )
         meeting.calls[rank] = call
         place = self._places[rank]
-        size_bytes = call.sent_bytes
         part = Part(kind, size_bytes, meeting.description, self, fabric.why, fabric.breaks, meeting.exchange)
         meeting.exchange.parts[place] = part
         if call.operation != "monitored_barrier":  # its caller executes it
             part.threads = self.members[rank]
         if len(self.ranks) > 1:
-            fabric.sent_bytes[self.ranks[rank]] += size_bytes
+            fabric.count_sent(self.ranks[rank], size_bytes, self._group)
         if len(meeting.calls) == len(self._simulated):
             del self._meetings[number]
             meeting.exchange.has_values = not any(each.is_fake for each in meeting.calls.values())
@@ -365,11 +361,13 @@ class Channel:
         tensor: torch.Tensor,
         route: Route = "plain",
         joins: bool = False,
+        size_bytes: int | None = None,
     ) -> Post:
         """Post one side of a message now; its exchange is known when the other side has been posted too.
 
         Args:
             joins: whether it is in one batch with the message that this rank has posted before.
+            size_bytes: the size to time it with; None for the tensor's.
         """
         fabric, engine, device = self._fabric, self._fabric.engine, None if peer is None else self.ranks[peer]
         if fabric.symmetry is not None and peer not in self._places:
@@ -378,9 +376,9 @@ class Channel:
         other = "anyone" if device is None else engine.named(device)
         name = "send" if sends else "receive"
         words = f"{name} {described(tensor)} {'to' if sends else 'from'} {other}, tag {tag}"
-        size_bytes = tensor.nbytes
-        if sends:
-            fabric.sent_bytes[self.ranks[rank]] += size_bytes
+        size_bytes = tensor.nbytes if size_bytes is None else size_bytes
+        if sends and device is not None:
+            fabric.count_sent(self.ranks[rank], size_bytes, frozenset((self.ranks[rank], device)))
             fabric.host_bytes[self.ranks[rank]] += size_bytes * (route == "host")
         lane = self if route == "group" else (self, peer) if route == "pair" else (self, sends, peer)
         part = Part(name, size_bytes, words, lane, self._mailbox.why, fabric.breaks, gives=sends, peer=device)
