@@ -84,7 +84,8 @@ class Group(Inner):
         except UserError as error:
             raise type(error)(self.in_its_words(str(error))) from error
         check_composition(algorithm, problem, found.axes, isinstance(step, Parallel3D) and step.cuts_flat_weights)
-        return replace(found, notes=[*map(self.in_its_words, found.notes)])
+        metrics = found.metrics if self.has_stages(algorithm, size) else {}
+        return replace(found, metrics=metrics, notes=[*map(self.in_its_words, found.notes)])
 
     @override
     def replica(

@@ -43,8 +43,8 @@ faults:  # each kills a rank, and the run restarts from its last checkpoint
   restart_s: 0.0  # s from noticing a fault until new ranks start; real runs add it to their own delay; assumed: none
   max_restarts: 1000  # the run fails if it has more faults than this
 baseline: auto  # auto: find the sequential run in the index or run it first; fresh: run it again; tuned: tune it first; none; or a run id
-replay: null  # folder of a run whose order of batches and messages is repeated; it needs the same workers and budget.epochs
-objective: target/time_s  # what a sweeper such as hydra/sweeper=optuna minimises: a key of summary.json
+replay: null  # a run's folder: repeat its order of batches and messages
+objective: target/time_s  # the key of summary.json that hydra/sweeper=optuna minimises
 runs_dir: runs  # run directories, the run index, baselines and W&B's files
 
 hydra:

@@ -19,6 +19,7 @@ from harness.settings.options import PROBLEM_HINTS, with_parts
 CONF = Path(__file__).parents[1] / "conf"
 GROUPS = ("algorithm", "hardware", "problem", "data", "tracking")
 SUBGROUPS = (
+    "algorithm/inner",
     "algorithm/optimizer",
     "algorithm/mixing",
     "algorithm/compression",

@@ -14,11 +14,19 @@ COLUMNS = {  # column of the table -> groups of the configuration whose settings
 SCHEDULE = ("checkpoint.every_epochs", "checkpoint.every_s", "faults.times_s", "faults.mtbf_s")
 SHORT = 24  # letters of a label that a figure shows in full
 HOST = ("cpu", "cores_usable")  # keys of the manifest that distinguish real machines
-ADDED: dict[
-    str, dict[str, Any]
-] = {  # settings that runs of earlier versions lack, with their defaults in conf/config.yaml
+# Settings that runs of earlier versions lack, with their defaults: by section of conf/config.yaml, and by algorithm.
+ADDED: dict[str, dict[str, Any]] = {
     "budget": {"seconds": None, "steps": None, "tokens": None, "until_target": False},
     "target": {"metric": LOSS, "value": None, "mode": "auto", "resolution": 0.02},
+}
+_INNER = {"inner": {"_target_": "algorithms.parts.replica.inner.SingleWorker"}}
+_CONSTANT = {"_target_": "algorithms.parts.optimizers.schedules.Constant", "warmup_epochs": 0.0, "warmup_start": 0.1}
+ADDED_TO_ALGORITHM: dict[str, dict[str, Any]] = {
+    "algorithms.ad_psgd.ADPSGD": {"schedule": _CONSTANT},
+    "algorithms.elastic_averaging.ElasticAveraging": _INNER,
+    "algorithms.gossip.Gossip": _INNER,
+    "algorithms.local_sgd.LocalSGD": _INNER | {"evaluate": "mean"},
+    "algorithms.parameter_server.ParameterServer": _INNER | {"schedule": _CONSTANT},
 }
 UNSET = ""  # the value of a setting that labels do not show
 
@@ -50,6 +58,17 @@ def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
 def completed(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return a configuration with the defaults of the settings that its version did not have."""
     return {**config, **{group: usual | config.get(group, {}) for group, usual in ADDED.items()}}
+
+
+def with_added_settings(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a configuration whose algorithm has the settings that its version, or its copied YAML file, lacked.
+
+    >>> with_added_settings({"algorithm": {"_target_": "algorithms.local_sgd.LocalSGD"}})["algorithm"]["evaluate"]
+    'mean'
+    """
+    own = config.get("algorithm")
+    added = ADDED_TO_ALGORITHM.get(str(own.get("_target_"))) if isinstance(own, Mapping) else None
+    return {**config, "algorithm": added | {**config["algorithm"]}} if added else {**config}
 
 
 def goal(config: Mapping[str, Any]) -> dict[str, Any]:

@@ -292,7 +292,7 @@ def changed(setup: Setup) -> dict[str, Any]:
             changed |= {f"{key}.{name}": each for name, each in _differing(value, _usual(usual, key) or {}).items()}
         elif _usual(usual, key) != value:
             changed[key] = value
-    return changed
+    return _changed_inner(setup.invocation.sources, getattr(setup.algorithm, "inner", None), changed)
 
 
 def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str, Any]) -> dict[str, Any]:
@@ -318,6 +318,18 @@ def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str,
     chosen = {} if usual_name == name else {key: name}
     own = _differing(usual, options[usual_name]) if usual and usual_name in options else {}  # its own file's
     return chosen | {f"{key}.{field}": value for field, value in _differing(part, {**options[name], **own}).items()}
+
+
+def _changed_inner(sources: Any, inner: Any, found: dict[str, Any]) -> dict[str, Any]:
+    """Return what `_changed_part` has found of an inner step, with the changes of its own parts in their place."""
+    files = [each for each in option_files(sources, "algorithm/inner") if each.stem == found.get("inner")]
+    usual = with_parts(files[0], "algorithm/inner") if files and is_dataclass(inner) else OmegaConf.create()
+    for key in map(str, usual):
+        if is_dataclass(part := getattr(inner, key, None)) and not isinstance(part, type):
+            found.pop(f"inner.{key}", None)
+            own = _changed_part(sources, key, {"_target_": class_path(part), **asdict(part)}, _usual(usual, key))
+            found |= {f"inner.{each}": value for each, value in own.items()}
+    return found
 
 
 def _differing(values: dict[str, Any], usual: dict[str, Any]) -> dict[str, Any]:

@@ -89,7 +89,9 @@ def execute(
     asynchronous = any(each.claims or each.sources or each.times for each in decided)
     interleavings = decided if asynchronous else []
     if asynchronous and setup.num_workers > 1 and any(batches := [len(each.claims) for each in decided]):
-        summary["async/worker_batches"] = batches[: setup.num_workers]
+        summary["async/worker_batches"] = [  # the first worker of a replica claims for all
+            batches[rank - rank % setup.preflight.replica_size] for rank in range(setup.num_workers)
+        ]
     facts, tags, timeline = execution.facts, execution.tags, execution.timeline
     weights = partial(_save, live) if trains and failure is None and setup.settings.weights.save and live.last else None
     rest = unevaluated, weights, attempts.was_told_to_stop

@@ -269,10 +269,12 @@ def unknown_key(path: str, key: str, names: list[str]) -> str:
     'hardware.num_wrokers is not a setting: did you mean num_workers? (num_workers, strict)'
     """
     close = nearest(key, names)
-    hint = f"did you mean {close}? ({', '.join(names)})" if close else f"use one of {', '.join(names)}"
+    hints = (
+        [f"did you mean {close}? ({', '.join(names)})" if close else f"use one of {', '.join(names)}"] if names else []
+    )
     if able := _options_with(path):
-        hint = f"it is one of {able}; here, {hint}"
-    return f"{path} is not a setting: {hint}"
+        hints.insert(0, f"it is one of {able}")
+    return f"{path} is not a setting" + (f": {'; here, '.join(hints)}" if hints else "")
 
 
 def nearest(word: str, names: Sequence[str]) -> str:

@@ -12,6 +12,7 @@ CONF = Path(__file__).parents[2] / "conf"
 CONFIG_DIR = ("--config-dir", "-cd")  # flags whose value is a folder of the user's own
 GROUPS = (
     "algorithm",
+    "algorithm/inner",
     "algorithm/optimizer",
     "algorithm/schedule",
     "algorithm/pipeline_schedule",

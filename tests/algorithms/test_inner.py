@@ -12,6 +12,7 @@ from split_models import PLAN, hard_chain, made, with_batch_norm, with_dropout
 from algorithms.parts.replica.fragments import fragments_of
 from harness.errors import UserError
 from harness.runner.evaluation import averaged
+from harness.runner.setup import run_info
 
 CLIP = 0.3
 
@@ -188,3 +189,10 @@ def test_statistics_of_batch_norm_are_averaged_over_replicas():
 def test_compositions_that_would_train_another_model_are_refused(make, inner, settings, message):
     with pytest.raises(UserError, match=message):
         run(checked, made(make, PLAN), inner, *([] if "algorithm=" in settings else ["algorithm=diloco"]), settings)
+
+
+def test_the_name_of_a_run_shows_the_changed_settings_of_its_inner_step():
+    schedule = "algorithm/pipeline_schedule@algorithm.inner.pipeline_schedule=gpipe"
+    setup, _ = run(checked, made(with_dropout, PLAN), "pipeline", "algorithm=diloco", schedule)
+    name = run_info(setup, {}, None).name
+    assert all(each in name for each in ("inner=parallel_3d", "inner.mesh.pipeline=2", "inner.pipeline_schedule=gpipe"))

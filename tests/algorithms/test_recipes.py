@@ -85,6 +85,18 @@ def test_master_weights_match_a_reference_of_mixed_precision(case):
     assert torch.equal(found.bfloat16(), plain_loop("bfloat16", 8))
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("sharding", ["distributed_optimizer=true", "shard_data=true", "shard_data=false"])
+def test_an_outer_step_keeps_the_precision_of_master_weights(sharding):
+    """The outer step of local SGD with one replica leaves float32 weights as they are, up to their last bit."""
+    inner = sharding, "master_weights=true", "float32_gradients=true", "micro_batches=4"
+    outer = "algorithm=local_sgd", "algorithm/inner=parallel_3d", "algorithm.period=1"
+    both = "hardware.num_workers=2", "algorithm.batch_size=4", "algorithm/optimizer=adamw", "problem.dtype=bfloat16"
+    found = trained(*outer, *both, TWO_STEPS, *(f"algorithm.inner.{each}" for each in inner))
+    alone = trained("algorithm=parallel_3d", *both, TWO_STEPS, *(f"algorithm.{each}" for each in inner))
+    assert torch.equal(found.bfloat16(), alone.bfloat16())
+
+
 @pytest.mark.ci
 def test_a_run_resumes_from_a_checkpoint_with_its_master_weights(tmp_path):
     composed, folder = setup(*LLAMA, *meshed("megatron", 2, 1, 1, 1), "budget.epochs=3"), CheckpointFolder(tmp_path)

@@ -64,6 +64,27 @@ def test_values_equal_those_on_cpus(algorithm, num_gpus, tmp_path):
     on_gpus.timeline(tmp_path / "timeline.json")
 
 
+@pytest.mark.parametrize(
+    "composed",
+    [
+        "streaming_diloco algorithm/inner=fsdp hardware.num_workers=4 algorithm.period=2",
+        pytest.param("gossip algorithm/inner=all_reduce hardware.num_workers=4", marks=pytest.mark.slow),
+        pytest.param("async_diloco algorithm/inner=fsdp hardware.num_workers=2", marks=pytest.mark.slow),
+        pytest.param(
+            "gossip algorithm/inner=parallel_3d algorithm.inner.mesh.pipeline=2 hardware.num_workers=4",
+            marks=pytest.mark.slow,
+        ),
+    ],
+)
+def test_replicas_of_several_gpus_train_as_simulated_ones(composed, num_gpus):
+    if num_gpus < 4:
+        pytest.skip("needs 4 GPUs")
+    on_gpus, simulated = (
+        executed(f"{SMALL} algorithm={composed} hardware={each}") for each in ("gpus", "sim_ethernet")
+    )
+    torch.testing.assert_close(snapshots(on_gpus), snapshots(simulated), rtol=1e-10, atol=1e-10)
+
+
 @pytest.mark.parametrize(("algorithm", "workers"), [("hogwild", 2), ("parameter_server", 1)])
 def test_ranks_of_torchrun_train_on_gpus(algorithm, workers, num_gpus, request, tmp_path):
     if num_gpus < 2:

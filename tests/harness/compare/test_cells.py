@@ -113,3 +113,11 @@ def test_a_simulated_run_is_judged_once(tmp_path):
     write_run(tmp_path / "simulated", "simulated")
     found = twins(cells(read_runs([tmp_path])[0]))
     assert [len(pair.cells) for pair in found] == [2, 1] and "paired with other real ones" in next(alone(found))
+
+
+def test_a_run_from_before_a_setting_existed_repeats_one_with_its_default(tmp_path):
+    earlier = {"_target_": "algorithms.local_sgd.LocalSGD", "period": 8}
+    today = earlier | {"inner": {"_target_": "algorithms.parts.replica.inner.SingleWorker"}, "evaluate": "mean"}
+    for seed, algorithm in enumerate((earlier, today, today | {"evaluate": "outer"})):
+        write_run(tmp_path / str(seed), seed=seed, config={"algorithm": algorithm})
+    assert sorted(len(cell.runs) for cell in cells(read_runs([tmp_path])[0])) == [1, 2]
