@@ -50,7 +50,7 @@ def flatten_(
         # `.data` gives each gradient its own version counter, which shows whether a backward pass has written to it.
         parameter.grad = gradient[slot.start : slot.stop].view_as(parameter).data
     if guard:
-        guard_(parameters, gradient, layout)
+        guard_(model, parameters, gradient, layout)
     return weights, gradient
 
 

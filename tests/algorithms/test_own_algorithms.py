@@ -10,6 +10,7 @@ import pytest
 import torch
 import torch.distributed as dist
 from own_models import ADAMW, EVERYTHING, Architecture, assert_equal, by_pytorch, checked, problem_of
+from test_resume import assert_same, saved_and_resumed, saving
 from torch import nn
 from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import fully_shard
@@ -33,9 +34,12 @@ class Own(GradientAlgorithm):
 
 @dataclass(frozen=True)
 class WithTorchOptimizer(Own):
+    tracks_state: ClassVar[bool] = True
+
     def train(self, worker, problem):
         weights, gradient = flatten_(model := problem.build_model(worker.device, worker.seed))
         optimizer = torch.optim.AdamW(model.parameters(), self.learning_rate, weight_decay=0.1)
+        worker.state.track(weights=weights, optimizer=optimizer)
         for batch in worker.batches(problem, self.batch_size):
             for number, micro_batch in enumerate(batch.chunk(self.accumulate)):
                 loss = problem.loss(model, micro_batch) / self.accumulate
@@ -207,3 +211,10 @@ def test_a_shard_that_cannot_be_joined_is_refused(kind, habit, message):
     failure = executed(kind, problem_of(Architecture()), habit=habit).failure
     with pytest.raises(UserError, match=message):
         raise failure
+
+
+@pytest.mark.parametrize("habit", ["in place", pytest.param("after the step", marks=slow)])
+def test_a_loop_with_unused_parameters_resumes_bit_for_bit(habit, tmp_path):
+    setup, _ = checked(problem_of(EVERYTHING), "algorithm=all_reduce", *saving(2))
+    algorithm = WithTorchOptimizer(setup.algorithm.learning_rate, setup.algorithm.batch_size, habit=habit)
+    assert_same(*saved_and_resumed(replace(setup, algorithm=algorithm), tmp_path))

@@ -23,6 +23,9 @@ from algorithms.parts.step.unused import MARK, is_marked
 from harness.errors import UserError
 from harness.state.parameters import Slot
 
+# A loop that zeroes in place skips parameters only in its first step. This attribute of the model is saved in
+# checkpoints, so that the first step after a resume skips none either.
+_IN_PLACE = "_gradients_are_zeroed_in_place"
 _guarded = WeakTensorKeyDictionary()  # by parameter: its guard, its index there, and the handle of its hook
 
 
@@ -31,10 +34,12 @@ def new_gradient(weights: torch.Tensor) -> torch.Tensor:
     return torch.full_like(weights, MARK)
 
 
-def guard_(parameters: Sequence[nn.Parameter], gradient: torch.Tensor, layout: Sequence[Slot]) -> None:
+def guard_(
+    model: nn.Module, parameters: Sequence[nn.Parameter], gradient: torch.Tensor, layout: Sequence[Slot]
+) -> None:
     """Guard parameters whose gradients have just become views into `gradient`."""
     _hook_optimizers()
-    guard = _Guard(parameters, gradient, layout)
+    guard = _Guard(model, parameters, gradient, layout)
     for index, parameter in enumerate(parameters):
         hook = parameter.register_hook(unserializable_hook(partial(guard.before_accumulation, index)))
         _guarded[parameter] = guard, index, hook
@@ -50,26 +55,34 @@ def release_(parameters: Iterable[nn.Parameter]) -> None:
 class _Guard:
     """The hooks of one model's parameters. It refers to them weakly, so that it keeps no model in memory."""
 
-    def __init__(self, parameters: Sequence[nn.Parameter], flat: torch.Tensor, layout: Sequence[Slot]) -> None:
+    def __init__(
+        self, model: nn.Module, parameters: Sequence[nn.Parameter], flat: torch.Tensor, layout: Sequence[Slot]
+    ) -> None:
         self._parameters: list[Any] = [weakref.ref(each) for each in parameters]
         self._gradients: list[Any] = [each.grad for each in parameters]
         self._storages = [each.untyped_storage() for each in parameters]
         self._flat, self._layout = flat, layout
         self._unused = set(range(len(parameters)))  # marked, and not used by this worker since
+        self._model, self._is_after_step = weakref.ref(model), False
 
     def before_accumulation(self, index: int, _: torch.Tensor) -> None:
         if self._checked(index).grad is None:
             self._bind_again()
+        elif self._is_after_step and (model := self._model()) is not None:
+            vars(model)[_IN_PLACE] = True
+        self._is_after_step = False
         self._unused.discard(index)
 
     def before_step(self, index: int) -> None:
         parameter = self._checked(index)
-        if index in self._unused and parameter.grad is not None and is_marked(self._gradients[index]):
+        may_skip = index in self._unused and not getattr(self._model(), _IN_PLACE, False)
+        if may_skip and parameter.grad is not None and is_marked(self._gradients[index]):
             parameter.grad = None
         else:
             self._unused.discard(index)
 
     def after_step(self, index: int) -> None:
+        self._is_after_step = True
         if index in self._unused:
             self._parameters[index]().grad = self._gradients[index]
             self._unused.discard(index)
@@ -86,6 +99,8 @@ class _Guard:
         for index, parameter in unbound.items():
             parameter.grad = self._gradients[index]
         self._unused.update(unbound)
+        if (model := self._model()) is not None:
+            vars(model).pop(_IN_PLACE, None)
 
     def _checked(self, index: int) -> nn.Parameter:
         parameter = self._parameters[index]()

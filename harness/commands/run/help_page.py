@@ -109,6 +109,9 @@ def _settings(group: str, name: str, place: str) -> Rows:
     own: Rows = {f"{prefix}{each.name}": (each.value, each.comment) for each in settings(text)}
     parts: Rows = {}
     for part, chosen in _defaults(text):
+        if part.startswith("override "):  # the settings of the inherited choice go
+            replaced = f"{place}.{part.split()[-1].rpartition('@')[2]}."
+            parts = {key: row for key, row in parts.items() if not key.startswith(replaced)}
         parts |= _part(group, part, chosen, place) if part else _settings(group, str(chosen), place)
     return own | parts | own  # in this order, and with its own values where a part has the same setting
 
