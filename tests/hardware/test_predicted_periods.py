@@ -59,7 +59,7 @@ def test_a_period_has_its_steps_and_one_exchange(model_bytes):
     assert 1 < found["exchange_s"] / (model_bytes / BYTES_PER_S) < 1.25  # NCCL does not reach the full bandwidth
     assert 5 * found["step_s"] == pytest.approx(5 * found["inner_step_s"] + found["exchange_s"])
     assert found["compute_frac"] < 0.1 and "step_error_frac" not in found
-    assert "local SGD or gossip or slow links" in found["error_basis"]
+    assert "separate replicas or slow links" in found["error_basis"]
     # AdamW has two moments, and the outer step has at least its weights and their momentum.
     assert found["memory/optimizer_bytes"] >= 3.99 * model_bytes
 

@@ -39,7 +39,7 @@ def why_unchecked(program: Program, period: float, has_slow_links: bool) -> str:
     found = {
         "an algorithm of your own": not is_ours(type(algorithm).__module__),
         "servers": algorithm.servers() > 0,
-        "local SGD or gossip": not algorithm.servers() and (program.has_replicas or period > 1),
+        "separate replicas": not algorithm.servers() and (program.has_replicas or period > 1),
         "compression": not getattr(compression, "is_exact", True),
         "slow links": has_slow_links,
     }
