@@ -45,6 +45,10 @@ VARIANTS = [
     "fsdp algorithm/optimizer=muon",
     "zero1_plain algorithm/optimizer=muon",
     "local_sgd algorithm/compression=top_k algorithm.growth=1",
+    "muloco algorithm.period=4 algorithm/optimizer=muon algorithm/compression=bins",
+    "sparseloco algorithm.period=4",
+    "demo algorithm/optimizer=sign",
+    "all_reduce algorithm/compression=float4 algorithm.compression.collective=all_to_all",
     "stochastic_gradient_push algorithm/compression=qsgd algorithm.compression.unbiased=false algorithm/mixing=ring",
     "parallel_3d hardware.num_workers=8 algorithm.mesh.tensor=2 algorithm.mesh.pipeline=2 algorithm.shard_data=true",
     "parameter_server algorithm.consistency=synchronous algorithm/compression=top_k algorithm.num_servers=2",
@@ -154,6 +158,18 @@ def test_one_asynchronous_worker_misses_nothing_of_its_state(case, tmp_path):
 @pytest.mark.parametrize("case", in_ci(["all_reduce", "zero1", "fsdp", "all_reduce algorithm/compression=top_k"]))
 def test_unused_and_tied_parameters_resume_too(case, tmp_path):
     check_resuming(case, composed(case, architecture=EVERYTHING), tmp_path)
+
+
+def test_local_sgd_resumes_from_a_checkpoint_that_calls_its_optimizer_inner(tmp_path, monkeypatch):
+    """Earlier versions wrote that name."""
+    write = CheckpointFolder.write
+
+    def as_earlier(self, number, rank, state):
+        state["tracked"]["inner"] = state["tracked"].pop("optimizer")
+        return write(self, number, rank, state)
+
+    monkeypatch.setattr(CheckpointFolder, "write", as_earlier)
+    assert_same(*saved_and_resumed(composed("diloco"), tmp_path))
 
 
 SPLIT = "algorithm/inner=parallel_3d algorithm.inner.num_workers=4 algorithm.inner.mesh.tensor=2 hardware.num_workers=8"
