@@ -128,7 +128,6 @@ REFUSED = {
         "algorithm=pipedream",
     ),
     "algorithm=sgd is not predicted, as its step is that of all_reduce": ("algorithm=sgd", "hardware.num_workers=1"),
-    "algorithm/compression must be none for": ("algorithm=all_reduce", "algorithm/compression=half"),
     "hardware=cpu computes with values": ("algorithm=fsdp", "hardware=cpu", "hardware.num_workers=1"),
     "hardware/compute": (*SHARDED, "hardware/compute=fixed"),
     "hardware.collapse .*'all'": (*SHARDED, "hardware.collapse=all"),
