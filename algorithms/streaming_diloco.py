@@ -111,7 +111,9 @@ class StreamingDiLoCo(OuterAlgorithm):
             late = f"budget.epochs={epochs:g} ends after {steps} steps, before the last fragment is synchronized"
             notes.append(f"algorithm.period={self.period}: {late}")
         axes = [Axis(self.num_replicas(num_workers), alike=True)]
-        return Preflight(axes, notes=notes, period=self.period, startup_steps=self.period + 1)
+        return Preflight(
+            axes, notes=notes, period=self.period, startup_steps=self.period + 1, parts={"fragments": count}
+        )
 
 
 class _Fragment(Stateful):

@@ -5,7 +5,6 @@ from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from dataclasses import asdict, dataclass, field, replace
 from functools import cache, partial
-from operator import itemgetter
 from typing import Any, ClassVar, Literal
 
 import numpy as np
@@ -20,6 +19,7 @@ from hardware.simulated.devices.mixed import check_kinds, device_of, keeps_kinds
 from hardware.simulated.devices.pace import Pace
 from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.engine.engine import Engine
+from hardware.simulated.execution.deaths import death_metrics, look_at_the_end
 from hardware.simulated.execution.real_values import RealValues, release_threads
 from hardware.simulated.execution.restarts import kill_at, since
 from hardware.simulated.execution.run_state import Machine
@@ -40,7 +40,6 @@ from hardware.simulated.timed_as.follower import Follower
 from hardware.simulated.torch_backend.fake_tensors import FakeTensors
 from harness.core.contract.measures import so_far
 from harness.core.contract.monitor import Monitor
-from harness.core.contract.place import Observation
 from harness.core.contract.preflight import Axis
 from harness.core.worker import Worker
 from harness.core.worker.program import Program
@@ -258,9 +257,9 @@ class Simulated(Hardware):
         execution.observations = sorted(machine.observations, key=lambda seen: seen.samples)
         execution.metrics = _metrics(simulation, execution.run_s, time.perf_counter() - begin_s - machine.pause.total_s)
         if machine.engine.died and execution.failure is None:
-            execution.metrics |= _deaths(machine, program.budget_samples)
+            execution.metrics |= death_metrics(machine, program.budget_samples)
             if program.algorithm.needs_shared_memory:
-                _look_at_the_end(execution, machine, workers)
+                look_at_the_end(execution, machine, workers)
         measures = [getattr(place, "measures", {}) for place in simulation.places]  # absent after an early failure
         execution.add_measures(measures if execution.failure is None else so_far(measures))
         if execution.failure is None:
@@ -371,26 +370,6 @@ def _predict(simulation: Simulation, network: Network, program: Program, executi
     )
     execution.metrics |= predicted.metrics(program)
     execution.failure = predicted.shortage(program)
-
-
-def _deaths(machine: Machine, budget_samples: int) -> dict[str, Any]:
-    """Return the ranks that died, and the samples of the budget that no worker reported as processed."""
-    died = sorted(machine.engine.died.items(), key=itemgetter(1, 0))
-    return {
-        "run/deaths": [{"rank": rank, "time_s": time_s} for rank, time_s in died],
-        "run/lost_samples": max(0, budget_samples - machine.counters["samples"]),
-    }
-
-
-def _look_at_the_end(execution: Execution, machine: Machine, workers: Sequence[Worker]) -> None:
-    """Take a final snapshot of the shared model if ranks have died before the last evaluation point."""
-    samples, updates = machine.counters["samples"], machine.counters["updates"]
-    models = (worker._last_observed() for worker in workers)
-    model = next((each for each in models if each is not None), None)
-    if model is not None and samples > max((seen.samples for seen in execution.observations), default=0):
-        buffers = execution.observations[-1].buffers if execution.observations else {}
-        last = Observation(execution.run_s, time.perf_counter(), samples, updates, model, buffers=buffers)
-        execution.observations.append(last)
 
 
 def _metrics(simulation: Simulation, run_s: float, host_s: float) -> dict[str, Any]:

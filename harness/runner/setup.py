@@ -28,7 +28,7 @@ from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
 from harness.records.stored_calibration import REFERENCE
 from harness.records.tracking import Tracking
 from harness.rules import Component, Natural, given_settings
-from harness.runner.budget import LONGEST_EPOCHS, Budget
+from harness.runner.budget import USUAL_EPOCHS, Budget
 from harness.runner.faults import Faults
 from harness.runner.prediction import first_samples, most_samples
 from harness.runner.probing import usual_chunk, with_kernel_probes, with_probes
@@ -171,7 +171,7 @@ class Setup:
     def large(self) -> "Setup":
         """Return the prediction from which a run with `timed_as` takes its clock."""
         assert self.timed_as is not None
-        settings = Settings(0, Budget(LONGEST_EPOCHS, 1), Target(None), "none", None, self.settings.runs_dir)
+        settings = Settings(0, Budget(USUAL_EPOCHS, 1), Target(None), "none", None, self.settings.runs_dir)
         choices = self.choices | {"problem": self.choices["timed_as"]}
         parts = self.algorithm, self.hardware.even(), self.timed_as, Partitioned("index"), self.tracking
         return Setup(*parts, settings, choices, self.invocation)

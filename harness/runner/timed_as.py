@@ -30,9 +30,13 @@ def checked_large(setup: Setup, check: Check) -> tuple[Setup, list[str]]:
         raise UserError(f"{large} cannot time the rows that {choices['data']} sends: use data=partitioned")
     setup = replace(setup, algorithm=with_embeddings_named(setup.algorithm, setup.timed_as))
     try:
-        notes = check(setup.large())[1]
+        prediction, notes = check(setup.large())
     except UserError as error:
         raise reworded(setup, error) from error
+    for name, count in prediction.preflight.parts.items():
+        if (own := setup.preflight.parts.get(name)) != count:
+            cuts = f"algorithm.{name} cuts {choices['problem']} into {own} parts and {large} into {count}"
+            raise UserError(f"{cuts}: lower it, or give the smaller model more blocks")
     return setup, [sentence(setup), *(note for note in notes if "memory" in note)]
 
 

@@ -15,6 +15,7 @@ from algorithms.parts.split_models.local_parameters import local_parameters
 from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.contract.inner_work import inner_work
 from harness.core.contract.repeats import equal_step
 from harness.core.worker import Worker
 from harness.problems.base import Problem
@@ -54,6 +55,7 @@ class Replica(ABC):
         """Yield this worker's batches until the budget is spent. All workers of a replica get equally many."""
         return self._worker.batches(self._problem, self._algorithm.batch_size)
 
+    @inner_work
     def train(self, batch: Samples) -> None:
         """Take a step of the inner optimizer along the replica's gradient: `backward`, then `step`."""
         equal_step((self, len(batch)), lambda: (self.backward(batch), self.step()))

@@ -14,6 +14,7 @@ from algorithms.parts.split_models.local_weights import SplitStep
 from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.parts.step.unused import still_marked
+from harness.core.contract.inner_work import inner_work
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
@@ -51,15 +52,18 @@ class SplitReplica(Replica):
             worker.sampler.claim_together(mesh.ranks(*(axis.name for axis in inside)), self._batches)
 
     @override
+    @inner_work
     def backward(self, batch: Samples) -> None:
         with self._drawing():
             self._step.backward(batch)
 
     @override
+    @inner_work
     def step(self) -> None:
         self._local.step(self._learning_rate(), self._step.sum_partial)
 
     @override
+    @inner_work
     def gradient(self) -> tuple[torch.Tensor, Collection[str]]:
         gradients, marked = self._local.reduce(self._step.sum_partial)
         pairs = zip(self.weights.layout, gradients, strict=True)
@@ -69,6 +73,7 @@ class SplitReplica(Replica):
         return whole, still_marked([slot.name for slot in self.whole_layout], whole, self.whole_layout)
 
     @override
+    @inner_work
     def zero_grad(self) -> None:
         self._local.zero_grad()
 
@@ -81,6 +86,7 @@ class SplitReplica(Replica):
         self._worker.observe(vector, len(batch), part=self._part)
 
     @override
+    @inner_work
     def gather(self, vector: torch.Tensor) -> torch.Tensor:
         """Gather one parameter after the other within each stage. The first worker of a stage passes it on."""
         stages = self.mesh.ranks("pipeline")
@@ -96,6 +102,7 @@ class SplitReplica(Replica):
         return whole if self.is_leader else whole.new_empty(0)
 
     @override
+    @inner_work
     def scatter(self, whole: torch.Tensor) -> torch.Tensor:
         """Broadcast one parameter after the other, so that only the leader needs memory for all of them."""
         pieces, shards = {piece.parameter.name: piece for piece in self.weights.pieces}, {}

@@ -13,6 +13,7 @@ import torch
 import torch.distributed as dist
 
 from algorithms.parts.split_models.local_parameters import DimShard, FlatShard, LocalParameter
+from harness.core.contract.inner_work import inner_work
 from harness.state.parameters import Slot
 
 
@@ -84,6 +85,7 @@ class Weights:
         """Return the weights, shape (elements,). It may be the model's own vector: clone it to keep it."""
         return self.join([piece.held for piece in self.pieces]) if self._flat is None else self._flat
 
+    @inner_work
     def write(self, vector: torch.Tensor) -> None:
         """Give the model these weights. All workers of the replica call it, also after changing what `read` gave."""
         if self._flat is not None:

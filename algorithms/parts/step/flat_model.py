@@ -18,6 +18,7 @@ from algorithms.flat import flatten_, layout_behind
 from algorithms.parts.optimizers.built_in import FlatOptimizer
 from algorithms.parts.step.gradient import Block, GradientAlgorithm, backward, clip_flat_
 from algorithms.parts.step.unused import UnusedParameters
+from harness.core.contract.inner_work import inner_work
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 from harness.state.parameters import Slot
@@ -49,6 +50,7 @@ class FlatModel:
         self.layout, self.unused = layout_behind(self.gradient), UnusedParameters(module)
         self._loss = algorithm.loss_of(problem, module)
 
+    @inner_work
     def backward(self, batch: Samples, first_forward: Block = nullcontext) -> None:
         """Add the gradient of the mean loss over a batch, with gradient accumulation and autocast."""
         backward(self._loss, batch, self._algorithm.micro_batches_of(self._problem, batch), nullcontext, first_forward)
@@ -62,6 +64,7 @@ class FlatModel:
         self.gradient.zero_()
         self.unused.reset()
 
+    @inner_work
     def step(self, flat_optimizer: FlatOptimizer, learning_rate: float | None = None) -> None:
         """Clip this worker's gradient, take an optimizer step, and zero the gradient."""
         self.clip()

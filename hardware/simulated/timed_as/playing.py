@@ -12,7 +12,7 @@ from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.execution.simulation import Simulation
 from hardware.simulated.place import SimulatedPlace
 from hardware.simulated.timed_as.follower import Follower
-from hardware.simulated.timed_as.profile import WHOLE_STEP, Cost, Profile
+from hardware.simulated.timed_as.profile import PASSES, WHOLE_STEP, Cost, Profile
 from hardware.simulated.timed_as.sizes import LargeSizes, call_site
 from harness.core.contract.inner_work import watched_by
 from harness.environment.torch_private import _disable_current_modes
@@ -60,7 +60,7 @@ class Player(Follower):
         engine, cost = self._machine.engine, self._profile.ranks[place.rank].costs.get(name)
         if cost is not None and not engine.current.uncharged:
             fraction = self._samples[place.rank] / self._batch_size
-            self._spend(place, _of_smaller_batch(cost, fraction) if name == "backward" and fraction < 1 else cost)
+            self._spend(place, _of_smaller_batch(cost, fraction) if name in PASSES and fraction < 1 else cost)
         with engine.uncharged(), _disable_current_modes():
             yield
 

@@ -7,6 +7,7 @@ from typing import Any
 from hardware.simulated.communication.sizing import Size
 from hardware.simulated.timed_as.sizes import Site
 
+PASSES = ("train", "backward")  # the names of marked work that takes a batch through the model
 WHOLE_STEP = "whole step"  # the name of the only work of a run without marked work
 
 

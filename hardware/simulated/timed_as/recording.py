@@ -14,13 +14,13 @@ from hardware.simulated.engine.activity import Signal
 from hardware.simulated.execution.simulation import Simulation
 from hardware.simulated.place import SimulatedPlace
 from hardware.simulated.timed_as.follower import Follower
-from hardware.simulated.timed_as.profile import WHOLE_STEP, Cost, Profile, RankProfile
+from hardware.simulated.timed_as.profile import PASSES, WHOLE_STEP, Cost, Profile, RankProfile
 from hardware.simulated.timed_as.sizes import Site, call_site
 from harness.core.contract.inner_work import watched_by
 from harness.core.worker.program import Program
 from harness.errors import UserError
 
-_WITH_BUBBLES = ("backward", "step")  # work whose waiting is its own; other work may wait for another replica
+_WITH_BUBBLES = (*PASSES, "step")  # work whose waiting is its own; other work may wait for another replica
 
 
 class _Call(NamedTuple):
@@ -74,7 +74,8 @@ class Recorder(Follower):
 
     def __init__(self, program: Program) -> None:
         algorithm = self._algorithm = program.algorithm
-        self._is_one_replica = algorithm.synchronous and not (algorithm.decentralised or algorithm.servers())
+        has_replicas = algorithm.decentralised or any(axis.name == "replica" for axis in program.preflight.axes)
+        self._is_one_replica = algorithm.synchronous and not (has_replicas or algorithm.servers())
 
     @override
     def begin(self, simulation: Simulation) -> None:
@@ -98,7 +99,7 @@ class Recorder(Follower):
 
     def profile(self, execution: Execution) -> Profile:
         """Return what the run has shown, after its end."""
-        is_marked = any("backward" in rank.calls for rank in self._ranks.values())
+        is_marked = any(name in PASSES for rank in self._ranks.values() for name in rank.calls)
         if failure := execution.failure or self._refusal(execution, is_marked):
             return Profile(failure=failure)
         found = {}
@@ -118,5 +119,5 @@ class Recorder(Follower):
             fix = "derive it from OuterAlgorithm, and call replica.train or replica.backward"
             return UserError(f"the passes of {name} cannot be told from its messages: {fix}")
         if "predicted/step_s" not in execution.metrics:
-            return UserError(f"the prediction of {name} has no time of a step: state its period in its Preflight")
+            return UserError(execution.metrics.get("predicted/unknown", f"{name} takes no steps that could be timed"))
         return None

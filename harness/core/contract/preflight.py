@@ -69,6 +69,7 @@ class Preflight:
             periods. None if it is not known: a prediction then looks for it in the steps that it runs.
         startup_steps: the first steps, which differ from those of later periods and which a prediction leaves out.
         rounds: those of a federated server. A prediction is then of its rounds, and `period` counts its reports.
+        parts: into how many parts the model is cut that are sent one by one, by the setting that asks for them.
     """
 
     axes: Sequence[Axis] = ()
@@ -80,6 +81,7 @@ class Preflight:
     period: int | None = None
     startup_steps: int = 1
     rounds: Rounds | None = None
+    parts: Mapping[str, int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         require(self.period is None or self.period >= 1, "Preflight.period", "must be >= 1 or None", self.period)

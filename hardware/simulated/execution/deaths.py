@@ -1,0 +1,31 @@
+"""What a run reports if some of its ranks have died and the others went on."""
+
+import time
+from collections.abc import Sequence
+from operator import itemgetter
+from typing import Any
+
+from hardware.base import Execution
+from hardware.simulated.execution.run_state import Machine
+from harness.core.contract.place import Observation
+from harness.core.worker import Worker
+
+
+def death_metrics(machine: Machine, budget_samples: int) -> dict[str, Any]:
+    """Return the ranks that died, and the samples of the budget that no worker reported as processed."""
+    died = sorted(machine.engine.died.items(), key=itemgetter(1, 0))
+    return {
+        "run/deaths": [{"rank": rank, "time_s": time_s} for rank, time_s in died],
+        "run/lost_samples": max(0, budget_samples - machine.counters["samples"]),
+    }
+
+
+def look_at_the_end(execution: Execution, machine: Machine, workers: Sequence[Worker]) -> None:
+    """Take a final snapshot of the shared model if ranks have died before the last evaluation point."""
+    samples, updates = machine.counters["samples"], machine.counters["updates"]
+    models = (worker._last_observed() for worker in workers)
+    model = next((each for each in models if each is not None), None)
+    if model is not None and samples > max((seen.samples for seen in execution.observations), default=0):
+        buffers = execution.observations[-1].buffers if execution.observations else {}
+        last = Observation(execution.run_s, time.perf_counter(), samples, updates, model, buffers=buffers)
+        execution.observations.append(last)
