@@ -108,7 +108,8 @@ class StreamingDiLoCo(OuterAlgorithm):
             notes.append(f"algorithm.period={self.period}: {late}")
         axes = [Axis(self.num_replicas(num_workers), alike=True)]
         queues = self.delay >= self.period // count  # averages that overlap each other take a period to settle
-        return Preflight(axes, notes=notes, period=self.period, startup_steps=1 + self.period * queues)
+        startup_steps = 1 + self.period * queues
+        return Preflight(axes, notes=notes, period=self.period, startup_steps=startup_steps, parts={"fragments": count})
 
 
 class _Fragment(Stateful):

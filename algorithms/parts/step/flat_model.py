@@ -26,6 +26,7 @@ from algorithms.parts.optimizers.built_in import BoundOptimizer, FlatOptimizer
 from algorithms.parts.step.footprint import Footprint
 from algorithms.parts.step.gradient import Block, GradientAlgorithm, backward, clip_flat_
 from algorithms.parts.step.unused import NeverUsed, UnusedParameters, still_marked
+from harness.core.contract.inner_work import inner_work
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
@@ -77,6 +78,7 @@ class FlatModel:
             self._never_used = NeverUsed(problem.traits.unused, worker.device)
             worker.state.track(never_used=self._never_used)
 
+    @inner_work
     def backward(self, batch: Samples, first_forward: Block | None = None) -> None:
         """Add the gradient of the mean loss over a batch, with gradient accumulation and autocast."""
         passes = self._algorithm.micro_batches_of(self._problem, batch)
@@ -98,6 +100,7 @@ class FlatModel:
         self.unused.reset()
         self._marked, self._zeroed = None, self.gradient._version
 
+    @inner_work
     def step(self, flat_optimizer: FlatOptimizer, learning_rate: float | None = None) -> None:
         """Clip the gradient, take an optimizer step, and zero the gradient."""
         if flat_optimizer.is_plain and self._marked is None:  # zeros change nothing, so no parameter needs skipping
