@@ -24,6 +24,7 @@ from algorithms.base import Preflight
 from algorithms.parts.mixing.matrices import Mixing, require_symmetric
 from algorithms.parts.mixing.pairs import preflight_of_pairs, sides
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.optimizers.schedules import Constant, Schedule
 from algorithms.parts.servers.correspondence import read
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
@@ -31,6 +32,7 @@ from harness.core.contract.headers import announce
 from harness.core.worker import Worker
 from harness.environment.torch_private import unset_fake_temporarily
 from harness.problems.base import Problem
+from harness.rules import optional
 
 REQUEST, ANSWER = 1, 2  # tags
 
@@ -42,6 +44,7 @@ class ADPSGD(GradientAlgorithm):
     Args:
         mixing: the graph of workers. A neighbour's chance to be drawn is its weight.
         optimizer: updates the model of each worker.
+        schedule: the learning rate schedule, by the samples that all workers have taken.
     """
 
     synchronous: ClassVar[bool] = False
@@ -51,6 +54,7 @@ class ADPSGD(GradientAlgorithm):
 
     mixing: Mixing
     optimizer: Optimizer
+    schedule: Schedule = optional(Constant(warmup_epochs=0.0, warmup_start=0.1))
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
@@ -72,7 +76,7 @@ class ADPSGD(GradientAlgorithm):
             pair.wait()
             with worker.asynchronous.turn():  # a passive worker answers no neighbour during its own update
                 pair.move(known)  # w_i <- (w_i + w_j) / 2
-                model.update(flat_optimizer)  # w_i <- w_i - eta g
+                model.update(flat_optimizer, self.learning_rate * self.schedule.at(worker))  # w_i <- w_i - eta g
                 known.copy_(pair.weights)
             model.zero_grad()
             worker.observe(known, samples=len(batch))

@@ -20,7 +20,8 @@ from torch.nn.parallel import DistributedDataParallel
 from typing_extensions import override
 
 from algorithms.base import Preflight
-from algorithms.parts.compression.ddp_hooks import check_hook, register_hook
+from algorithms.parts.compression.ddp_hooks import WHOLE_STEPS, check_hook, register_hook
+from algorithms.parts.compression.power_sgd import PowerSGD
 from algorithms.parts.step.data_parallel import DataParallel
 from algorithms.parts.step.ddp_passes import WithLoss, passes_through
 from algorithms.parts.step.flat_model import Average
@@ -46,6 +47,8 @@ class DDP(DataParallel):
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         answer = super().preflight(problem, num_workers, epochs)
         notes = check_hook(self.compression, problem, self.bucket_bytes, num_workers)
+        if isinstance(self.compression, PowerSGD):  # its first compressed step also allocates its state
+            answer = replace(answer, period=1, startup_steps=WHOLE_STEPS + 1)
         return replace(answer, notes=[*answer.notes, *notes])
 
     @override

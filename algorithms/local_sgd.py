@@ -101,7 +101,7 @@ class LocalSGD(OuterAlgorithm):
         common = weights.read().clone()
         pseudogradient = torch.zeros_like(common)
         outer = FlatOptimizer(self.outer, common, pseudogradient, self.outer_learning_rate, weights.layout)
-        averaging = self.compression.averaging_of(weights.shapes, worker, replica.group)
+        averaging = replica.averaging(self.compression)
         done = {"rounds": 0, "local_steps": 0}
         worker.state.track(common=common, outer=outer, averaging=averaging, done=done)
         for batch in replica.batches():

@@ -21,17 +21,18 @@ def statistical(values, bins=4):
     return decoded
 
 
-def blocks(tensor):
-    """Yield the index of each block; its sides are the largest divisors up to 64."""
-    sides = [next(side for side in range(64, 0, -1) if length % side == 0) for length in tensor.shape]
+def blocks(tensor, of_vectors=64):
+    """Yield the index of each block; its sides are the largest divisors up to 64, or up to `of_vectors`."""
+    most = of_vectors if tensor.ndim == 1 else 64
+    sides = [next(side for side in range(most, 0, -1) if length % side == 0) for length in tensor.shape]
     spans = [[slice(at, at + side) for at in range(0, n, side)] for n, side in zip(tensor.shape, sides, strict=True)]
     yield from product(*spans)
 
 
-def largest(tensor, k_of):
+def largest(tensor, k_of, of_vectors=64):
     """Return a mask of the largest magnitudes of each block."""
     mask = torch.zeros_like(tensor, dtype=torch.bool)
-    for index in blocks(tensor):
+    for index in blocks(tensor, of_vectors):
         magnitudes = tensor[index].abs()
         mask[index] = magnitudes >= magnitudes.flatten().sort(descending=True).values[k_of(magnitudes.numel()) - 1]
     return mask
@@ -92,14 +93,15 @@ def muloco(models, losses, steps, period, learning_rate, rate, quantized):
     _local_steps(models, [optimizers(model) for model in models], losses, steps, period, outer_step)
 
 
-def sparseloco(models, losses, steps, period, learning_rate, rate):
+def sparseloco(models, losses, steps, period, learning_rate, rate, k_of, of_vectors):
+    """`k_of(size)` is the number of entries that are sent of a block."""
     errors = {}
 
     def outer_step(index, x, ds):
         sent, masks = [], []
         for worker, d in enumerate(ds):
             e = 0.95 * errors.get((worker, index), 0) + d
-            masks.append(largest(e, lambda size: max(1, round(size * 64 / 4096))))
+            masks.append(largest(e, k_of, of_vectors))
             sent.append(torch.zeros_like(e).masked_scatter(masks[-1], statistical(e[masks[-1]])))
             errors[worker, index] = e - sent[-1]
         x -= rate * mean_over_senders(sent, masks)

@@ -3,10 +3,11 @@
 defaults:
   - mixing: ring
   - optimizer: sgd
+  - schedule: constant
   - _self_
 
 _target_: algorithms.ad_psgd.ADPSGD
-learning_rate: ${problem.minibatch_learning_rate}  # constant learning rate
+learning_rate: ${problem.minibatch_learning_rate}  # learning rate
 batch_size: ${problem.minibatch_size}  # samples per worker and step
 accumulate: 1  # gradient accumulation: number of micro-batches that a worker's batch is split into
 max_grad_norm: null  # clip the gradient of each step to this global norm; null for no clipping

@@ -5,4 +5,4 @@ defaults:
   - override optimizer: sign
   - _self_
 
-learning_rate: 1.0e-3  # the distance that every weight moves in a step
+learning_rate: 1.0e-2  # the distance that every weight moves in a step; for the small built-in problems

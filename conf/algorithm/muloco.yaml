@@ -4,4 +4,5 @@ defaults:
   - override optimizer: muon
   - _self_
 
+learning_rate: 1.0e-2  # learning rate of the inner optimizer, for the small built-in problems
 period: 30  # local steps between two synchronizations

@@ -127,3 +127,9 @@ def final_models(done):
 def test_directed_graphs_are_refused():
     with pytest.raises(UserError, match=r"algorithm/mixing.*symmetric"):
         setup("algorithm=ad_psgd", "algorithm/mixing=exponential", "hardware=sim_ethernet", *SMALL, "tracking=none")
+
+
+def test_one_worker_follows_its_schedule_as_sequential_sgd_does():
+    chosen = [*SMALL, "hardware=sim_ethernet", "hardware.num_workers=1", "algorithm/schedule=cosine", "tracking=none"]
+    own, sequential = (execution(f"algorithm={name}", *chosen).observations[-1] for name in ("ad_psgd", "all_reduce"))
+    torch.testing.assert_close(own.parameters, sequential.parameters, rtol=1e-12, atol=1e-14)  # float64

@@ -29,7 +29,11 @@ RULES = {
     ),
     "sparseloco": (
         f"sparseloco algorithm.period={PERIOD} algorithm.outer_learning_rate=0.8",
-        partial(published_rules.sparseloco, **LOCAL, rate=0.8),
+        partial(published_rules.sparseloco, **LOCAL, rate=0.8, k_of=lambda size: min(64, size), of_vectors=4096),
+    ),
+    "sparseloco as its code treats small blocks": (
+        f"sparseloco algorithm.period={PERIOD} algorithm.compression.same_fraction=true",
+        partial(published_rules.sparseloco, **LOCAL, rate=1.0, k_of=lambda size: max(1, round(size / 64)), of_vectors=64),
     ),
     "demo": (
         "demo algorithm.optimizer.weight_decay=0.1",
@@ -48,7 +52,10 @@ def by_rule(rule, problem):
 
 @pytest.mark.parametrize(
     ("name", "hardware"),
-    only([(name, "sim_ethernet") for name in RULES], among=product(RULES, ["sim_ethernet", "cpu"])),
+    only(
+        [(name, "sim_ethernet") for name in ("muloco in 2 bits", "sparseloco", "demo")],
+        among=product(RULES, ["sim_ethernet", "cpu"]),
+    ),
 )
 def test_a_preset_equals_a_plain_loop_of_its_rule(name, hardware):
     (chosen, rule), problem = RULES[name], setup(*MLP).problem
@@ -58,3 +65,16 @@ def test_a_preset_equals_a_plain_loop_of_its_rule(name, hardware):
     trained = averaged(done.observations, WORKERS)[0][-1].parameters
     # float64 sums in another order; each step moves weights by about 1e-2
     torch.testing.assert_close(trained, by_rule(rule, problem), rtol=0, atol=1e-10)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["muloco", "sparseloco"])
+def test_over_fsdp_each_worker_compresses_its_own_shard(name):
+    """Blocks of 5 rows do not cross the border of two shards, so that sharding changes nothing."""
+    chosen = [f"algorithm={name}", "algorithm.period=2", "algorithm/compression=block_top_k", *MLP]
+    chosen += ["algorithm.compression.block_size=5", "algorithm.compression.k=3", "problem.hidden_sizes=[20]"]
+    chosen += ["hardware=sim_ethernet", f"budget.epochs={2 * STEPS * BATCH / 1437}"]
+    sharded = ["algorithm/inner=fsdp", "algorithm.inner.num_workers=2", f"algorithm.batch_size={BATCH // 2}"]
+    runs = execution(*chosen, "hardware.num_workers=2"), execution(*chosen, *sharded, "hardware.num_workers=4")
+    whole, shards = (averaged(done.observations, len(done.workers))[0][-1].parameters for done in runs)
+    torch.testing.assert_close(shards, whole, rtol=0, atol=1e-10)

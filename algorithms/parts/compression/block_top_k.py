@@ -7,8 +7,12 @@
         e  <-  e - what was sent
     receivers average each entry over the workers that sent it, or over all   DeMo: and take the inverse DCT
 
-A side of a block is the largest divisor of the tensor's dimension up to 64. A vector is a matrix of one row, and a
-tensor with more dimensions is flattened from dimension 1 on. With send/recv, a block is 64 x 64 consecutive elements.
+A side of a block is the largest divisor of the tensor's dimension up to 64. A tensor with more than two dimensions
+is flattened from dimension 1 on. With send/recv, a block is 64 x 64 consecutive elements.
+
+Both authors' codes cut a vector into blocks of up to 64. DeMo's sends k entries of each, as `dct` does. SparseLoCo's
+sends a fraction of every small block, as `same_fraction` does; a model of 50 weights then sends one in each round.
+Without these two settings, a block of a vector has up to 64 * 64 elements, and every block sends k.
 
 An index has 12 bits. SparseLoCo's authors entropy-code them, to 8.9 bits at k = 32 and 6.6 at k = 128. DeMo's code
 sends int64.
@@ -109,14 +113,21 @@ class BlockTopK(PerTensor):
 
         return by_block(values), by_block(indices)
 
+    def _grid(self, piece: torch.Tensor) -> tuple[int, int, int, int]:
+        """Return the number of blocks down a tensor, their rows, the number of blocks across, and their columns."""
+        height = len(piece) if piece.ndim > 1 else 1
+        width, is_long = piece.numel() // height, height == 1 and not (self.dct or self.same_fraction)
+        rows, columns = _side(height, self.block_size), _side(width, self.block_size ** (2 if is_long else 1))
+        return height // rows, rows, width // columns, columns
+
     def _blocks(self, piece: torch.Tensor) -> torch.Tensor:
         """Return a view of shape (blocks down, blocks across, rows of a block, columns of a block)."""
-        down, rows, across, columns = _grid(piece.shape, self.block_size)
+        down, rows, across, columns = self._grid(piece)
         return piece.view(down, rows, across, columns).transpose(1, 2)
 
     def _kept(self, piece: torch.Tensor) -> tuple[int, int]:
         """Return the number of blocks, and the entries that are sent of each."""
-        down, rows, across, columns = _grid(piece.shape, self.block_size)
+        down, rows, across, columns = self._grid(piece)
         k = max(1, round(self.k * rows * columns / self.block_size**2)) if self.same_fraction else self.k
         return down * across, min(k, rows * columns)
 
@@ -128,16 +139,13 @@ class BlockTopK(PerTensor):
 
 
 @cache
-def _grid(shape: torch.Size, block_size: int) -> tuple[int, int, int, int]:
-    """Return the number of blocks down a tensor, their rows, the number of blocks across, and their columns.
+def _side(length: int, most: int) -> int:
+    """Return the largest divisor of a length up to a limit.
 
-    >>> _grid(torch.Size([128, 100]), 64), _grid(torch.Size([10]), 64)
-    ((2, 64, 2, 50), (1, 1, 1, 10))
+    >>> _side(128, 64), _side(100, 64), _side(10, 64)
+    (64, 50, 10)
     """
-    height = shape[0] if len(shape) > 1 else 1
-    width = math.prod(shape) // height
-    rows, columns = (max(side for side in range(1, block_size + 1) if n % side == 0) for n in (height, width))
-    return height // rows, rows, width // columns, columns
+    return max(side for side in range(1, most + 1) if length % side == 0)
 
 
 def _dct(size: int, like: torch.Tensor) -> torch.Tensor:

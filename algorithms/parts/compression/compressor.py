@@ -46,7 +46,8 @@ class Compression(Component, ABC):
         Args:
             shapes: the tensors that a vector consists of, in order and equal on all workers of the group: parameters,
                 a fragment of them, or this rank's shards. Some may be empty.
-            group: the workers that average; None for all.
+            group: the workers that average; None for all. A subclass that overrides only `averaging` then gets a
+                stand-in for the model, which has these shapes and torch's default dtype.
 
         Raises:
             UserError: if there is a group, and a subclass has only `averaging`, which takes none.

@@ -9,6 +9,8 @@ import torch.distributed as dist
 from torch import nn
 from typing_extensions import override
 
+from algorithms.parts.compression.averaging import Averaging
+from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.optimizers.built_in import FlatOptimizer, PlainSGD
 from algorithms.parts.replica.weights import Piece, Weights
 from algorithms.parts.split_models.local_parameters import local_parameters
@@ -85,6 +87,12 @@ class Replica(ABC):
         Args:
             weights: a vector like `weights.read()` to evaluate in their place, such as the outer weights.
         """
+
+    def averaging(self, compression: Compression) -> Averaging:
+        """Return an object that averages vectors like `weights.read()` over the replicas, in compressed messages."""
+        if self.size == 1:  # a user's compression may look at the model's names and dtypes
+            return compression.averaging(self.module, self._worker)
+        return compression.averaging_of(self.weights.shapes, self._worker, self.group)
 
     def gather(self, vector: torch.Tensor) -> torch.Tensor:
         """Return the whole model's vector to the leader, given each worker's like `weights.read()`; others get none."""

@@ -111,9 +111,9 @@ class FlatModel:
             self.zero_grad()
         self.record_memory(flat_optimizer)
 
-    def update(self, flat_optimizer: FlatOptimizer) -> None:
+    def update(self, flat_optimizer: FlatOptimizer, learning_rate: float | None = None) -> None:
         """Take the optimizer step alone, for an algorithm that calls `clip` and `zero_grad` at other times."""
-        flat_optimizer.step(unused=self.skipped())
+        flat_optimizer.step(learning_rate, self.skipped())
 
     @contextmanager
     def stepping(self, optimizer: BoundOptimizer) -> Iterator[None]:

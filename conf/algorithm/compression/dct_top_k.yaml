@@ -4,7 +4,6 @@ defaults:
   - _self_
 
 k: 32  # elements that are sent of a full block
-same_fraction: false  # a smaller block sends the same fraction of its elements, at least one; false sends k of every block
 dct: true  # send coefficients of each block's discrete cosine transform
 mean_over: senders  # divide the sum of an element by the number of all workers, or of its senders; senders is not for send/recv
 error_decay: 0.999  # multiplies the accumulated error before each message; 1 forgets nothing

@@ -4,6 +4,7 @@ import sys
 from collections.abc import Iterable
 from functools import cache
 from pathlib import Path
+from traceback import walk_tb
 from types import FrameType
 
 from hardware.simulated.engine.activity import Activity
@@ -21,6 +22,18 @@ def code_place(frame: FrameType | None) -> CodePlace:
             return CodePlace(path, frame.f_lineno)
         frame = frame.f_back
     return CodePlace()
+
+
+def read_of_values(error: BaseException) -> str:
+    """Return a sentence about an error by which torch refuses to read the values of a fake tensor; else nothing."""
+    if type(error).__name__ not in ("DataDependentOutputException", "DynamicOutputShapeException"):
+        return ""
+    for frame, line in reversed([*walk_tb(error.__traceback__)]):
+        if is_the_users(path := frame.f_code.co_filename):
+            reads = f"{frame.f_code.co_qualname}{CodePlace(path, line)}, needs the values of a tensor"
+            fix = "keep them in tensors whose shapes follow from other shapes, or train a problem that has values"
+            return f"{reads}, and the fake tensors of a prediction have none: {fix}"
+    return ""
 
 
 @cache

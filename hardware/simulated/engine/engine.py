@@ -26,7 +26,7 @@ from typing import NoReturn
 import simpy
 
 from hardware.simulated.engine.activity import Aborted, Activity, Died, Reason, Signal, TimedOut
-from hardware.simulated.engine.code_place import code_place, frames
+from hardware.simulated.engine.code_place import code_place, frames, read_of_values
 from hardware.simulated.engine.own_process import (
     core_of_this_thread,
     old_objects_at_rest,
@@ -393,4 +393,4 @@ def _as_failure(error: BaseException, what: str) -> TwinclockError:
         return error
     if isinstance(error, TimedOut):
         return WorkerFailed(f"{what}: {error.sentence()}")
-    return WorkerFailed(f"{what}: {type(error).__name__}: {error}", shortened(error))
+    return WorkerFailed(f"{what}: {read_of_values(error) or f'{type(error).__name__}: {error}'}", shortened(error))

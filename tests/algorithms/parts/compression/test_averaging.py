@@ -28,7 +28,7 @@ CONVEX = ["problem=least_squares", "problem.samples=240", "problem.features=12",
 CONVEX += ["problem.dtype=float64", "budget.observations=1", "tracking=none", "algorithm.batch_size=40"]
 CONVEX += ["hardware=sim_ethernet", "hardware.num_workers=2", "algorithm.learning_rate=0.3", "budget.epochs=20"]
 FEW = dict.fromkeys(("top_k", "random_k"), ("algorithm.compression.fraction=0.5",))  # one of 12 entries is late
-FEW |= dict.fromkeys(("block_top_k", "quantized_top_k"), ("algorithm.compression.k=2048",))
+FEW |= dict.fromkeys(("block_top_k", "quantized_top_k", "dct_top_k"), ("algorithm.compression.k=6",))
 
 STEPS = 5
 MLP = ["problem=digits_mlp", "problem.dtype=float64", "budget.observations=1", "tracking=none"]

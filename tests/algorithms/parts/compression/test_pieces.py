@@ -1,5 +1,6 @@
 """Compressors that work piece by piece: their values, their sizes, large vectors, and fake tensors."""
 
+import re
 from copy import deepcopy
 from dataclasses import replace
 from math import prod
@@ -9,7 +10,7 @@ import pytest
 import torch
 from cases import only
 from composed import options, setup
-from predicting import executed
+from predicting import executed, setup_of
 from simulated_ranks import SWITCH, execute, results
 
 from algorithms.parts.compression import buckets, pieces
@@ -192,5 +193,24 @@ def test_every_compression_is_predicted_with_its_bytes(name):
     shapes = [each.shape for each in composed.problem.build_model(torch.device("cpu"), 0).parameters()]
     factors = sum(2 * sum(shape) if len(shape) > 1 else shape[0] for shape in shapes)
     expected = 2 * factors if name == "power_sgd" else sum(map(prod, shapes)) * BITS[name] / 8
-    # scales and tables add a little, and dct_top_k sends half of each norm's weights
+    # scales and tables add a little, and blocks of norms are small
     assert done.workers[0].sent_bytes / (done.metrics["predicted/steps"] + 1) == pytest.approx(expected, rel=0.06)
+
+
+class Threshold(Sign):
+    def encode(self, vector, generator):
+        return super().encode(vector[vector.abs() > 0.1], generator)
+
+
+def test_a_compressor_that_needs_values_is_named():
+    composed = setup_of("algorithm=all_reduce", "problem.layers=1")
+    composed = replace(composed, algorithm=replace(composed.algorithm, compression=Threshold(False)))
+    failure = composed.machine.execute(composed.program(), lambda samples: None).failure
+    assert re.search(r"Threshold.encode, at \S*test_pieces.py:\d+, needs the values of a tensor", str(failure))
+
+
+@pytest.mark.slow
+def test_ddp_with_power_sgd_is_predicted_after_its_uncompressed_steps():
+    chosen = "algorithm=ddp", "problem.layers=1", "hardware.network.inside_bandwidth_bytes_per_s=1e6"
+    whole, compressed = (executed(*chosen, f"algorithm/compression={each}")[1] for each in ("none", "power_sgd"))
+    assert compressed.metrics["predicted/step_s"] < whole.metrics["predicted/step_s"] / 3  # with 2 % of the bytes
