@@ -33,7 +33,9 @@ RULES = {
     ),
     "sparseloco as its code treats small blocks": (
         f"sparseloco algorithm.period={PERIOD} algorithm.compression.same_fraction=true",
-        partial(published_rules.sparseloco, **LOCAL, rate=1.0, k_of=lambda size: max(1, round(size / 64)), of_vectors=64),
+        partial(
+            published_rules.sparseloco, **LOCAL, rate=1.0, k_of=lambda size: max(1, round(size / 64)), of_vectors=64
+        ),
     ),
     "demo": (
         "demo algorithm.optimizer.weight_decay=0.1",
