@@ -18,6 +18,8 @@ LONG_S = {
     r"\[(locks|goodput)\]$": 250,  # two of the lectures
     "test_whole_lectures": 80,
     "test_tune.py": 50,
+    "test_every_output_says_whose_loss": 25,
+    "test_timed_as.py": 6,
     "--fake experiments": 80,
     "test_everything_is_measured_and_used": 55,
     "test_workers_of_a_measurement_do_not_run": 30,

@@ -357,6 +357,11 @@ class SimulatedPlace(Place):
         self.timelines.synchronize()
 
     @override
+    def settle_model(self) -> None:
+        device = self.timelines
+        device.synchronize(collectives=False) if isinstance(device, StreamDevice) else device.synchronize()
+
+    @override
     def report(self, observation: Observation) -> None:
         monitor = self._machine.monitor
         with _disable_current_modes():

@@ -1,7 +1,6 @@
 """One run, composed from its algorithm, problem, hardware, data policy, tracking and settings."""
 
 import math
-import re
 import sys
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, is_dataclass, replace
@@ -34,7 +33,7 @@ from harness.runner.prediction import first_samples, most_samples
 from harness.runner.probing import usual_chunk, with_kernel_probes, with_probes
 from harness.sampling.policies import DataPolicy, Partitioned
 from harness.settings.build import build, class_path, instantiate
-from harness.settings.fake_problem import built_problem
+from harness.settings.fake_problem import built_large_problem, built_problem
 from harness.settings.invocation import Invocation
 from harness.settings.options import option_files, plain, with_parts
 from harness.settings.varied import for_name
@@ -366,15 +365,8 @@ def compose(config: DictConfig) -> Setup:
     choices = {group: option for group, option in invocation.choices.items() if group in GROUPS}
     if config.get("timed_as") is not None:
         choices["timed_as"] = invocation.choices.get("problem@timed_as") or "another model"
-        components["timed_as"] = _large_problem(config.timed_as)
+        components["timed_as"] = built_large_problem(config.timed_as)
     return Setup(settings=settings, choices=choices, invocation=invocation, **components)
-
-
-def _large_problem(node: Any) -> Problem:
-    try:
-        return _component(OmegaConf.create({"problem": node}), "problem", Problem)
-    except UserError as error:
-        raise UserError(re.sub(r"\bproblem(?=[. ])", "timed_as", str(error))) from error
 
 
 def _calibrate_for(hardware: DictConfig) -> None:

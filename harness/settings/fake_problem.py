@@ -1,11 +1,12 @@
 """Builds a problem, and gives the setting `fake` a meaning for classes that have no such field."""
 
+import re
 from dataclasses import fields, is_dataclass
 from typing import Any
 
 from omegaconf import DictConfig, OmegaConf
 
-from harness.errors import require
+from harness.errors import UserError, require
 from harness.problems.base import Problem
 from harness.settings.build import build, target_class
 
@@ -22,6 +23,18 @@ def built_problem(node: DictConfig) -> Any:
     from harness.problems.without_values import without_values  # noqa: PLC0415 - torch's flop counter loads slowly
 
     return without_values(problem)
+
+
+def built_large_problem(node: Any) -> Problem:
+    """Return the problem that `timed_as` describes. Errors name its settings as the user types them."""
+    rule = "must be an option such as transformer_8b"
+    require(isinstance(node, DictConfig) and "_target_" in node, "timed_as", rule, node)
+    try:
+        problem = built_problem(node)
+    except UserError as error:
+        raise UserError(re.sub(r"\bproblem(?=[. ])", "timed_as", str(error))) from error
+    require(isinstance(problem, Problem), "timed_as._target_", "must name a problem", node["_target_"])
+    return problem
 
 
 def _has_field(node: DictConfig) -> bool:

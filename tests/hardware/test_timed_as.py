@@ -63,6 +63,11 @@ def test_the_small_model_trains_as_on_its_own_clock(name):
     assert timed and all(torch.equal(a.parameters, b.parameters) for a, b in zip(timed, plain, strict=True))
 
 
+def test_snapshots_do_not_wait_for_an_average_in_flight():
+    run = (*RUN, *CASES["streaming"].split(), "budget.steps=8")
+    assert execution(*run, "budget.observations=8").run_s == pytest.approx(execution(*run).run_s, rel=1e-3)  # launches
+
+
 @pytest.mark.slow
 def test_a_slower_site_slows_collectives_inside_a_step_unless_it_changes_later():
     usual = execution(*RUN, "algorithm=fsdp", "budget.steps=1")

@@ -307,8 +307,9 @@ class StreamDevice(Device):
             return tensor.detach().clone()
 
     @override
-    def synchronize(self) -> None:
-        for signal in [stream.mark() for stream in self._streams]:
+    def synchronize(self, collectives: bool = True) -> None:
+        spared = [self._lanes.get(part.lane) for part in self._open if not (collectives or part.is_message)]
+        for signal in [stream.mark() for stream in self._streams if stream not in spared]:
             self.block(signal)
 
     @override
@@ -317,8 +318,7 @@ class StreamDevice(Device):
 
     def new_stream(self, carries: bool = False) -> Stream:
         """Create a new, idle stream."""
-        stream = Stream(self, carries)
-        self._streams.append(stream)
+        self._streams.append(stream := Stream(self, carries))
         return stream
 
     def current_stream(self) -> Stream:

@@ -243,6 +243,10 @@ class Place(ABC):
     def settle(self) -> None:  # noqa: B027 - only accelerators work asynchronously
         """Wait until this worker's device has finished its work."""
 
+    def settle_model(self) -> None:
+        """Wait until the model can be copied. Collectives that nothing waits for yet may stay in flight."""
+        self.settle()
+
     @abstractmethod
     def report(self, observation: Observation) -> None:
         """Send an observation to the harness. Called while the clock is paused."""

@@ -155,7 +155,7 @@ class Observer:
         self._snapshot(milestone, member)
 
     def _snapshot(self, number: int, member: int | None, is_probe: bool = False) -> None:
-        self._place.settle()
+        self._place.settle_model()
         time_s, host_s, (samples, updates) = self._place.clock.now(), time.perf_counter(), self._seen
         with self._place.clock.paused(), torch.no_grad():
             is_copy = isinstance(self._model, nn.Module)
