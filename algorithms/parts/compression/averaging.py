@@ -15,6 +15,7 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.parts.compression.error_feedback import Sender
+from harness.core.contract.inner_work import inner_work
 from harness.state.stateful import Stateful
 
 if TYPE_CHECKING:
@@ -57,6 +58,7 @@ class CollectiveAveraging(Averaging, Stateful):
         """Average the vector in place. Yield the result of the first collective, which the caller waits for."""
 
     @override
+    @inner_work
     def average_(self, vector: torch.Tensor) -> None:
         if vector.numel():
             for _ in self._run(vector, async_op=False):

@@ -9,6 +9,7 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging, CollectiveAveraging
+from harness.core.contract.inner_work import inner_work
 
 MAX_WHOLE = 2**31  # the most elements that are compressed as one vector; int32 indices reach no further
 PIECE = 2**27  # the elements that are compressed at once otherwise
@@ -57,6 +58,7 @@ class InBuckets(Averaging):
         self._averagings = [averaging_of(bucket) for bucket in buckets]
 
     @override
+    @inner_work
     def average_(self, vector: torch.Tensor) -> None:
         for averaging, bucket in self._buckets(vector):
             averaging.average_(bucket)

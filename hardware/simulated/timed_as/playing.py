@@ -13,7 +13,7 @@ from hardware.simulated.execution.simulation import Simulation
 from hardware.simulated.place import SimulatedPlace
 from hardware.simulated.timed_as.follower import Follower
 from hardware.simulated.timed_as.profile import PASSES, WHOLE_STEP, Cost, Profile
-from hardware.simulated.timed_as.sizes import LargeSizes, call_site
+from hardware.simulated.timed_as.sizes import CallSites, LargeSizes
 from harness.core.contract.inner_work import watched_by
 from harness.environment.torch_private import _disable_current_modes
 
@@ -35,6 +35,7 @@ class Player(Follower):
     def begin(self, simulation: Simulation) -> None:
         self._machine, self._paces = simulation.machine, simulation.paces
         self._sizes = [LargeSizes(rank.sizes) for rank in self._profile.ranks]
+        self._sites = [CallSites() for _ in self._sizes]
         self._samples = [self._batch_size] * len(self._sizes)  # of each rank's last batch
         self._machine.fabric.sizing = self._size
 
@@ -47,7 +48,10 @@ class Player(Follower):
         activity = self._machine.engine.current
         if activity.uncharged or self._profile.has_whole_steps:
             return FREE
-        payload_bytes, sent_bytes = self._sizes[activity.rank].of(call_site(kind), size)
+        site, is_further = self._sites[activity.rank].now(kind)
+        if is_further:  # the first part has had the size of all
+            return FREE
+        payload_bytes, sent_bytes = self._sizes[activity.rank].of(site, size)
         return max(1, payload_bytes), sent_bytes  # a barrier is not free
 
     def _begin_step(self, place: SimulatedPlace, num_samples: int) -> None:
@@ -58,7 +62,10 @@ class Player(Follower):
     @contextmanager
     def _working(self, place: SimulatedPlace, name: str) -> Iterator[None]:
         engine, cost = self._machine.engine, self._profile.ranks[place.rank].costs.get(name)
-        if cost is not None and not engine.current.uncharged:
+        if cost is None:
+            yield
+            return
+        if not engine.current.uncharged:
             fraction = self._samples[place.rank] / self._batch_size
             self._spend(place, _of_smaller_batch(cost, fraction) if name in PASSES and fraction < 1 else cost)
         with engine.uncharged(), _disable_current_modes():

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import NamedTuple
 
 from typing_extensions import override
@@ -15,7 +15,7 @@ from hardware.simulated.execution.simulation import Simulation
 from hardware.simulated.place import SimulatedPlace
 from hardware.simulated.timed_as.follower import Follower
 from hardware.simulated.timed_as.profile import PASSES, WHOLE_STEP, Cost, Profile, RankProfile
-from hardware.simulated.timed_as.sizes import Site, call_site
+from hardware.simulated.timed_as.sizes import CallSites, Site
 from harness.core.contract.inner_work import watched_by
 from harness.core.worker.program import Program
 from harness.errors import UserError
@@ -35,6 +35,12 @@ class _Rank:
     def __init__(self, place: SimulatedPlace, sent_bytes: Sequence[int]) -> None:
         self.place, self._sent_bytes, self.is_working = place, sent_bytes, False
         self.calls, self.sizes = defaultdict[str, list[_Call]](list), defaultdict[Site, list[Size]](list)
+        self._sites = CallSites()
+
+    def note(self, kind: str, size: Size) -> None:
+        site, is_further = self._sites.now(kind)
+        before = self.sizes[site].pop() if is_further else (0.0, 0)
+        self.sizes[site].append((before[0] + size[0], before[1] + size[1]))
 
     @contextmanager
     def working(self, name: str) -> Iterator[None]:
@@ -69,6 +75,11 @@ def _cost(split: Split, total_s: float, factor: float, sent_bytes: int) -> Cost:
     return Cost(total_s, factor * alone_s, factor * split.hidden_s, factor * split.exposed_s, sent_bytes)
 
 
+def _is_compressed(algorithm: object) -> bool:
+    """Return whether an algorithm has a lossy compression."""
+    return not getattr(getattr(algorithm, "compression", None), "is_exact", True)
+
+
 class Recorder(Follower):
     """Follows a run with fake tensors."""
 
@@ -86,7 +97,12 @@ class Recorder(Follower):
 
     @override
     def of_rank(self, place: SimulatedPlace) -> AbstractContextManager[object]:
-        return watched_by(None if self._is_one_replica else self._ranks[place.rank].working)
+        is_plain = not _is_compressed(self._algorithm)  # such an average is one collective, and is simulated
+
+        def watcher(name: str) -> AbstractContextManager[object]:
+            return nullcontext() if name == "average_" and is_plain else self._ranks[place.rank].working(name)
+
+        return watched_by(None if self._is_one_replica else watcher)
 
     def _note(self, kind: str, ranks: Sequence[int], size: Size) -> None:
         activity = self._machine.engine.current
@@ -95,7 +111,7 @@ class Recorder(Follower):
         if not activity.uncharged:
             self._groups[is_inner].add(tuple(ranks))
             if not is_inner:
-                rank.sizes[call_site(kind)].append(size)
+                rank.note(kind, size)
 
     def profile(self, execution: Execution) -> Profile:
         """Return what the run has shown, after its end."""

@@ -15,7 +15,6 @@ from hardware.simulated.timed_as.recording import Recorder
 from hardware.simulated.timed_as.scaled import Unwatched, scaled
 from harness.core.worker.program import Program
 from harness.errors import UserError
-from harness.problems.base import Problem
 from harness.problems.outline import shapes_of
 from harness.state.parameters import trainable
 
@@ -33,8 +32,9 @@ def execute(hardware: "Simulated", program: Program, progress: Callable[[int], N
     profile = profile_of(hardware, program.timed_as)
     if profile.failure is not None:
         return Execution(failure=profile.failure)
-    large, small = _tensor_bytes(program.timed_as.problem), _tensor_bytes(program.problem)
-    ratio, algorithm, attempt = sum(large) / sum(small), program.algorithm, program.attempt
+    algorithm, attempt = program.algorithm, program.attempt
+    large, small = ([*trainable(shapes_of(each.problem)).values()] for each in (program.timed_as, program))
+    ratio = sum(each.nbytes for each in large) / sum(each.nbytes for each in small)
 
     def device(compute: Compute) -> Compute:
         return Unwatched(compute.jitter, compute.streams) if profile.has_whole_steps else scaled(compute, ratio)
@@ -48,7 +48,7 @@ def execute(hardware: "Simulated", program: Program, progress: Callable[[int], N
     peaks = [rank.peak_bytes for rank in profile.ranks]
     execution.workers = [replace(each, device_peak_bytes=peaks[each.rank]) for each in execution.workers]
     execution.metrics = {key: value for key, value in execution.metrics.items() if not key.startswith("mem/")}
-    kept = (*_ERRORS, *("sim/busiest_link", "sim/busiest_link_frac") * profile.has_whole_steps)
+    kept = (*_ERRORS, *("sim/busiest_link", "sim/busiest_link_frac") * ("sim/busiest_link" not in execution.metrics))
     execution.metrics |= {key: profile.metrics[key] for key in kept if key in profile.metrics}
     execution.metrics["timed_as/predicted_step_s"] = profile.metrics["predicted/step_s"]
     return execution
@@ -61,7 +61,7 @@ def profile_of(hardware: "Simulated", large: Program) -> Profile:
     links = _links_inside(network, hardware.workers_offered, [*profile.groups]) if network != even.network else set()
     for link in links & network.changes.keys():
         if any(network.changes[link]):
-            rule = f"must change {link} only at time 0, since collectives inside a replica's step use it"
+            rule = f"must change {link} only at time 0, since it carries collectives that are timed as a whole"
             return Profile(failure=UserError(f"hardware.network.changes {rule}, got {network.changes[link]}"))
     background, changes = ({k: each[k] for k in links & each.keys()} for each in (network.background, network.changes))
     if not (background or changes):
@@ -88,7 +88,3 @@ def _links_inside(network: Network, num_ranks: int, groups: Sequence[tuple[int, 
     pairs = np.argwhere((scope[:, None] == scope) & ~np.eye(num_ranks, dtype=bool))
     wires = network.wires(num_ranks)
     return {wires.names[link] for link in np.unique(wires.route(*pairs.T)) if link >= 0} if len(pairs) else set()
-
-
-def _tensor_bytes(problem: Problem) -> list[int]:
-    return [parameter.nbytes for parameter in trainable(shapes_of(problem)).values()]

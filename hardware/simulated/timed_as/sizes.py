@@ -12,16 +12,42 @@ from types import FrameType
 
 from hardware.simulated.communication.sizing import Size
 
-Site = tuple[Hashable, str]  # the code of the calling function, and the kind of call with its tag
-_LIBRARIES = ("torch.", "hardware.simulated.")  # modules between an algorithm's call and the simulated network
+Site = tuple[Hashable, ...]  # the code of the calling function, the kind of call with its tag, and a number
+_SIMULATOR = ("torch.", "hardware.simulated.")  # modules between an algorithm's call and the simulated network
+_COMPRESSION = "algorithms.parts.compression."
 
 
-def call_site(kind: str) -> Site:
-    """Return the function of the algorithm that is calling a collective, a send or a receive now."""
-    frame: FrameType = sys._getframe(1)
-    while frame.f_globals.get("__name__", "").startswith(_LIBRARIES) and frame.f_back is not None:
-        frame = frame.f_back
-    return frame.f_code, kind
+class CallSites:
+    """Names the calls of one rank by the function of the algorithm that makes them.
+
+    A compressor averages a large model in several buckets and by other code than a small one. So its collectives
+    count for its caller, and those that one line makes in one average are parts of one.
+    """
+
+    def __init__(self) -> None:
+        self._average: FrameType | None = None  # the outermost frame of the compressor's last call
+        self._lines: list[Hashable] = []  # its lines that have called a collective
+
+    def now(self, kind: str) -> tuple[Site, bool]:
+        """Return the site of the call that is being made, and whether it is a further part of that site's last one."""
+        inner = _caller(sys._getframe(1), _SIMULATOR)[1]
+        outermost, frame = _caller(inner, (*_SIMULATOR, _COMPRESSION))
+        if outermost is None or kind.startswith("sends"):
+            return (inner.f_code, kind), False
+        if outermost is not self._average:
+            self._average, self._lines = outermost, []
+        line = inner.f_code, inner.f_lineno
+        if not (is_further := line in self._lines):
+            self._lines.append(line)
+        return (frame.f_code, kind, self._lines.index(line)), is_further
+
+
+def _caller(frame: FrameType, modules: tuple[str, ...]) -> tuple[FrameType | None, FrameType]:
+    """Return the outermost of the frames in these modules from this one on, and the frame that has called it."""
+    outermost = None
+    while frame.f_globals.get("__name__", "").startswith(modules) and frame.f_back is not None:
+        outermost, frame = frame, frame.f_back
+    return outermost, frame
 
 
 class LargeSizes:
