@@ -80,11 +80,13 @@ class Case:
         labels: the values that distinguish it from the other runs.
         overrides: settings in the form of run.py, beyond `FIXED`.
         keys: the keys of the summary that its row has beyond `KEYS`.
+        history: keys whose values at all evaluation points its row has, as `history/<key>`.
     """
 
     labels: Row
     overrides: tuple[str, ...]
     keys: tuple[str, ...] = ()
+    history: tuple[str, ...] = ()
 
     def row(self, *overrides: str) -> Row:
         """Run the case in this process, with further overrides, and return its row.
@@ -102,7 +104,8 @@ class Case:
         if outcome.failure is not None and not foreseen:
             raise outcome.failure
         found = outcome.summary | {"run/status": outcome.status}
-        return self.labels | {key: _short(found[key]) for key in (*KEYS, *self.keys) if key in found}
+        curves = {f"history/{key}": [_short(row[key]) for row in outcome.rows] for key in self.history}
+        return self.labels | {key: _short(found[key]) for key in (*KEYS, *self.keys) if key in found} | curves
 
 
 @dataclass(frozen=True)

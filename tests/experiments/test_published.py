@@ -259,3 +259,12 @@ def test_the_flattest_mesh_hides_its_communication():
     flat, split = row(1), row(8)
     assert flat["predicted/mfu"] > split["predicted/mfu"]
     assert flat["predicted/exposed_comm_frac"] < split["predicted/exposed_comm_frac"]
+
+
+def test_on_four_sites_streaming_beats_diloco_and_that_data_parallel_training():
+    experiment = module("four_sites").EXPERIMENT  # test_stored_results.py runs some of these rows again
+    plain, diloco, streaming = experiment.figures(experiment.rows()).values()
+    assert all(a < b < c for a, b, c in zip(*(each["utilisation"] for each in (plain, diloco, streaming)), strict=True))
+    assert plain["loss"] > diloco["loss"] > streaming["loss"]
+    for row in where(experiment.rows(), trains=True):
+        assert row["timed_as/step_s"] == pytest.approx(row["timed_as/predicted_step_s"], rel=0.03)

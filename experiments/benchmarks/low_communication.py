@@ -1,0 +1,96 @@
+"""Compares predictions of training across sites with two published results. No constant is fitted to them.
+
+    python -m experiments.benchmarks.low_communication
+
+Streaming DiLoCo (Douillard et al., arXiv:2501.18512, table 4) lists the bandwidths at which five methods compute for 50
+to 99% of the time: 10B parameters in 48 blocks, 0.8 s a step, a period of 100. The table is itself simulated, on a grid
+with steps of 21%. We assume two sites and bfloat16. A site is one GPU with as much memory as it needs, since only its
+time of a step matters; links have no latency, and collectives take no part of the GPU.
+
+OpenDiLoCo (Jaghouar et al., arXiv:2407.07852) averaged 1.1B parameters in 16 bits over four hosts in 300 s. Its links
+had 127 to 935 Mb/s, of which the slowest limits a ring.
+
+Prints one JSON line. All times are virtual, so it is the same on every machine.
+"""
+
+import json
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+from experiments.sweeping import Case, short
+
+GIGABIT = 1.25e8  # bytes/s
+UTILISATIONS = (0.5, 0.8, 0.9, 0.95, 0.99)
+TOLERANCE = 0.1  # of the time that is not computing, within which a prediction has met a utilisation
+SITES = ("hardware=sim_sites", "hardware/compute=h100", "problem=transformer_8b", "problem.vocabulary=32000")
+TABLE = (
+    *SITES,
+    *(f"problem.{each}" for each in ("layers=48", "hidden=11008", "key_value_heads=32", "context=5696")),  # 0.8 s
+    *(f"hardware.network.{each}" for each in ("devices_per_host=1", "bandwidth_bytes_per_s=1e12", "site_latency_s=0")),
+    *("hardware.num_workers=2", "hardware.compute.memory_bytes=null", "hardware.protocol.device_share=0"),
+    "algorithm/optimizer=sgd",
+)
+STREAMING = ("algorithm=streaming_diloco", "algorithm.period=100", "algorithm.fragments=16")  # of 3 blocks each
+METHODS = {  # the settings, and the published Gb/s
+    "data parallel": (("algorithm=fsdp", "algorithm.shard_size=1"), (104.8, 222.3, 222.3, 268.3, 471.5)),
+    "DiLoCo": (("algorithm=diloco", "algorithm.period=100"), (1.7, 7.5, 16.0, 33.9, 104.8)),
+    "streaming": ((*STREAMING, "algorithm.delay=0"), (1.7, 5.2, 9.1, 13.3, 19.3)),
+    "with overlap": ((*STREAMING, "algorithm.delay=1"), (1.7, 3.6, 5.2, 6.2, 7.5)),
+    "and 4 bits": ((*STREAMING, "algorithm.delay=1", "algorithm/compression=float4"), (0.4, 0.9, 1.4, 1.4, 1.7)),
+    "a delay of 2 steps": ((*STREAMING, "algorithm.delay=2"), (1.7, 3.6, 5.2, 6.2, 7.5)),
+}
+OPEN_DILOCO = (
+    *SITES,
+    *(f"problem.{each}" for each in ("layers=22", "width=2048", "hidden=5632", "key_value_heads=4", "context=1024")),
+    *("algorithm=diloco", "algorithm/inner=fsdp", "algorithm.period=2"),
+    f"hardware.network.site_bandwidth_bytes_per_s={0.127 * GIGABIT}",
+)
+MEASURED_S = 300.0
+
+
+def predicted(key: str, *settings: str) -> float:
+    """Return one number of a prediction."""
+    return Case({}, settings, (key,)).row()[key]
+
+
+def waiting(settings: tuple[str, ...], gigabits: float) -> float:
+    """Return the time in which a method does not compute, for each second in which it does."""
+    bandwidth = f"hardware.network.site_bandwidth_bytes_per_s={gigabits * GIGABIT}"
+    return 1 / predicted("predicted/compute_frac", *TABLE, *settings, bandwidth) - 1
+
+
+def needed(waiting_at: Callable[[float], float], start: float) -> Iterator[float]:
+    """Yield the bandwidth for each utilisation, by secants that begin at a bandwidth below them all.
+
+    Waiting is convex and piecewise linear in 1 / bandwidth, so secants approach each answer from below.
+
+    >>> [round(each, 1) for each in needed(lambda bandwidth: 2 / bandwidth, 0.5)]
+    [2.0, 8.0, 18.0, 38.0, 198.0]
+    """
+    points = [(1 / each, waiting_at(each)) for each in (start, 1.5 * start)]
+    for utilisation in UTILISATIONS:
+        allowed = 1 / utilisation - 1
+        while True:
+            (far, far_waiting), (near, near_waiting) = points[-2:]
+            inverse = near + (allowed - near_waiting) * (far - near) / (far_waiting - near_waiting)
+            if near_waiting <= (1 + TOLERANCE) * allowed:
+                break
+            points.append((inverse, waiting_at(1 / inverse)))
+        yield 1 / inverse
+
+
+def main() -> None:
+    """Print one JSON line."""
+    found: dict[str, Any] = {"benchmark": "low_communication"}
+    found["step_s"] = predicted("predicted/inner_step_s", *TABLE, *METHODS["DiLoCo"][0])
+    for name, (settings, published) in METHODS.items():
+        ours = [*needed(partial(waiting, settings), published[0] / 2)]
+        found[name] = {"gigabits_per_s": ours, "over_published": [a / b for a, b in zip(ours, published, strict=True)]}
+    exchange_s = predicted("predicted/exchange_s", *OPEN_DILOCO)
+    found["OpenDiLoCo"] = {"exchange_s": exchange_s, "error": exchange_s / MEASURED_S - 1}
+    print(json.dumps(short(found)))
+
+
+if __name__ == "__main__":
+    main()
