@@ -74,7 +74,8 @@ def test_a_preset_equals_a_plain_loop_of_its_rule(name, hardware):
 def test_over_fsdp_each_worker_compresses_its_own_shard(name):
     """Blocks of 5 rows do not cross the border of two shards, so that sharding changes nothing."""
     chosen = [f"algorithm={name}", "algorithm.period=2", "algorithm/compression=block_top_k", *MLP]
-    chosen += ["algorithm.compression.block_size=5", "algorithm.compression.k=3", "problem.hidden_sizes=[20]"]
+    chosen += ["algorithm.compression.block_size=5", "algorithm.compression.k=10", "problem.hidden_sizes=[20]"]
+    chosen += ["algorithm.compression.same_fraction=true"]
     chosen += ["hardware=sim_ethernet", f"budget.epochs={2 * STEPS * BATCH / 1437}"]
     sharded = ["algorithm/inner=fsdp", "algorithm.inner.num_workers=2", f"algorithm.batch_size={BATCH // 2}"]
     runs = execution(*chosen, "hardware.num_workers=2"), execution(*chosen, *sharded, "hardware.num_workers=4")

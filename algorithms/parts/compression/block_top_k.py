@@ -115,7 +115,7 @@ class BlockTopK(PerTensor):
 
     def _grid(self, piece: torch.Tensor) -> tuple[int, int, int, int]:
         """Return the number of blocks down a tensor, their rows, the number of blocks across, and their columns."""
-        height = len(piece) if piece.ndim > 1 else 1
+        height = len(piece) if piece.shape[1:].numel() > 1 else 1  # a single column is a vector too
         width, is_long = piece.numel() // height, height == 1 and not (self.dct or self.same_fraction)
         rows, columns = _side(height, self.block_size), _side(width, self.block_size ** (2 if is_long else 1))
         return height // rows, rows, width // columns, columns
