@@ -193,7 +193,7 @@ class MeanOfPieces(CollectiveAveraging):
 
 def wide(dtype: torch.dtype) -> torch.dtype:
     """Return the dtype in which values are summed: float32 for half precision, else their own."""
-    return torch.promote_types(dtype, torch.float32)
+    return torch.float32 if dtype.itemsize < 4 else dtype
 
 
 def _has_own_messages(compressor: Piecewise) -> bool:

@@ -6,6 +6,8 @@
 random_k is unbiased, E Q(x) = x, if `unbiased`; else it is not multiplied by n / k, and so a contraction,
 E |Q(x) - x|^2 <= (1 - delta) |x|^2, as top_k is, and as error feedback and CHOCO need (Stich, Cordonnier and Jaggi,
 NeurIPS 2018, section 2; Koloskova et al., ICML 2019, section 3.2).
+
+Of each piece of a large vector (`pieces.py`), random_k sends evenly spaced entries, for which both properties hold too.
 """
 
 from abc import abstractmethod
