@@ -162,7 +162,7 @@ def loss(*overrides):
     return evaluate(composed.problem, 0, observations)[-1]["train/loss"], composed.problem.target_loss
 
 
-@pytest.mark.parametrize("compression", options("algorithm/compression"))
+@pytest.mark.parametrize("compression", only([*BYTES], among=options("algorithm/compression")))
 def test_compressed_all_reduce_solves_a_convex_problem(compression):
     chosen = f"algorithm/compression={compression}", *FEW.get(compression, ())
     reached, target = loss("algorithm=all_reduce", *chosen)

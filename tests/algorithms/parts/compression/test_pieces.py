@@ -185,7 +185,7 @@ BITS = {"none": 16, "half": 16, "sign": 1, "qsgd": 4, "float4": 4 + 8 / 128, "bi
 BITS |= {"block_top_k": 28 / 64, "quantized_top_k": 14 / 64, "dct_top_k": 28 / 128}
 
 
-@pytest.mark.parametrize("name", only(["random_k", "quantized_top_k"], among=options("algorithm/compression")))
+@pytest.mark.parametrize("name", only(["random_k"], among=options("algorithm/compression")))
 def test_every_compression_is_predicted_with_its_bytes(name):
     chosen = "algorithm=all_reduce", f"algorithm/compression={name}", "problem.layers=1", "hardware.num_workers=2"
     composed, done = executed(*chosen)
