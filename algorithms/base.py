@@ -31,6 +31,7 @@ from harness.rules import Count, Positive, shared_settings
 if TYPE_CHECKING:
     from algorithms.parts.optimizers.built_in import Optimizer
     from algorithms.parts.optimizers.schedules import Schedule
+    from algorithms.parts.replica.inner import Inner
     from harness.core.worker import Worker
     from harness.problems.base import Problem
     from harness.sampling.splits import Split
@@ -53,6 +54,7 @@ class KnownSettings:
         balance: how the stages of a pipeline are chosen.
         partition: how the algorithm itself divides the samples among its clients.
         sharing, locking: how workers share a model in shared memory.
+        inner: how the workers of one replica train it.
         evaluate: "outer" if workers observe outer weights, which are equal on all, in place of their own models.
     """
 
@@ -66,6 +68,7 @@ class KnownSettings:
     partition: Split | None = None
     sharing: str = "shared"
     locking: str = "none"
+    inner: Inner | None = None
     evaluate: str = "mean"
 
 

@@ -103,7 +103,12 @@ class InnerAllReduce(Group):
 
     @override
     def _algorithm(self, **shared: Any) -> Parallel3D:
-        unsplit = {"sequence_parallel": False, "shard_data": False, "checkpointing": False, "micro_batches": 1}
+        unsplit: dict[str, Any] = {
+            "sequence_parallel": False,
+            "shard_data": False,
+            "checkpointing": False,
+            "micro_batches": 1,
+        }
         return Parallel3D(mesh=Mesh(None, 1, 1), balance="flops", pipeline_schedule=OneFOneB(), **unsplit, **shared)
 
 

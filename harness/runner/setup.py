@@ -291,7 +291,7 @@ def changed(setup: Setup) -> dict[str, Any]:
             changed |= {f"{key}.{name}": each for name, each in _differing(value, _usual(usual, key) or {}).items()}
         elif _usual(usual, key) != value:
             changed[key] = value
-    return _changed_inner(setup.invocation.sources, getattr(setup.algorithm, "inner", None), changed)
+    return _changed_inner(setup.invocation.sources, setup.algorithm.known_settings.inner, changed)
 
 
 def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str, Any]) -> dict[str, Any]:

@@ -24,7 +24,7 @@ Fields named `optimizer` and `schedule` are those of the inner step. Without the
 
 from abc import ABC
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import ClassVar
 
 from torch import nn
@@ -51,6 +51,7 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
 
     supports_fake_tensors: ClassVar[bool] = True
 
+    _: KW_ONLY
     inner: Inner = optional(SingleWorker())
 
     @property
