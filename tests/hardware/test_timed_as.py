@@ -30,7 +30,7 @@ CASES = {
     "pipeline": "algorithm=pipeline algorithm.batch_size=8 problem=transformer",
     "diloco": "algorithm=diloco algorithm.period=2 algorithm/compression=power_sgd",
     "diloco over fsdp": f"algorithm=diloco algorithm.period=2 {FSDP}",
-    "buckets": "algorithm=diloco algorithm.period=4 algorithm/compression=float4 timed_as.layers=10 timed_as.context=2048",
+    "buckets": "algorithm=diloco algorithm.period=4 algorithm/compression=float4 timed_as.layers=10",
     "streaming": "algorithm=streaming_diloco algorithm.period=4",
     "streaming over fsdp": f"algorithm=streaming_diloco algorithm.period=4 {FSDP}",
     "gossip": "algorithm=gossip",
