@@ -30,6 +30,7 @@ from algorithms.flat import flat_parameters
 from algorithms.parts.compression.bits import joined
 from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.compression.differences import known, of_differences
+from algorithms.parts.compression.pieces import wide
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.replica.outer import OuterAlgorithm
@@ -115,7 +116,7 @@ class ElasticAveraging(OuterAlgorithm):
         centre, buffers = flat_parameters(model), self.buffers_at_server(model, worker.num_workers)
         compressor, alpha = of_differences(self.compression, "elastic_averaging"), self.elasticity / len(leaders)
         received = {rank: known(compressor, centre) for rank in leaders}
-        header_bytes, payload_bytes = 2 * centre.element_size(), compressor.num_bytes(centre)
+        header_bytes, payload_bytes = 2 * wide(centre.dtype).itemsize, compressor.num_bytes(centre)
         workers = Correspondence(
             worker, centre.new_empty(header_bytes + payload_bytes + buffers.nbytes, dtype=torch.uint8)
         )
@@ -130,7 +131,7 @@ class ElasticAveraging(OuterAlgorithm):
                 received[source].decode(message[header_bytes:])
                 pull = (received[source].vector - centre) * alpha
                 centre += pull
-                samples, leaves = workers.read(message[:header_bytes].view(centre.dtype))
+                samples, leaves = workers.read(message[:header_bytes].view(wide(centre.dtype)))
                 worker.observe(centre, int(samples))
                 if not leaves:
                     received[source].pulled(pull)
@@ -143,4 +144,5 @@ def _message(
     payload: torch.Tensor, buffers: SentBuffers, like: torch.Tensor, samples: int, leaves: bool
 ) -> torch.Tensor:
     """Return a message whose header has the samples since the last message, and whether it is the last one."""
-    return announce(buffers.attach(joined(like.new_tensor([samples, leaves]), payload)), samples, leaves)
+    header = like.new_tensor([samples, leaves], dtype=wide(like.dtype))  # 16 bits would round the samples
+    return announce(buffers.attach(joined(header, payload)), samples, leaves)

@@ -153,7 +153,8 @@ class LocalSGD(OuterAlgorithm):
             late = (
                 f"all workers would average after {first} steps each, and budget.epochs={epochs:g} ends after {steps}"
             )
-            notes.append(f"{which}: {late}: they never do")
+            result = ", and the initial model is evaluated" if self.evaluate == "outer" else ""
+            notes.append(f"{which}: {late}: they never do{result}")
         return notes
 
     def _require_one_period(self) -> None:

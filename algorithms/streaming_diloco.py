@@ -105,6 +105,7 @@ class StreamingDiLoCo(OuterAlgorithm):
             notes.append(f"algorithm.fragments={self.fragments}: the model has only {count} blocks, each a fragment")
         if (steps := self.steps_of_replica(problem, num_workers, epochs)) < self.period and not problem.is_fake:
             late = f"budget.epochs={epochs:g} ends after {steps} steps, before the last fragment is synchronized"
+            late += ", whose outer weights stay the initial ones" if self.evaluate == "outer" else ""
             notes.append(f"algorithm.period={self.period}: {late}")
         axes = [Axis(self.num_replicas(num_workers), alike=True)]
         queues = self.delay >= self.period // count  # averages that overlap each other take a period to settle

@@ -31,7 +31,7 @@ from hardware.simulated.prediction.outcome import add_prediction
 from hardware.simulated.prediction.replay.device import TapedDevice
 from hardware.simulated.prediction.replay.run import Replay, can_replay
 from hardware.simulated.prediction.symmetry import HINT, Symmetry
-from hardware.simulated.prediction.windows import longer
+from hardware.simulated.prediction.windows import longer, statistics_bytes
 from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.shared_models import SharedModels
 from hardware.simulated.timed_as import run as timed_as
@@ -229,6 +229,8 @@ class Simulated(Hardware):
         num_servers = program.algorithm.servers() + program.data.servers()
         symmetry, hardware = self._symmetry(program), since(self, program.attempt.spent.total_s)
         simulation = hardware.simulation(program.seed, named, symmetry, num_servers, replay.applies)
+        for place in simulation.places:
+            place.steps.sent.scalars_bytes = statistics_bytes(program)
         follower.begin(simulation)
         machine = simulation.machine
         machine.fake, machine.monitor = fake is not None, Monitor.of(progress)

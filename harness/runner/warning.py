@@ -43,6 +43,9 @@ def _solitude(setup: Setup, summary: Summary) -> str:
     if setup.num_workers == 1 or "comm/bytes_total" in summary or "comm/bytes_per_update" in summary or not together:
         return ""
     whose = "the average of their models" if algorithm.decentralised else "that of worker 0"
+    if algorithm.known_settings.evaluate == "outer":
+        fix = "lower algorithm.period, or raise the budget"
+        return f"the workers exchanged nothing, so the outer weights are those of the initial model: {fix}"
     return f"the workers exchanged nothing: each trained alone, and the result is {whose}"
 
 

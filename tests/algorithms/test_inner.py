@@ -1,5 +1,6 @@
 """Outer algorithms over replicas of several workers train as their published rules do on whole models."""
 
+from dataclasses import dataclass, replace
 from itertools import product
 
 import plain_outer
@@ -9,6 +10,7 @@ from cases import only
 from own_models import GLOBAL_BATCH, LEARNING_RATE, OPTIMIZERS, assert_equal, by_pytorch, checked, executed, job
 from split_models import PLAN, hard_chain, made, with_batch_norm, with_dropout
 
+from algorithms.local_sgd import LocalSGD
 from algorithms.parts.replica.fragments import fragments_of
 from harness.errors import UserError
 from harness.runner.evaluation import averaged
@@ -196,3 +198,17 @@ def test_the_name_of_a_run_shows_the_changed_settings_of_its_inner_step():
     setup, _ = run(checked, made(with_dropout, PLAN), "pipeline", "algorithm=diloco", schedule)
     name = run_info(setup, {}, None).name
     assert all(each in name for each in ("inner=parallel_3d", "inner.mesh.pipeline=2", "inner.pipeline_schedule=gpipe"))
+
+
+@dataclass(frozen=True)
+class WithoutReplica(LocalSGD):
+    def train(self, worker, problem):
+        for _ in worker.batches(problem, self.batch_size):
+            pass
+
+
+def test_a_subclass_that_builds_no_replica_is_refused_an_inner_step():
+    setup, _ = run(checked, made(with_dropout), "fsdp", "algorithm=local_sgd")
+    setup = replace(setup, algorithm=WithoutReplica(**vars(setup.algorithm)))
+    failure = setup.machine.execute(setup.program(), lambda samples: None).failure
+    assert "algorithm/inner would be ignored" in str(failure)

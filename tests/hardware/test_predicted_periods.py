@@ -9,6 +9,7 @@ from predicting import executed, setup_of
 
 from algorithms.base import Algorithm
 from algorithms.flat import flatten_
+from algorithms.local_sgd import LocalSGD
 from harness.errors import UserError
 from harness.runner.prediction import with_predicted_rates
 from harness.terminal import predicted as lines
@@ -21,7 +22,7 @@ DILOCO = ("algorithm=diloco", "algorithm.period=5")
 
 @dataclass(frozen=True)
 class Rare(Algorithm):
-    """Averages every so many steps without saying so, and reduces its loss in every step."""
+    """Averages every so many steps without saying so, and reduces a few statistics in every step."""
 
     synchronous: ClassVar[bool] = True
     decentralised: ClassVar[bool] = True
@@ -32,7 +33,7 @@ class Rare(Algorithm):
     def train(self, worker, problem):
         weights, _ = flatten_(problem.build_model(worker.device, worker.seed))
         for step, batch in enumerate(worker.batches(problem, self.batch_size), start=1):
-            dist.all_reduce(weights.sum())
+            dist.all_reduce(weights.new_zeros(16))
             if step % self.every == 0:
                 dist.all_reduce(weights)
             worker.observe(weights, samples=len(batch))
@@ -75,6 +76,17 @@ def test_a_period_that_is_not_stated_is_found_by_running_on(model_bytes):
 def test_steps_that_cannot_show_the_period_give_no_figure(steps, seen):
     found = rare(8, f"budget.steps={steps}")
     assert "step_s" not in found and seen in found["unknown"] and "raise the budget" in found["unknown"]
+
+
+@dataclass(frozen=True)
+class Slower(LocalSGD):
+    def steps(self, rounds, epoch):
+        return 3 * self.period
+
+
+def test_a_subclass_does_not_inherit_a_period():
+    setup = setup_of("algorithm=local_sgd", "algorithm.period=2", *SLOW)
+    assert run(replace(setup, algorithm=Slower(**vars(setup.algorithm))))["period"] == 6
 
 
 def test_a_budget_below_a_stated_period_gives_no_rates():

@@ -1,10 +1,11 @@
 """A small model on the clock of a large one. The judge of times is the large model's own run with fake tensors."""
 
 import json
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import pytest
 import torch
+import torch.distributed as dist
 from cases import only
 from commands import command
 from composed import checked, execution, setup
@@ -13,9 +14,12 @@ from harness.compare.answer import answer
 from harness.compare.plots.catalogue import drawn
 from harness.compare.ranking import tables
 from harness.compare.runs import read_runs
+from harness.core.checkpoints.attempt import Attempt
+from harness.core.checkpoints.folder import CheckpointFolder
 from harness.errors import UserError
 from harness.runner.baseline import run_key
 from harness.runner.setup import run_info
+from twinclock import OuterAlgorithm
 
 LARGE = ("timed_as=transformer_8b", "timed_as.layers=2", "timed_as.vocabulary=4096", "timed_as.context=4096")
 SITES = ("hardware=sim_sites", "hardware.network.devices_per_host=1", "hardware.num_workers=2")
@@ -62,6 +66,44 @@ def test_the_small_model_trains_as_on_its_own_clock(name):
         sorted(execution(*large, *run).observations, key=lambda seen: seen.member or 0) for large in (LARGE, ())
     )
     assert timed and all(torch.equal(a.parameters, b.parameters) for a, b in zip(timed, plain, strict=True))
+
+
+@dataclass(frozen=True)
+class PerTensor(OuterAlgorithm):
+    synchronous = decentralised = True
+
+    def train(self, worker, problem):
+        replica = self.replica(worker, problem)
+        for batch in replica.batches():
+            replica.train(batch)
+            for tensor in replica.weights.split(replica.weights.read()):
+                dist.all_reduce(tensor)
+            replica.observe(batch)
+
+
+@pytest.mark.slow
+def test_messages_that_cannot_be_matched_are_refused():
+    timed = replace(setup(*RUN, "algorithm=local_sgd", "budget.steps=4"), algorithm=PerTensor(1e-3, 1))
+    failure = timed.machine.execute(timed.program(), lambda samples: None).failure
+    assert "PerTensor.train communicates 4 times in a step" in str(failure)
+
+
+@pytest.mark.slow
+def test_a_run_that_resumes_within_a_period_sends_the_fragments_that_are_due(tmp_path):
+    saving = "tracking=files", f"checkpoint.every_epochs={9.5 / 1438}", "algorithm.delay=0"
+    timed = setup(*RUN, *CASES["streaming"].split(), *saving, "algorithm.period=8", "budget.steps=9")
+    (folder := CheckpointFolder(tmp_path)).path.mkdir()
+
+    def sent_bytes(attempt):
+        execution = timed.machine.execute(replace(timed.program(), attempt=attempt), lambda samples: None)
+        return execution.workers[0].sent_bytes
+
+    both = sent_bytes(first := Attempt(timed.settings.checkpoint, folder))
+    assert folder.latest().updates == 5  # the first fragment was due after step 4, and the second is after step 8
+    only_first = execution(
+        *RUN, *CASES["streaming"].split(), "algorithm.delay=0", "algorithm.period=8", "budget.steps=5"
+    )
+    assert sent_bytes(replace(first, start=folder.latest())) == both - only_first.workers[0].sent_bytes != both / 2
 
 
 def test_snapshots_do_not_wait_for_an_average_in_flight():

@@ -39,6 +39,7 @@ from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.rules import optional, shared_settings
+from twinclock_imports.users_modules import is_ours
 
 
 @dataclass(frozen=True)
@@ -114,6 +115,8 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
             self.outer_preflight(problem, num_workers, epochs),
             self.inner.preflight(self, problem, size, epochs),
         )
+        if is_ours(type(self).outer_preflight.__module__) and not is_ours(type(self).__module__):
+            outer = replace(outer, axes=(), period=None)  # a user's subclass may exchange at other steps
         across = [replace(axis, name="replica") for axis in outer.axes or [Axis(num_workers // size)]]
         inside = [replace(axis, alike=axis.alike and not self.servers()) for axis in inner.axes]
         return replace(

@@ -48,8 +48,7 @@ class SplitReplica(Replica):
         if mesh.size("tensor") > 1:  # these workers share one random stream, so that their copies stay equal
             self._stream = RandomStream.of_rank(worker.seed, mesh.ranks("tensor")[0])
             worker.state.track(tensor_stream=self._stream)
-        if not algorithm.synchronous:
-            worker.sampler.claim_together(mesh.ranks(*(axis.name for axis in inside)), self._batches)
+        worker.sampler.claim_together(mesh.ranks(*(axis.name for axis in inside)), self._batches)
 
     @override
     @inner_work

@@ -118,7 +118,8 @@ class Predicted:
         if period > 1:
             fastest_s = [each.fastest_s(window) for each, window in zip(steps, windows, strict=True)]
             inner_s = max(fastest_s) if program.algorithm.synchronous else harmonic_mean(fastest_s)
-            found |= {"predicted/inner_step_s": inner_s, "predicted/exchange_s": max(0.0, period * (step_s - inner_s))}
+            exchange_s = period * (step_s - inner_s) if step_s > inner_s * (1 + 1e-9) else 0.0  # rounding
+            found |= {"predicted/inner_step_s": inner_s, "predicted/exchange_s": exchange_s}
         return windows, found if step_s > 0 else {}
 
     def _of_rounds(self, program: Program) -> tuple[list[Window], dict[str, Any]]:

@@ -15,14 +15,17 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 
 from hardware.simulated.prediction.symmetry import Symmetry
-from harness.core.contract.periods import are_connected, find_period, groups_in
+from harness.core.contract.periods import SCALARS_BYTES, are_connected, find_period, groups_in
 from harness.core.worker.program import Program
+from harness.problems.outline import whole_layout
+from twinclock_imports.users_modules import is_ours
 
 if TYPE_CHECKING:
     from hardware.simulated.prediction.steps import Steps
 
 GROWTH = 4  # a run whose steps show no period is repeated with this many times as many
 MOST_STEPS, MOST_WORK = 1200, 600  # unless a worker would take more, or the simulated ranks together would run more
+STATISTICS = 1e-4  # bytes per parameter, up to which a payload of a user's algorithm is taken for statistics
 REPLAYED_WORK = 0.03  # the host's time for a replayed step, as a fraction of that for one that is run
 
 
@@ -36,6 +39,13 @@ class Window(NamedTuple):
     begin_s: float
     end_s: float
     steps: int
+
+
+def statistics_bytes(program: Program) -> float:
+    """Return the largest payload that does not count as an exchange, so that it cannot hide a rarer one."""
+    if not program.problem.is_fake or is_ours(type(program.algorithm).__module__):
+        return SCALARS_BYTES
+    return max(SCALARS_BYTES, STATISTICS * whole_layout(program.problem)[-1].stop)
 
 
 def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmetry: Symmetry | None) -> int:

@@ -1,6 +1,7 @@
 """Charges the costs of a large model's work to the ranks that train a small one."""
 
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
@@ -12,10 +13,11 @@ from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.execution.simulation import Simulation
 from hardware.simulated.place import SimulatedPlace
 from hardware.simulated.timed_as.follower import Follower
-from hardware.simulated.timed_as.profile import PASSES, WHOLE_STEP, Cost, Profile
-from hardware.simulated.timed_as.sizes import CallSites, LargeSizes
+from hardware.simulated.timed_as.profile import PASSES, WHOLE_STEP, Cost, Profile, RankProfile
+from hardware.simulated.timed_as.sizes import CallSites, LargeSizes, Site
 from harness.core.contract.inner_work import watched_by
 from harness.environment.torch_private import _disable_current_modes
+from harness.errors import UserError
 
 
 class Player(Follower):
@@ -26,15 +28,21 @@ class Player(Follower):
     Args:
         batch_size: the samples of the batches that the profile has timed.
         kernels: the number of large kernels in a step, each of which draws its own jitter.
+
+    Attributes:
+        steps_before: the steps before a synchronous run's checkpoint, or 0; None for an asynchronous run.
     """
 
     def __init__(self, profile: Profile, batch_size: int, kernels: int) -> None:
         self._profile, self._batch_size, self._kernels = profile, batch_size, kernels
+        self.steps_before: int | None = None
 
     @override
     def begin(self, simulation: Simulation) -> None:
         self._machine, self._paces = simulation.machine, simulation.paces
-        self._sizes = [LargeSizes(rank.sizes) for rank in self._profile.ranks]
+        self._sizes = [LargeSizes(self._from_checkpoint(rank)) for rank in self._profile.ranks]
+        self._calls = [Counter[Site]() for _ in self._sizes]  # of each rank's present step
+        self._checked = [set[Site]() for _ in self._sizes]
         self._sites = [CallSites() for _ in self._sizes]
         self._samples = [self._batch_size] * len(self._sizes)  # of each rank's last batch
         self._machine.fabric.sizing = self._size
@@ -51,13 +59,40 @@ class Player(Follower):
         site, is_further = self._sites[activity.rank].now(kind)
         if is_further:  # the first part has had the size of all
             return FREE
+        self._calls[activity.rank][site] += 1
         payload_bytes, sent_bytes = self._sizes[activity.rank].of(site, size)
         return max(1, payload_bytes), sent_bytes  # a barrier is not free
 
     def _begin_step(self, place: SimulatedPlace, num_samples: int) -> None:
+        self._check_calls(place.rank)
         self._samples[place.rank] = num_samples
         if self._profile.has_whole_steps:
             self._spend(place, self._profile.ranks[place.rank].costs[WHOLE_STEP])
+
+    def _from_checkpoint(self, rank: RankProfile) -> Mapping[Site, Sequence[Size]]:
+        """Return the recorded sizes, beginning with those of the step at which a resumed run is in its period."""
+        period = int(self._profile.metrics.get("predicted/period", 1))
+        if not (done := (self.steps_before or 0) % period):
+            return rank.sizes
+        calls = {site: [*zip(rank.steps[site], sizes, strict=True)] for site, sizes in rank.sizes.items()}
+        return {
+            site: [size for step, size in own if done < step <= period or not step]
+            + [size for step, size in own if step]
+            for site, own in calls.items()
+        }
+
+    def _check_calls(self, rank: int) -> None:
+        """Refuse a step with a number of calls that no step of the large model has: their sizes cannot be matched."""
+        calls, steps = self._calls[rank], self._profile.ranks[rank].steps
+        for site in calls.keys() & steps.keys() - self._checked[rank] if self.steps_before is not None else ():
+            self._checked[rank].add(site)
+            if calls[site] not in (large := Counter(steps[site]).values()):
+                name = getattr(site[0], "co_qualname", "")
+                differ = (
+                    f"{name} communicates {calls[site]} times in a step, and {max(large)} times with the large model"
+                )
+                raise UserError(f"timed_as cannot match the sizes of messages, since {differ}: send one flat vector")
+        calls.clear()
 
     @contextmanager
     def _working(self, place: SimulatedPlace, name: str) -> Iterator[None]:

@@ -38,11 +38,13 @@ class RankProfile:
         costs: its pieces of work, by name.
         sizes: its other collectives and messages, in their order, by the code that calls them.
         peak_bytes: the most memory that its device needs.
+        steps: the step in which each of these calls was made, from 1.
     """
 
     costs: Mapping[str, Cost]
     sizes: Mapping[Site, Sequence[Size]]
     peak_bytes: int
+    steps: Mapping[Site, Sequence[int]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

@@ -35,10 +35,12 @@ class _Rank:
     def __init__(self, place: SimulatedPlace, sent_bytes: Sequence[int]) -> None:
         self.place, self._sent_bytes, self.is_working = place, sent_bytes, False
         self.calls, self.sizes = defaultdict[str, list[_Call]](list), defaultdict[Site, list[Size]](list)
-        self._sites = CallSites()
+        self.steps, self._sites = defaultdict[Site, list[int]](list), CallSites()
 
     def note(self, kind: str, size: Size) -> None:
         site, is_further = self._sites.now(kind)
+        if not is_further:
+            self.steps[site].append(len(self.place.steps.begins))
         before = self.sizes[site].pop() if is_further else (0.0, 0)
         self.sizes[site].append((before[0] + size[0], before[1] + size[1]))
 
@@ -123,7 +125,8 @@ class Recorder(Follower):
             costs = {name: rank.cost(name) for name in rank.calls}
             if not is_marked:
                 costs = {WHOLE_STEP: rank.whole_step(execution.metrics["predicted/step_s"])}
-            found[number] = RankProfile(costs, dict(rank.sizes), rank.place.timelines.memory.peak_bytes)
+            peak_bytes = rank.place.timelines.memory.peak_bytes
+            found[number] = RankProfile(costs, dict(rank.sizes), peak_bytes, dict(rank.steps))
         symmetry = self._machine.fabric.symmetry
         classes = range(self._machine.num_ranks) if symmetry is None else symmetry.classes.tolist()
         groups = self._groups[True] | (set() if is_marked else self._groups[False])

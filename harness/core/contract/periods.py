@@ -23,17 +23,21 @@ class Sent(NamedTuple):
 class SentLog:
     """What one rank sends, step by step.
 
+    Args:
+        scalars_bytes: the largest payload that is left out.
+
     Attributes:
         steps: an entry for each call of `cut`, with what was sent since the call before.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, scalars_bytes: float = SCALARS_BYTES) -> None:
+        self.scalars_bytes = scalars_bytes
         self.steps: list[Sent] = []
         self._size_bytes, self._groups = 0, set[Group]()
 
     def add(self, size_bytes: int, group: Group | None) -> None:
         """Count the payload of a collective or a send; `group` is None if the step has used that group before."""
-        if size_bytes > SCALARS_BYTES:
+        if size_bytes > self.scalars_bytes:
             self._size_bytes += size_bytes
             if group is not None:
                 self._groups.add(group)

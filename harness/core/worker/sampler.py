@@ -9,6 +9,7 @@ from harness.core.worker.index_sampler import IndexSampler
 from harness.core.worker.lockstep import Lockstep
 from harness.core.worker.program import Program
 from harness.core.worker.state import State
+from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 from harness.sampling.streaming import Stream, Streamed, serve
@@ -31,7 +32,7 @@ class Sampler:
         self.epoch = self.position = 0
         self._data, self._stream, self._sees_values = program.data, None, not program.problem.is_fake
         is_worker = place.rank < program.workers(place.num_workers)
-        self._state = state
+        self._state, self._has_replicas = state, program.preflight.replica_size > 1
         self._is_due = state._is_due_for_all if program.algorithm.synchronous else lambda epochs: state.is_due()
         if is_worker:
             state._runtime["the order of samples"] = self._indices
@@ -81,7 +82,7 @@ class Sampler:
             yield batch
 
     def claim_together(self, ranks: Sequence[int], batches: int) -> None:
-        """Let these workers of an asynchronous algorithm take equally many steps, as those of one replica must.
+        """Declare that these workers form one replica, so that they take equally many steps, also if asynchronous.
 
         Args:
             ranks: neighbouring workers, all of which call this before their first batch.
@@ -91,6 +92,9 @@ class Sampler:
 
     def _batches(self, problem: Problem, batch_size: int) -> Iterator[Samples]:
         self._indices.check_unmoved()
+        if self._has_replicas and self._indices.lockstep is None:
+            fix = "call self.replica(worker, problem) in `train`, or set algorithm/inner=none"
+            raise UserError(f"algorithm/inner would be ignored, since the algorithm builds no replica: {fix}")
         order = self._indices.order(problem.num_samples)
         if self._stream is None:
             for position, size in self._positions(problem.num_samples, batch_size):
