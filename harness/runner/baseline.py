@@ -195,7 +195,8 @@ def confirmed(
 
 def run_key(setup: Setup) -> str:
     """Return a hash of what decides the result of a run, except its `Dependencies`."""
-    components = (setup.algorithm, setup.problem, setup.data, setup.hardware, *filter(None, [setup.timed_as]))
+    components: list[Any] = [setup.algorithm, setup.problem, setup.data, setup.hardware]
+    components += [] if setup.timed_as is None else [setup.timed_as]
     target = setup.settings.target
     return key(
         {

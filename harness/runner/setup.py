@@ -238,11 +238,11 @@ def run_info(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo
     problem += setup.settings.weights.version()
     kind, choices, seed = setup.hardware.kind, setup.choices, setup.settings.seed
     varied = setup.invocation.varied if group else {}
-    *details, more = _name_details(setup, varied)
+    own, machine, more = _name_details(setup, varied)
     timed = [] if setup.timed_as is None else [f"timed_as={choices['timed_as']}"]
     if setup.timed_as is not None:
         problem += [type(setup.timed_as).__qualname__, given_settings(setup.timed_as)]
-    details.append([*dict.fromkeys([*more, *timed])])
+    details = own, machine, [*dict.fromkeys([*more, *timed])]
     return RunInfo(
         id=new_run_id(),
         name=run_name(kind, choices["algorithm"], choices["hardware"], setup.num_workers, seed, *details),

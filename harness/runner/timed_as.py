@@ -28,9 +28,9 @@ def checked_large(setup: Setup, check: Check) -> tuple[Setup, list[str]]:
         raise UserError(f"{large} must have fake tensors: set ++timed_as.fake=true")
     if setup.data.servers():
         raise UserError(f"{large} cannot time the rows that {choices['data']} sends: use data=partitioned")
+    setup = replace(setup, algorithm=with_embeddings_named(setup.algorithm, setup.timed_as))
     if setup.problem.kernel is not None:  # the large model has none
         setup = replace(setup, problem=setup.problem.without_kernel())
-    setup = replace(setup, algorithm=with_embeddings_named(setup.algorithm, setup.timed_as))
     try:
         prediction, notes = check(setup.large())
     except UserError as error:

@@ -71,7 +71,7 @@ def execute(
         summary = retarget(summary, rows, None)  # unknown: the last losses are missing
     if setup.num_servers:
         summary["run/num_servers"] = setup.num_servers
-    summary |= setup.preflight.metrics | entries(setup, summary)
+    summary |= {**setup.preflight.metrics, **entries(setup, summary)}
     is_whole = trains and execution.failure is None
     if found := warning(setup, summary, rows, (total or 0) if is_whole else None):
         summary["run/warning"] = found

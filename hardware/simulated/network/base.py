@@ -4,6 +4,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
 from difflib import get_close_matches
+from typing import ClassVar
 
 import numpy as np
 
@@ -41,6 +42,8 @@ class Network(Component, ABC):
             the link.
     """
 
+    latency_meaning: ClassVar[str] = ""  # what `latency_s` is, if not the latency of a route
+
     background: dict[str, float]
     changes: dict[str, dict[NonNegative, NonNegative]]
 
@@ -60,7 +63,8 @@ class Network(Component, ABC):
     @property
     def unusual_meanings(self) -> dict[str, str]:
         """The settings that mean something else here than in other topologies, each with the rest of a sentence."""
-        return {}
+        usual = "in sim_ethernet and sim_dgx it is that of a whole route"
+        return {"latency_s": f"{self.latency_meaning}; {usual}"} if self.latency_meaning else {}
 
     @abstractmethod
     def wires(self, num_devices: int) -> Wires:

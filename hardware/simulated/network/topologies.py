@@ -9,7 +9,7 @@ from heapq import heappop, heappush
 from itertools import pairwise
 from math import prod
 from operator import itemgetter
-from typing import Any
+from typing import Any, ClassVar
 
 import numpy as np
 from typing_extensions import override
@@ -18,7 +18,7 @@ from hardware.simulated.network.base import Network, Wires
 from harness.errors import UserError, require
 from harness.rules import Count, NonNegative, Positive, optional
 
-_TWICE = "is that of one cable, and a route has at least two; in sim_ethernet and sim_dgx it is that of a route"
+_TWICE = "is that of one cable, and a route has at least two"
 
 
 @dataclass(frozen=True)
@@ -54,6 +54,8 @@ class Torus(Network):
         bandwidth_bytes_per_s: the bandwidth of a link in each direction.
     """
 
+    latency_meaning: ClassVar[str] = "is that of one hop"
+
     shape: list[Count]
     latency_s: NonNegative
     bandwidth_bytes_per_s: Positive
@@ -61,11 +63,6 @@ class Torus(Network):
     def __post_init__(self) -> None:
         super().__post_init__()
         require(bool(self.shape), "hardware.network.shape", "must have a number of hosts", self.shape)
-
-    @property
-    @override
-    def unusual_meanings(self) -> dict[str, str]:
-        return {"latency_s": "is paid on every hop; in sim_ethernet and sim_dgx it is that of a whole route"}
 
     @override
     def hosts(self, num_devices: int) -> np.ndarray:
@@ -109,15 +106,12 @@ class FatTree(Network):
         oversubscription: the bandwidth of a leaf's hosts over that of the leaf to the spine.
     """
 
+    latency_meaning: ClassVar[str] = _TWICE
+
     hosts_per_leaf: Count
     latency_s: NonNegative
     bandwidth_bytes_per_s: Positive
     oversubscription: Positive
-
-    @property
-    @override
-    def unusual_meanings(self) -> dict[str, str]:
-        return {"latency_s": _TWICE}
 
     @override
     def hosts(self, num_devices: int) -> np.ndarray:
@@ -190,6 +184,61 @@ class Rails(Network):
 
 
 @dataclass(frozen=True)
+class Sites(Network):
+    """Sites that are each a cluster of `Rails`, around a core that is never the bottleneck.
+
+    Ranks fill hosts, and hosts fill sites, in order. Servers are the ranks after the workers, so after full sites they
+    form a site of their own.
+
+    Args:
+        devices_per_host, inside_latency_s, inside_bandwidth_bytes_per_s, latency_s, bandwidth_bytes_per_s: see `Rails`.
+        hosts_per_site: the number of hosts of a site.
+        site_latency_s: the latency from one site to another, one way.
+        site_bandwidth_bytes_per_s: the bandwidth of a site's link in each direction, which all its devices share.
+    """
+
+    devices_per_host: Count
+    inside_latency_s: NonNegative
+    inside_bandwidth_bytes_per_s: Positive
+    latency_s: NonNegative
+    bandwidth_bytes_per_s: Positive
+    hosts_per_site: Count
+    site_latency_s: NonNegative
+    site_bandwidth_bytes_per_s: Positive
+
+    @override
+    def hosts(self, num_devices: int) -> np.ndarray:
+        return np.arange(num_devices) // self.devices_per_host
+
+    @override
+    def sites(self, num_devices: int) -> np.ndarray:
+        return self.hosts(num_devices) // self.hosts_per_site
+
+    @property
+    @override
+    def site_window_bytes(self) -> float:
+        return 2 * self.site_latency_s * self.site_bandwidth_bytes_per_s
+
+    def wires(self, num_devices: int) -> Wires:
+        """Return the links of `Rails`, and `site<i>.up` and `site<i>.down`."""
+        inside = self.inside_latency_s, self.inside_bandwidth_bytes_per_s
+        rails = Rails({}, {}, self.devices_per_host, *inside, self.latency_s, self.bandwidth_bytes_per_s)
+        local, sites = rails.wires(num_devices), self.sites(num_devices)
+        first, num_sites = len(local.names), int(sites[-1]) + 1
+        names = local.names + [f"site{site}.{port}" for port in ("up", "down") for site in range(num_sites)]
+        latency_s = np.append(local.latency_s, np.repeat([self.site_latency_s, 0.0], num_sites))
+        bandwidth = np.append(local.bandwidth_bytes_per_s, np.full(2 * num_sites, self.site_bandwidth_bytes_per_s))
+
+        def route(sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
+            between = np.stack([first + sites[sources], first + num_sites + sites[destinations]], 1)
+            between[sites[sources] == sites[destinations]] = -1
+            hops = local.route(sources, destinations)  # the last one is the destination's NIC
+            return np.column_stack([hops[:, :-1], between, hops[:, -1]])
+
+        return Wires(names, latency_s, bandwidth, route)
+
+
+@dataclass(frozen=True)
 class Star(Network):
     """Sites around one core that is never the bottleneck; workers are assigned to the sites in turn.
 
@@ -199,6 +248,8 @@ class Star(Network):
         latency_s: the latency from a host to its site's switch, one way.
         bandwidth_bytes_per_s: the bandwidth of a host in each direction.
     """
+
+    latency_meaning: ClassVar[str] = _TWICE
 
     up_bytes_per_s: list[Positive]
     down_bytes_per_s: list[Positive]
@@ -213,11 +264,6 @@ class Star(Network):
         for name in ("down_bytes_per_s", "latencies_s"):
             rule = f"must have a number for every site, as up_bytes_per_s has {sites}"
             require(len(getattr(self, name)) == sites, f"hardware.network.{name}", rule, getattr(self, name))
-
-    @property
-    @override
-    def unusual_meanings(self) -> dict[str, str]:
-        return {"latency_s": _TWICE}
 
     @override
     def hosts(self, num_devices: int) -> np.ndarray:

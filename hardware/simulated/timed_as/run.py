@@ -63,7 +63,8 @@ def profile_of(hardware: "Simulated", large: Program) -> Profile:
         if any(network.changes[link]):
             rule = f"must change {link} only at time 0, since it carries collectives that are timed as a whole"
             return Profile(failure=UserError(f"hardware.network.changes {rule}, got {network.changes[link]}"))
-    background, changes = ({k: each[k] for k in links & each.keys()} for each in (network.background, network.changes))
+    background = {link: rate for link, rate in network.background.items() if link in links}
+    changes = {link: factors for link, factors in network.changes.items() if link in links}
     if not (background or changes):
         return profile
     slower = replace(network, background=background, changes=changes)

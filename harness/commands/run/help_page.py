@@ -121,6 +121,8 @@ def _part(group: str, part: str, chosen: str | None, place: str) -> Rows:
     part = part.removeprefix("override ")
     kind, _, key = part.partition("@")
     kind = kind.removeprefix("/") if part.startswith("/") else f"{group}/{kind}"
+    if key == group and chosen is not None:  # the option is one of another group, as that of timed_as is a problem
+        return _settings(kind, chosen, key)
     typed = f"{kind}@{place}.{key}" if key else kind
     if chosen is None:
         return {typed: ("null", "")}
