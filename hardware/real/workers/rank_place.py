@@ -191,6 +191,11 @@ class RankPlace(Place):
         if self.device.type == "cuda":
             torch.cuda.synchronize(self.device)
 
+    def settle_model(self) -> None:
+        """Wait for the current stream only, so that a collective on NCCL's stream stays in flight."""
+        if self.device.type == "cuda":
+            torch.cuda.current_stream(self.device).synchronize()
+
     def finish(self) -> None:
         """Wait for the helper activities."""
         self._background.finish()
