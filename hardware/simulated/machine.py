@@ -31,7 +31,7 @@ from hardware.simulated.prediction.outcome import add_prediction
 from hardware.simulated.prediction.replay.device import TapedDevice
 from hardware.simulated.prediction.replay.run import Replay, can_replay
 from hardware.simulated.prediction.symmetry import HINT, Symmetry
-from hardware.simulated.prediction.windows import longer, statistics_bytes
+from hardware.simulated.prediction.windows import ignore_statistics, longer
 from hardware.simulated.shared_memory.memory import SharedMemory
 from hardware.simulated.shared_memory.shared_models import SharedModels
 from hardware.simulated.timed_as import run as timed_as
@@ -229,8 +229,7 @@ class Simulated(Hardware):
         num_servers = program.algorithm.servers() + program.data.servers()
         symmetry, hardware = self._symmetry(program), since(self, program.attempt.spent.total_s)
         simulation = hardware.simulation(program.seed, named, symmetry, num_servers, replay.applies)
-        for place in simulation.places:
-            place.steps.sent.scalars_bytes = statistics_bytes(program)
+        ignore_statistics([place.steps for place in simulation.places], program)
         follower.begin(simulation)
         machine = simulation.machine
         machine.fake, machine.monitor = fake is not None, Monitor.of(progress)
@@ -271,13 +270,19 @@ class Simulated(Hardware):
         accounts = {place.rank: place.timelines.account for place in simulation.places}
         name_of = partial(program.name_of, num_ranks=self.workers_offered)
         execution.timeline = partial(timeline.write, accounts=[*accounts.values()], ranks=[*accounts], name_of=name_of)
-        if self.memory is not None:
-            execution.facts["sockets"] = [self.memory.socket(rank) for rank in range(machine.num_ranks)]
-        if placement := {name: machine.placed(each.node) for name, each in machine.tensors.items()} | machine.placement:
-            execution.facts["placement"] = placement
-        if traffic := simulation.traffic():
-            execution.facts["links"] = {name: asdict(carried) for name, carried in traffic.items()}
+        execution.facts |= self._facts(simulation)
         return execution
+
+    def _facts(self, simulation: Simulation) -> dict[str, Any]:
+        """Return where workers and shared tensors lay, and what each link has carried, for the manifest."""
+        machine, facts = simulation.machine, dict[str, Any]()
+        if self.memory is not None:
+            facts["sockets"] = [self.memory.socket(rank) for rank in range(machine.num_ranks)]
+        if placement := {name: machine.placed(each.node) for name, each in machine.tensors.items()} | machine.placement:
+            facts["placement"] = placement
+        if traffic := simulation.traffic():
+            facts["links"] = {name: asdict(carried) for name, carried in traffic.items()}
+        return facts
 
     @override
     def check_alike(self, axes: Sequence[Axis]) -> None:

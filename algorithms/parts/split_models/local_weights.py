@@ -62,7 +62,7 @@ class LocalWeights(Stateful, ABC):
 
 
 class SplitStep(NamedTuple):
-    """What a rank needs to train its part of a model.
+    """A rank's part of a model, with the functions that train it.
 
     Args:
         model: the model, whose buffers keep their names; an empty module for stages of a pipeline.

@@ -41,11 +41,11 @@ class Window(NamedTuple):
     steps: int
 
 
-def statistics_bytes(program: Program) -> float:
-    """Return the largest payload that does not count as an exchange, so that it cannot hide a rarer one."""
-    if not program.problem.is_fake or is_ours(type(program.algorithm).__module__):
-        return SCALARS_BYTES
-    return max(SCALARS_BYTES, STATISTICS * whole_layout(program.problem)[-1].stop)
+def ignore_statistics(steps: Sequence["Steps"], program: Program) -> None:
+    """Leave small payloads of a user's algorithm out of these steps, so that they cannot hide a rarer exchange."""
+    if program.problem.is_fake and not is_ours(type(program.algorithm).__module__):
+        for each in steps:
+            each.sent.scalars_bytes = max(SCALARS_BYTES, STATISTICS * whole_layout(program.problem)[-1].stop)
 
 
 def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmetry: Symmetry | None) -> int:

@@ -32,7 +32,7 @@ class Cost:
 
 @dataclass(frozen=True)
 class RankProfile:
-    """What one rank does.
+    """The work and the messages of one rank.
 
     Args:
         costs: its pieces of work, by name.

@@ -14,14 +14,14 @@ Group = frozenset[int]  # the ranks of a collective, or the two of a message
 
 
 class Sent(NamedTuple):
-    """What one rank has sent in one step, without scalars."""
+    """The payload of one rank in one step, without scalars."""
 
     size_bytes: int
     groups: frozenset[Group]
 
 
 class SentLog:
-    """What one rank sends, step by step.
+    """Records the payload of one rank, step by step.
 
     Args:
         scalars_bytes: the largest payload that is left out.
