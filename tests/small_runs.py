@@ -50,7 +50,9 @@ SETTINGS["sgld"] = [*MANY, *SINGLE, "algorithm.temperature=0.003"]  # the varian
 SETTINGS["federated"] = [*LONGER, *HALVES, "algorithm.num_clients=10", "algorithm.participation=0.5"]
 SETTINGS["fedbuff"] = [*LONGER, *HALVES, "algorithm.num_clients=10", "algorithm.buffer_size=5"]
 SETTINGS["diloco"] = [*LONGER, "algorithm.batch_size=1", "algorithm.learning_rate=0.03"]  # how far a step of Adam goes
-SETTINGS |= dict.fromkeys(("streaming_diloco", "async_diloco"), SETTINGS["diloco"])
+SETTINGS["streaming_diloco"] = SETTINGS["diloco"]
+SETTINGS["async_diloco"] = [*EASY, "budget.epochs=15", *SETTINGS["diloco"][-2:], "algorithm.outer_learning_rate=1"]
+SETTINGS["async_diloco"] += ["algorithm.outer_momentum=0.3"]  # with more, stale steps circle around this minimum
 SETTINGS["ensemble"] = [*LONGER, *BATCHES, "algorithm.members=2"]
 SETTINGS |= dict.fromkeys(("fsdp", "fsdp_plain"), LAYERED)
 SETTINGS["hyperparameter_search"] = [*LONGER, *BATCHES, "algorithm.trials=4", "algorithm.space.batch_size=null"]

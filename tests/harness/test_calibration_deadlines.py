@@ -1,6 +1,7 @@
 """No measurement of a calibration waits for ever, and none leaves a process behind."""
 
 import os
+import shutil
 import subprocess
 import sys
 import threading
@@ -178,4 +179,4 @@ def test_the_process_ends_when_its_caller_is_killed():
     with started([sys.executable, "-c", code], cwd=ROOT, stdout=subprocess.PIPE, text=True) as caller:
         pid, folder = caller.stdout.readline().split()
     wait_for(lambda: is_gone(pid))
-    os.rmdir(folder)  # no fork server has started, which would remove it
+    shutil.rmtree(folder, ignore_errors=True)  # the process removes it only if it sees the end of its pipe first

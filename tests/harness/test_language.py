@@ -54,9 +54,9 @@ def test_flops_are_those_that_torch_counts():
 def test_a_fake_problem_is_refused_in_one_sentence():
     with pytest.raises(
         UserError,
-        match=r"^problem=transformer_405b.*algorithm=gossip",
+        match=r"^problem=transformer_405b.*algorithm=ensemble",
     ):
-        setup("problem=transformer_405b", "hardware=sim_dgx", "algorithm=gossip")
+        setup("problem=transformer_405b", "hardware=sim_dgx", "algorithm=ensemble")
     with pytest.raises(UserError, match=r"^problem=transformer_405b.*hardware=sim_"):
         setup("problem=transformer_405b", "hardware=cpu", "algorithm=fsdp")
 

@@ -198,7 +198,8 @@ def test_coordinate_descent_may_lose_what_it_adds_beyond_its_model(sharing, lock
 def test_the_manifest_names_the_data_of_kernels(algorithm, names):
     replicas = [] if algorithm == "coordinate_descent" else ["algorithm.sharing=replica_per_worker"]
     chosen = [f"algorithm={algorithm}", "problem.l2=0.1", "hardware.num_workers=2", "budget.epochs=2", *replicas]
-    assert {*names} <= {*run("hardware=cpu", *chosen).facts["placement"]}
+    placed = run("hardware=cpu", *chosen).facts["placement"]
+    assert {*names} <= {name.replace("worker 1", "worker 0") for name in placed}  # one worker may take all samples
     rows = names[-1].partition(":")[0]
     assert run("hardware=sim_numa2", *chosen).facts["placement"][rows] == {"policy": "interleave"}
 
