@@ -53,6 +53,7 @@ SETTINGS["diloco"] = [*LONGER, "algorithm.batch_size=1", "algorithm.learning_rat
 SETTINGS["streaming_diloco"] = SETTINGS["diloco"]
 SETTINGS["async_diloco"] = [*EASY, "budget.epochs=15", *SETTINGS["diloco"][-2:], "algorithm.outer_learning_rate=1"]
 SETTINGS["async_diloco"] += ["algorithm.outer_momentum=0.3"]  # with more, stale steps circle around this minimum
+SETTINGS["async_diloco"] += ["algorithm/schedule=cosine"]  # the last pseudogradient is of one replica, and noisy
 SETTINGS["ensemble"] = [*LONGER, *BATCHES, "algorithm.members=2"]
 SETTINGS |= dict.fromkeys(("fsdp", "fsdp_plain"), LAYERED)
 SETTINGS["hyperparameter_search"] = [*LONGER, *BATCHES, "algorithm.trials=4", "algorithm.space.batch_size=null"]

@@ -11,7 +11,7 @@ learning_rate: 4.0e-3  # learning rate of the inner optimizer
 batch_size: ${problem.minibatch_size}  # samples per worker and step
 period: 16  # local steps of a replica between two exchanges with the server
 outer_learning_rate: 0.7  # learning rate of the server
-outer_momentum: 0.9  # momentum of the server
+outer_momentum: 0.5  # momentum of the server; with the usual 0.9 of DiLoCo, the loss of the small built-in problems oscillates
 buffer_size: null  # pseudogradients between two updates of the momentum (N); null: the number of replicas
 accumulate: 1  # gradient accumulation: number of micro-batches that a worker's batch is split into
 max_grad_norm: null  # clip the gradient of each step to this global norm; null for no clipping

@@ -156,7 +156,7 @@ def test_asynchronous_replicas_equal_their_rule_in_the_order_of_their_messages(n
     assert len(batches[0]) < len(batches[1]) or not slow
     given = plain(problem)[0], batches, [source // size for source in server.sources], 2
     if name == "async_diloco":
-        assert_equal(found, plain_outer.async_diloco(*given, rate=0.7, size=2))
+        assert_equal(found, plain_outer.async_diloco(*given, rate=0.7, size=2, momentum=0.5))
     else:
         assert_equal(found, plain_outer.elastic_averaging(*given, alpha=0.45))
 
