@@ -50,6 +50,7 @@ TRAIN = """
     dist.all_reduce(loss)
     if dist.get_rank() == 0:
         print("loss", repr(loss.item()))
+    mine.kept = model  # torchrun's --run-path would free it, and with it join gloo's threads while it holds the GIL
     dist.destroy_process_group()
 """
 MODEL = """
