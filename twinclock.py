@@ -1,4 +1,4 @@
-"""Twinclock from Python and notebooks. docs/python.md lists this public interface.
+"""Twinclock from Python and notebooks. docs/reference/python.md lists this public interface.
 
     import twinclock
 

@@ -1,4 +1,4 @@
-"""The base class of algorithms. A complete toy algorithm (docs/algorithms.md runs one from a user's own folder):
+"""The base class of algorithms. A complete toy algorithm (docs/guides/algorithms.md runs one from a user's own folder):
 
     @dataclass(frozen=True)
     class EveryoneAlone(Algorithm):

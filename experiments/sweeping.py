@@ -4,8 +4,8 @@
     python -m experiments.<name> key=value     the same with other settings; the files go to runs/experiments/<name>
     python -m experiments.<name> --draw        draw the picture of results.jsonl again, and print its figures
 
-Cases run in parallel, one process per core. A row of `results.jsonl` has a case's labels, then keys of docs/metrics.md
-from the run's summary, rounded to six digits.
+Cases run in parallel, one process per core. A row of `results.jsonl` has a case's labels, then keys of
+docs/reference/metrics.md from the run's summary, rounded to six digits.
 """
 
 import argparse

@@ -74,7 +74,7 @@ class Execution:
         observations: in the order of `samples`.
         workers: one report per worker; empty if the run failed.
         facts: what the machine actually did (pinning, placement, virtual sockets), for the manifest.
-        metrics: metrics that only this hardware can measure, with keys of docs/metrics.md (`async/*`, `sim/*`).
+        metrics: what only this hardware can measure, by key of docs/reference/metrics.md (`async/*`, `sim/*`).
         timeline: writes a file of every worker's activities, in the trace event format; None if they are unknown.
         tags: marks that belong on every record of this run, such as "virtual-sockets".
         interleavings: the decisions that timing made, by rank.

@@ -89,7 +89,7 @@ class Target(Component):
         return self.level - row[self.metric] if self.rises else row[self.metric] - self.level
 
     def summary(self, rows: Sequence[_Row], probes: Sequence[_Row] = ()) -> dict[str, Any]:
-        """Return when the target was first reached, by keys of docs/metrics.md; nothing if there is no target.
+        """Return when the target was first reached (docs/reference/metrics.md); nothing if there is no target.
 
         Time, samples and steps are interpolated by the same fraction. A target met by the initial model has time 0 and
         no rate.

@@ -5,7 +5,7 @@ import shlex
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-COMMAND = r"^python run.py ([^#\n]+)"
+COMMAND = r"^(?:python run.py|twinclock run) ([^#\n]+)"
 
 
 def page(name):
@@ -13,7 +13,7 @@ def page(name):
 
 
 def shown(*names):
-    """The arguments of `python run.py` in some pages, each once."""
+    """The arguments of `twinclock run` or `python run.py` in some pages, each once."""
     return [*dict.fromkeys(each.strip() for name in names for each in re.findall(COMMAND, page(name), re.M))]
 
 

@@ -90,7 +90,7 @@ def test_stored_runs_give_dataframes_and_figures(tmp_path):
 
 @pytest.mark.ci
 def test_the_manuals_first_example_runs(tmp_path, monkeypatch):
-    code, names = re.findall(r"```python\n(.*?)```", (ROOT / "docs/python.md").read_text(), re.S)[0], {}
+    code, names = re.findall(r"```python\n(.*?)```", (ROOT / "docs/reference/python.md").read_text(), re.S)[0], {}
     monkeypatch.chdir(tmp_path)
     exec(code, names)
     assert names["result"].summary["target/reached"]
@@ -100,7 +100,7 @@ def test_importing_imports_nothing_heavy_and_the_manual_lists_every_name():
     code = "import sys, twinclock; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     assert not {"torch", "numpy", "hydra", "harness"} & set(done.stdout.split())
-    table = (ROOT / "docs/python.md").read_text().partition("| to | names |")[2]
+    table = (ROOT / "docs/reference/python.md").read_text().partition("| to | names |")[2]
     assert sorted(re.findall(r"`(\w+)`", table)) == dir(twinclock)
     assert all(getattr(twinclock, name) for name in dir(twinclock))
 

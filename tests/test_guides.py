@@ -12,9 +12,10 @@ from pages import arguments, page, shown, write_study
 
 QUICK = ["budget.observations=4", "tracking=files", "baseline=none"]
 ALGORITHMS, PROBLEMS, CLUSTERS, METRICS, SEARCH = (
-    f"docs/{name}.md" for name in ("algorithms", "problems", "clusters", "metrics", "search")
+    f"docs/{name}.md"
+    for name in ("guides/algorithms", "guides/problems", "guides/clusters", "reference/metrics", "guides/search")
 )
-COMPOSING, STREAMS = "docs/composing.md", "docs/streams.md"
+COMPOSING, STREAMS = "docs/guides/composing.md", "docs/guides/streams.md"
 
 
 @pytest.mark.parametrize("line", shown(ALGORITHMS))
@@ -125,7 +126,7 @@ dist.all_reduce(torch.ones(1000))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("line", re.findall(r"^twinclock launch ([^#\n]*)", page("docs/launcher.md"), re.M))
+@pytest.mark.parametrize("line", re.findall(r"^twinclock launch ([^#\n]*)", page("docs/guides/launcher.md"), re.M))
 def test_own_script_runs(tmp_path, line):
     (tmp_path / "train.py").write_text(SCRIPT)
     words = line.replace("train.py", str(tmp_path / "train.py"))

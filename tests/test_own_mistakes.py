@@ -44,7 +44,7 @@ def run_changed(page, file, before, after, tmp_path, *arguments):
 @pytest.mark.parametrize(("before", "after", "words"), IN_ALGORITHMS.values(), ids=IN_ALGORITHMS)
 def test_mistake_in_an_algorithm_is_explained(tmp_path, before, after, words):
     chosen = "algorithm=my_local_sgd", "problem=digits_mlp"
-    outcome, line = run_changed("docs/algorithms.md", "my_local_sgd.py", before, after, tmp_path, *chosen)
+    outcome, line = run_changed("docs/guides/algorithms.md", "my_local_sgd.py", before, after, tmp_path, *chosen)
     assert outcome.returncode == 1 and "/harness/" not in outcome.stderr  # which is not where the mistake is
     assert [word for word in words if word.format(line) not in outcome.stderr] == [], outcome.stderr
 
@@ -52,7 +52,7 @@ def test_mistake_in_an_algorithm_is_explained(tmp_path, before, after, words):
 @pytest.mark.parametrize(("before", "after", "words"), IN_PROBLEMS.values(), ids=IN_PROBLEMS)
 def test_mistake_in_a_problem_is_explained(tmp_path, before, after, words):
     chosen = "algorithm=all_reduce", "problem=wine"
-    outcome, line = run_changed("docs/problems.md", "my_wine.py", before, after, tmp_path, *chosen)
+    outcome, line = run_changed("docs/guides/problems.md", "my_wine.py", before, after, tmp_path, *chosen)
     assert outcome.returncode == 1
     assert [word for word in words if word.format(line) not in outcome.stderr] == [], outcome.stderr
 
@@ -60,5 +60,5 @@ def test_mistake_in_a_problem_is_explained(tmp_path, before, after, words):
 @pytest.mark.parametrize(("before", "after", "words"), IN_RESULTS.values(), ids=IN_RESULTS)
 def test_doubtful_result_has_a_warning(tmp_path, before, after, words):
     chosen = "algorithm=my_local_sgd", "problem=digits_mlp"
-    outcome, _ = run_changed("docs/algorithms.md", "my_local_sgd.py", before, after, tmp_path, *chosen)
+    outcome, _ = run_changed("docs/guides/algorithms.md", "my_local_sgd.py", before, after, tmp_path, *chosen)
     assert outcome.returncode == 0 and words in outcome.stdout

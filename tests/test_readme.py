@@ -10,7 +10,7 @@ from pages import ROOT, page, shown
 
 from harness.commands.run.help_page import GROUPS, description
 
-README, OPTIONS = page("README.md"), page("docs/options.md")
+README, OPTIONS = page("README.md"), page("docs/reference/options.md")
 SELDOM = "budget.observations=4"  # to evaluate a model takes longer than to train it
 LITTLE = [SELDOM, "budget.epochs=0.2", "tracking=files", "baseline=none"]  # other tests have a baseline
 
@@ -39,8 +39,10 @@ def executed(line):
     return pytest.param(line, marks=pytest.mark.slow if re.search(SELDOM_RUN, line) else usual)
 
 
-COMMANDS = shown("README.md", "docs/first_steps.md", "docs/options.md", "docs/clusters.md", "docs/calibrate.md")
-COMMANDS += [line for line in shown("docs/metrics.md") if "budget." in line]
+COMMANDS = shown(
+    "README.md", "docs/tutorial.md", "docs/reference/options.md", "docs/guides/clusters.md", "docs/guides/calibrate.md"
+)
+COMMANDS += [line for line in shown("docs/reference/metrics.md") if "budget." in line]
 
 
 @pytest.mark.parametrize("line", [executed(line) for line in COMMANDS if not re.search(NOT_HERE, line)])

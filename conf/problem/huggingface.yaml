@@ -13,7 +13,7 @@ download: false  # fetch an address in path or test_path into the user's cache
 dataset: null  # instead of path: a dataset on the Hub or in a folder, or a .jsonl, .parquet or .csv file
 dataset_config: null  # the configuration of that dataset, such as wikitext-2-raw-v1
 dataset_revision: null  # its branch, tag or commit on the Hub; null for main
-streaming: false  # read the dataset as a stream, and tokenize it during the run (docs/streams.md)
+streaming: false  # read the dataset as a stream, and tokenize it during the run (docs/guides/streams.md)
 epoch_samples: null  # the samples of that stream that count as an epoch; null for max_samples
 split: train  # its training split, or a slice of it
 test_split: null  # its test split; null to hold out test_fraction
@@ -24,7 +24,7 @@ context: 128  # tokens of a sample
 max_samples: null  # train on only this many samples, the first ones, and tokenize no more than needed; null for all
 evaluated_samples: 16  # losses are measured on at most this many evenly spaced samples of each set
 own_loss: false  # train on the model's own loss, which includes the auxiliary loss of a mixture of experts
-metrics: {}  # further metrics by name, such as {perplexity: {_target_: torchmetrics.text.Perplexity}} (docs/losses.md)
+metrics: {}  # further metrics by name, such as {perplexity: {_target_: torchmetrics.text.Perplexity}} (docs/reference/losses.md)
 lora_rank: 0  # above 0, freeze the model and train LoRA adapters of this rank (needs peft)
 lora_alpha: 16.0  # the output of an adapter is multiplied by lora_alpha / lora_rank
 lora_dropout: 0.0  # dropout probability of an adapter's input

@@ -1,4 +1,4 @@
-"""Turns a row of a table of published steps into the settings of a run. docs/gpu_costs.md lists the columns."""
+"""Turns a row of a table of published steps (docs/reference/gpu_costs.md) into the settings of a run."""
 
 from experiments.benchmarks.tables import Row
 

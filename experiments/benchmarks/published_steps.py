@@ -2,9 +2,9 @@
 
     python -m experiments.benchmarks.published_steps TABLE.tsv [--set COLUMN=VALUE ...] [--every N] [SETTING=VALUE ...]
 
-docs/gpu_costs.md lists the columns. It prints a line for each row to stderr, and then one JSON line: the errors of step
-time and of allocated memory as fractions of the measured ones, how often "fits" is right, and the rows that were left
-out, by reason. Settings, as for `twinclock run`, apply to all rows.
+docs/reference/gpu_costs.md lists the columns. The command prints a line for each row to stderr, and then one JSON line:
+the errors of step time and of allocated memory as fractions of the measured ones, how often "fits" is right, and the
+rows that were left out, by reason. Settings, as for `twinclock run`, apply to all rows.
 """
 
 import argparse

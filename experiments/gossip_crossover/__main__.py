@@ -2,7 +2,7 @@
 
 All methods here are in lockstep, without jitter: every step takes the same time, whatever its values, and values do not
 depend on the network. So whole runs measure the epochs to the target, short ones the samples per second, and the time
-to the target is their quotient (docs/metrics.md).
+to the target is their quotient (docs/reference/metrics.md).
 """
 
 import sys

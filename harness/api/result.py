@@ -42,7 +42,7 @@ class Result:
 
     Attributes:
         folder: the run's folder.
-        summary: the content of `summary.json`; docs/metrics.md defines its keys.
+        summary: the content of `summary.json`; docs/reference/metrics.md defines its keys.
         history: the rows of `history.jsonl`, one for each evaluation point.
         config: all settings.
     """

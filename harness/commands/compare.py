@@ -1,4 +1,4 @@
-"""Lay runs side by side: python -m harness.compare RUNS... (see docs/compare.md)."""
+"""Lay runs side by side: python -m harness.compare RUNS... (see docs/guides/compare.md)."""
 
 import math
 import sys
@@ -16,7 +16,7 @@ from harness.errors import UserError, require
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal, status_of
 
-DESCRIPTION = "Lay runs side by side: which is faster, and why, and was the simulator right? (see docs/compare.md)"
+DESCRIPTION = "Lay runs side by side: which is faster, and why, and was the simulator right? (docs/guides/compare.md)"
 EXAMPLES = """examples:
   {command} runs/sweeps/2026-01-31_12-00-00-000000
   {command} runs/2026-01-31/*hogwild* runs/2026-01-31/*sgd* --html report.html

@@ -1,6 +1,6 @@
 """Save a workspace on Weights & Biases that compares simulated runs with their real twin.
 
-The real run is its baseline, so that W&B's table shows how far the others are from it (see docs/wandb.md).
+The real run is its baseline, so that W&B's table shows how far the others are from it (see docs/guides/wandb.md).
 """
 
 import shlex

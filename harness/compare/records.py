@@ -22,7 +22,7 @@ Record = dict[str, Any]
 def records(runs: Sequence[Run], metrics: Sequence[str] = ()) -> list[Record]:
     """Return one flat record for each row of each table, without values that do not apply.
 
-    Keys of a real line begin with `real_`, those of a simulated one with `simulated_`; docs/compare.md defines them.
+    Keys of a real line begin with `real_`, those of a simulated one with `simulated_` (docs/guides/compare.md).
 
     Args:
         metrics: keys of `summary.json` whose means to add.

@@ -38,7 +38,7 @@ class Run:
     Args:
         directory: the run's folder.
         manifest: the content of `manifest.json`.
-        summary: the content of `summary.json`; docs/metrics.md defines its keys.
+        summary: the content of `summary.json`; docs/reference/metrics.md defines its keys.
         varied: by column, the settings in which runs of the same name differ, such as {"hardware": "latency_s=0.001"};
             `read_runs` finds them.
         is_retargeted: whether manifest and summary have another target than the run's files.

@@ -58,7 +58,7 @@ def show(runs: Sequence[Run], skipped: Sequence[Skipped], console: Console, metr
     for each in skipped:
         _say(console, f"skipped {each.directory}: {each.reason}")
     if runs:
-        console.print("what the columns mean: docs/compare.md", style="dim", highlight=False)
+        console.print("what the columns mean: docs/guides/compare.md", style="dim", highlight=False)
     else:
         _say(console, f"nothing to compare: name folders that `{typed('run')}` has written, such as runs")
     console.width = width

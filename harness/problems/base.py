@@ -82,7 +82,7 @@ class Problem(Component, ABC):
     _large_bytes: ClassVar[int] = LARGE_MODEL_BYTES  # the setting `weights.large_bytes`
     _run_device: ClassVar[str] = "cpu"  # a device of the run's workers that this process can use too
     _has_old_shards: ClassVar[bool] = False  # see `with_old_shards`
-    counting = "auto"  # "always" counts labels even if no inspected sample has ignored ones; see docs/losses.md
+    counting = "auto"  # "always" counts labels even if no inspected sample ignores any (docs/reference/losses.md)
 
     dtype: str
     learning_rate: Positive
@@ -171,7 +171,7 @@ class Problem(Component, ABC):
 
     @property
     def is_large(self) -> bool:
-        """Whether no process builds the whole model unless it trains all of it (docs/large_models.md).
+        """Whether no process builds the whole model unless it trains all of it (docs/guides/large_models.md).
 
         The model of a native kernel is one vector, and never counts.
         """
@@ -270,7 +270,7 @@ class Problem(Component, ABC):
 
     @abstractmethod
     def loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
-        """Return the loss of a batch: a mean over its samples, or another loss of docs/losses.md.
+        """Return the loss of a batch: a mean over its samples, or another loss of docs/reference/losses.md.
 
         Args:
             samples: int32 or int64 indices into the training set, shape (batch,). If the problem has a method `gather`,

@@ -40,7 +40,7 @@ class Layered(Problem):
     """A problem with inputs, targets and an objective. Its model may be any `nn.Module`.
 
     `gather` returns two tensors: the model's input, and the targets that `objective` compares the outputs with.
-    docs/splitting.md says which models pipelines and tensor parallelism take.
+    docs/guides/splitting.md says which models pipelines and tensor parallelism take.
     """
 
     @cached_property
@@ -122,7 +122,7 @@ class Layered(Problem):
         """Return how tensor parallelism splits the model (Shoeybi et al., arXiv:1909.08053, section 3).
 
         Returns:
-            a style of docs/splitting.md by module name, such as {"blocks.*.up": "column", "blocks.*.down": "row"}.
+            a style of docs/guides/splitting.md by module name, such as {"blocks.*.up": "column"}.
             Other modules are replicated. The default is the plan of a Hugging Face model, and empty for other models.
         """
         return transformers_plan(shapes_of(self))

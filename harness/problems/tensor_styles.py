@@ -1,4 +1,4 @@
-"""The styles of a tensor plan, and the plans of Hugging Face's models. docs/splitting.md describes the styles."""
+"""The styles of a tensor plan, and the plans of Hugging Face's models (docs/guides/splitting.md)."""
 
 from collections.abc import Mapping
 from fnmatch import fnmatchcase

@@ -1,4 +1,4 @@
-"""Computes the metrics of docs/metrics.md: SI units, fractions 0..1; a metric that does not apply is absent.
+"""Computes the metrics of docs/reference/metrics.md: SI units, fractions 0..1; a metric that does not apply is absent.
 
     T1 / TP = (rP / r1) * (n1 / nP)
 

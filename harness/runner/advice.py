@@ -23,7 +23,7 @@ HUGE = 99.0  # a logarithm of epochs that nobody waits for
 
 
 def advised(summary: Summary, rows: Sequence[Row], algorithm: Algorithm) -> Summary:
-    """Return why a run that finished missed its target and what would reach it, by key of docs/metrics.md.
+    """Return why a run that finished missed its target and what would reach it, by key of docs/reference/metrics.md.
 
     Nothing is returned for a run that reached its target or has none, for a run whose loss rose, of which `run/warning`
     tells, and where the curve does not tell.

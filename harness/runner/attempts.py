@@ -66,7 +66,7 @@ class Attempts:
         return execution
 
     def goodput(self) -> Summary:
-        """Return the division of a finished run's time, by keys of docs/metrics.md."""
+        """Return the division of a finished run's time, by keys of docs/reference/metrics.md."""
         spent = self.spent
         if not (self._folder or self._settings.is_on) or spent.total_s <= 0:
             return {}

@@ -23,7 +23,7 @@ def check_loss(setup: Setup) -> list[str]:
             "with counting=never, ranks and micro-batches are weighted by their samples, whatever the loss divides by"
         ]
     why = "the loss has noise or state of its own" + ", or its trial passes fit no device" * setup.problem.is_large
-    notes = [f"{why}, so it is not known whether it can be split (docs/losses.md)"] * terms.is_untested
+    notes = [f"{why}, so it is not known whether it can be split (docs/reference/losses.md)"] * terms.is_untested
     if terms.difference:
         if terms.needs_pairs and batch_size // passes == 1:
             fix = "raise algorithm.batch_size" + ", or use fewer micro-batches" * (passes > 1)
@@ -33,7 +33,7 @@ def check_loss(setup: Setup) -> list[str]:
         notes.append(
             f"the loss cannot be split: this run averages {ranks * passes} losses of {batch_size // passes} samples "
             f"each, which is not the loss of one batch of {ranks * batch_size}; on a trial batch, two halves gave a "
-            f"gradient that is {100 * terms.difference:.2g} % off (docs/losses.md)"
+            f"gradient that is {100 * terms.difference:.2g} % off (docs/reference/losses.md)"
         )
     if passes > 1 and not terms.has_rules:
         notes.append("no rule gives the loss's denominator from the labels, so an extra forward pass counts it")

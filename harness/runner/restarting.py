@@ -1,4 +1,4 @@
-"""Start, or go on: finds the run that a command continues, and says what has changed around it (docs/resuming.md)."""
+"""Finds the run that a command continues, and says what has changed around it (docs/guides/resuming.md)."""
 
 import os
 import shlex

@@ -1,4 +1,4 @@
-"""What a resumed run may change, and from which checkpoint it goes on (docs/checkpoints.md)."""
+"""What a resumed run may change, and from which checkpoint it goes on (docs/guides/checkpoints.md)."""
 
 import math
 import shlex

@@ -206,7 +206,7 @@ class Setup:
         return Setup(*parts, settings, choices, self.invocation)
 
     def presumed(self) -> dict[str, Any]:
-        """Return the assumptions of a prediction that its numbers do not show, by key of docs/metrics.md."""
+        """Return the assumptions of a prediction that its numbers do not show, by key of docs/reference/metrics.md."""
         dtype, parts = self.problem.dtype, self.invocation.choices
         precision = getattr(self.hardware.known_settings.compute, "matmul_precision", None)
         computes_in = precision or self.preflight.compute_dtype or dtype

@@ -66,7 +66,7 @@ def sentence(setup: Setup) -> str:
 
 
 def entries(setup: Setup, summary: Summary) -> Summary:
-    """Return what the summary of such a run has in addition, by keys of docs/metrics.md."""
+    """Return what the summary of such a run has in addition, by keys of docs/reference/metrics.md."""
     if setup.timed_as is None:
         return {}
     found: Summary = {"timed_as/problem": setup.choices["timed_as"], "timed_as/note": sentence(setup)}

@@ -186,7 +186,7 @@ def remember(setup: Setup, record: Record) -> None:
 
 
 def tuning_entries(setup: Setup) -> Summary:
-    """Return whether a run's baseline is tuned, and else the command that tunes it, by keys of docs/metrics.md."""
+    """Return whether a run's baseline is tuned, and else the command that tunes it (docs/reference/metrics.md)."""
     if setup.settings.baseline == "tuned":
         return {"speedup/baseline_tuned": True}
     if setup.settings.baseline not in FOUND or why_not_tunable(setup):

@@ -190,7 +190,7 @@ def target_class(node: DictConfig, field: str) -> type:
         raise UserError(f"{field}._target_={path} names no class: write module.Class") from error
     if field == "algorithm.schedule" and not is_dataclass(cls):
         kinds = "a subclass of twinclock.Schedule or of LRScheduler, or a function with an argument `optimizer`"
-        raise UserError(f"{field}._target_={path} is no schedule: name {kinds} (docs/optimizers.md)")
+        raise UserError(f"{field}._target_={path} is no schedule: name {kinds} (docs/guides/optimizers.md)")
     if not (isinstance(cls, type) and is_dataclass(cls)):
         raise UserError(f"{field}._target_={path} is not a dataclass: decorate it with @dataclass(frozen=True)")
     if lacks := [*sorted(getattr(cls, "__abstractmethods__", ())), *_unset(cls)]:

@@ -25,7 +25,7 @@ def show(console: Console, title: str, summary: dict[str, Any], files: str, trac
     """Print a run's summary: target, efficiencies, speedups and where to look.
 
     Args:
-        summary: with the keys of docs/metrics.md; a line whose keys are absent is left out.
+        summary: with the keys of docs/reference/metrics.md; a line whose keys are absent is left out.
         files: the run's directory.
         tracking: how to look at the run in W&B, or "".
     """

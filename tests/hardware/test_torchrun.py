@@ -31,8 +31,8 @@ def in_processes(*overrides):
 
 
 def documented(launcher):
-    """The arguments of run.py, as docs/hosts.md would have it started by a launcher."""
-    (arguments,) = re.findall(rf"^{launcher} run\.py ([^#\n]*)", (ROOT / "docs/hosts.md").read_text(), re.M)
+    """The arguments of run.py, as docs/guides/hosts.md would have it started by a launcher."""
+    (arguments,) = re.findall(rf"^{launcher} run\.py ([^#\n]*)", (ROOT / "docs/guides/hosts.md").read_text(), re.M)
     return arguments.split()
 
 

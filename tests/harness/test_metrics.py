@@ -244,7 +244,7 @@ def test_the_crossing_lies_between_the_rows_around_it(points, target):
 
 
 def test_every_key_is_documented():
-    documented = (Path(__file__).parents[2] / "docs/metrics.md").read_text()
+    documented = (Path(__file__).parents[2] / "docs/reference/metrics.md").read_text()
     points = [(0, 0, 2), (10, 100, 0)]
     workers = [WorkerReport(0, 10, 1, 1, 1, sent_bytes=8, peak_bytes=1)]
     summary = summarise(Execution(workers=workers), rows_of(points), 100, 1, 1.0)

@@ -119,5 +119,7 @@ def test_lack_of_memory_is_not_called_unexpected():
 def test_the_docs_state_every_limit():
     limits = [each for each in vars(sizes).values() if isinstance(each, sizes.Limit)]
     assert (
-        limits and [each for each in limits if f"| {each.what} | {each.most:,} |" not in page("docs/limits.md")] == []
+        limits
+        and [each for each in limits if f"| {each.what} | {each.most:,} |" not in page("docs/reference/limits.md")]
+        == []
     )

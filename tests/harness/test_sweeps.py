@@ -156,7 +156,7 @@ def test_a_deletion_may_stand_before_a_flag():
     assert hydra_main.for_hydra(["~target.loss", "seed=1", "-m"]) == ["-m", "~target.loss", "seed=1"]
 
 
-GUIDE = (ROOT / "docs/sweeps.md").read_text()
+GUIDE = (ROOT / "docs/guides/sweeps.md").read_text()
 LITTLE = ["problem.hidden_sizes=[4]", "budget.epochs=0.5", "budget.observations=2", "tracking=files", "baseline=none"]
 
 

@@ -1,4 +1,4 @@
-"""The measured errors of predicted step times, by the kind of a prediction. docs/measurements.md has their tables."""
+"""The measured errors of predicted step times, by the kind of a prediction (docs/reference/measurements.md)."""
 
 from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple
@@ -75,7 +75,7 @@ def beyond_dense(program: Program) -> str:
 def known_error(
     devices: Sequence[Any], axes: Sequence[Axis], host_frac: float, unchecked: str = "", beyond: str = ""
 ) -> dict[str, Any]:
-    """Return the known error of a prediction, by key of docs/metrics.md.
+    """Return the known error of a prediction, by key of docs/reference/metrics.md.
 
     Args:
         devices: the `Roofline` of each simulated rank.

@@ -89,7 +89,7 @@ class Predicted:
     has_slow_links: bool = False
 
     def metrics(self, program: Program) -> dict[str, Any]:
-        """Return the predictions, by key of docs/metrics.md."""
+        """Return the predictions, by key of docs/reference/metrics.md."""
         found = {"predicted/simulated_ranks": len(self.steps) + len(self.servers)} | self._memory()
         try:
             windows, times = self._of_rounds(program) if program.preflight.rounds else self._of_steps(program)

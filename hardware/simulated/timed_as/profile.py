@@ -54,7 +54,7 @@ class Profile:
     Args:
         ranks: by rank; empty if it has failed.
         groups: the groups of ranks that communicate inside pieces of work.
-        metrics: its metrics, by key of docs/metrics.md.
+        metrics: its metrics, by key of docs/reference/metrics.md.
         failure: why there is no prediction, or None.
     """
 

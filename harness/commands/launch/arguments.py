@@ -18,7 +18,8 @@ its step times, time shares, bytes, peak memory and the losses that it logs to W
 
 On simulated hardware each rank is a process with the environment that torchrun would give it. Process groups use the
 simulated network, the script reads virtual time, and on simulated GPUs it finds torch.cuda. Lists such as
---num-workers 1,2,4 or --hardware cpu,sim_here run every combination, and compare the runs. See docs/launcher.md."""
+--num-workers 1,2,4 or --hardware cpu,sim_here run every combination, and compare the runs.
+See docs/guides/launcher.md."""
 FAKE_STEPS = 4  # the first is not measured, and DistributedDataParallel rebuilds its buckets in the second
 SETTINGS = ("hardware", "tracking", "runs_dir")  # what overrides may change
 _SWITCHES = {

@@ -1,4 +1,4 @@
-"""Compute the history and the summary of a script's run, with the keys that docs/launcher.md defines."""
+"""Compute the history and the summary of a script's run, with the keys that docs/guides/launcher.md defines."""
 
 import math
 from collections import defaultdict

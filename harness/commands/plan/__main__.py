@@ -20,7 +20,7 @@ MOST_SAMPLES = 2**20  # the largest global batch
 _EPILOG = """Settings are those of `twinclock run`; the defaults are hardware=sim_dgx and algorithm=megatron,
 which is AdamW in mixed precision.
 A setting of the layout, such as algorithm.mesh.pipeline=1 or algorithm.checkpointing=false, is not
-searched. All times are virtual: predictions of the simulator. See docs/plan.md."""
+searched. All times are virtual: predictions of the simulator. See docs/guides/plan.md."""
 
 
 def _parser() -> argparse.ArgumentParser:

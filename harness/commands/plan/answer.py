@@ -61,7 +61,7 @@ class Answer:
         return [self.entry(each) for each in self.found.fitting]
 
     def entry(self, found: Prediction, question: Question | None = None) -> dict[str, Any]:
-        """Return all figures of a layout; docs/plan.md defines them."""
+        """Return all figures of a layout; docs/guides/plan.md defines them."""
         question, fitting = question or self.question, self.found.fitting
         per_sample = question.setup.problem.tokens_per_sample
         tokens_per_s = None if per_sample is None else per_sample * question.global_batch / found.step_s

@@ -20,7 +20,7 @@ class Prediction:
     """The simulator's result for a layout.
 
     Args:
-        metrics: by key of docs/metrics.md.
+        metrics: by key of docs/reference/metrics.md.
         settings: what its command needs besides the layout.
         pass_memory: what a probe has found.
     """

@@ -14,7 +14,7 @@ from harness.terminal.commands import typed
 MOST_SEEDS = 100
 _EPILOG = """Settings are those of `twinclock run`, and each combination of their comma-separated values is tuned.
 resume=FOLDER or resume=last continues a tuning that was interrupted. hydra/launcher=NAME runs the
-simulated trials through a launcher of Hydra. See docs/tune.md."""
+simulated trials through a launcher of Hydra. See docs/guides/tune.md."""
 
 
 def parsed(arguments: list[str]) -> argparse.Namespace:

@@ -8,7 +8,7 @@ import numpy as np
 
 from harness.errors import UserError
 
-Measures = Mapping[str, Any]  # key of docs/metrics.md -> list of values, or a `Conclusion`
+Measures = Mapping[str, Any]  # key of docs/reference/metrics.md -> list of values, or a `Conclusion`
 MOST_BINS = 1_000_000  # of a histogram
 
 

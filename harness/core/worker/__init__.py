@@ -133,7 +133,7 @@ class Worker:
         """Record one value of a distribution; the summary reports its mean, 95th percentile and maximum.
 
         Args:
-            key: a key of docs/metrics.md, such as "async/staleness"; integers get a histogram too.
+            key: a key of docs/reference/metrics.md, such as "async/staleness"; integers get a histogram too.
         """
         check_kind(self._place.measures, key, list)
         self._place.measures.setdefault(key, []).append(value)
@@ -142,7 +142,7 @@ class Worker:
         """Set one value in the run's summary. Only one rank of a run may set a key; its last call counts.
 
         Args:
-            key: a key of docs/metrics.md.
+            key: a key of docs/reference/metrics.md.
             value: a number, a string, or lists and mappings of them.
         """
         check_kind(self._place.measures, key, Conclusion)

@@ -29,7 +29,7 @@ from harness.sampling.streaming import ROWS
 from harness.state.random_streams import RandomStream
 
 REMEMBERED = 256  # batches that an algorithm may take before it reads the first of them
-AHEAD = "data/prefetched"  # a key of docs/metrics.md
+AHEAD = "data/prefetched"  # a key of docs/reference/metrics.md
 
 
 class Part(NamedTuple):

@@ -1,4 +1,4 @@
-"""The commands of docs/compare.md are executed."""
+"""The commands of docs/guides/compare.md are executed."""
 
 import re
 import shlex
@@ -15,7 +15,7 @@ from hardware.timeline import WorkerTimeline
 from harness.commands.compare import compare, parser
 from harness.records.record import Record
 
-GUIDE = (Path(__file__).parents[3] / "docs/compare.md").read_text()
+GUIDE = (Path(__file__).parents[3] / "docs/guides/compare.md").read_text()
 SWEEP = re.findall(r"^python run.py ([^\n]+)", GUIDE, re.M)
 COMPARISONS = re.findall(r"^python -m harness.compare ([^#\n]+)", GUIDE, re.M)
 

@@ -1,9 +1,9 @@
-# The settings of all GPUs, unless a GPU's own file has others. docs/gpu_costs.md names the sources in full.
+# The settings of all GPUs, unless a GPU's own file has others. docs/reference/gpu_costs.md names the sources in full.
 streams: true                          # an accelerator: the host queues operators on streams, which run asynchronously
 fused: ${oc.select:algorithm.fused,${oc.select:algorithm.inner.fused,false}}  # true prices norms, rotary embeddings, activations, losses and optimizers as fused kernels, in time and memory, as with torch.compile or Megatron-LM; partial only norms, rotary embeddings and optimizers; false as eager PyTorch
 kernel_latency_s: 1.7e-6               # s; measured on an H200, an addition to one element; assumed for other GPUs
 attention_efficiency: null             # fraction of flops_per_s that attention reaches at any shape; null: as `kernels` says
-gpu:                                   # properties of the simulated CUDA device (docs/simulated_cuda.md)
+gpu:                                   # properties of the simulated CUDA device (docs/reference/simulated_cuda.md)
   _target_: hardware.simulated.devices.gpu.Gpu
   pinned_bytes_per_s: 2.75e10          # bytes/s to and from pinned memory of the host, each way; assumed: half of an H100's, as PCIe 4 is of PCIe 5
   pageable_bytes_per_s: 1.1e10         # bytes/s to and from pageable memory; assumed: same

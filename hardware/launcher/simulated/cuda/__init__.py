@@ -13,5 +13,5 @@ and the CPU's kernels compute them. The rest is Python:
     kernels/      computes what torch has for CUDA alone: fused attention, norms, recurrent cells
     metering.py   decides whether the GPU, its host or the link between them is charged for an operator
 
-Only the launcher uses this folder. docs/simulated_cuda.md says what a script finds.
+Only the launcher uses this folder. docs/reference/simulated_cuda.md says what a script finds.
 """

@@ -72,7 +72,7 @@ class Replay:
         return min(program.budget_samples, max(done, int(step * steps)))
 
     def metrics(self) -> dict[str, int]:
-        """Return what was replayed, by key of docs/metrics.md."""
+        """Return what was replayed, by key of docs/reference/metrics.md."""
         return {
             "sim/replayed_steps": sum(each.steps.replayed for each in self.ranks),
             "sim/replayed_passes": sum(each.replayed for each in self.ranks),
