@@ -291,7 +291,7 @@ def test_float32_matmuls_use_tf32_where_torch_allows_it(matmul_precision, precis
     compute = replace(ROOFLINE, flops_per_s={**ROOFLINE.flops_per_s, "tf32": 8 * PEAK}, memory_bytes_per_s=1e30)
     a = torch.ones(100, 100, dtype=dtype)
     assert seconds(lambda: a @ a, compute) == pytest.approx(OVERHEAD + 2 * 100**3 / rate)
-    assert seconds(lambda: a + a, compute) == pytest.approx(OVERHEAD + 100**2 / ROOFLINE._reached(dtype, None))
+    assert seconds(lambda: a + a, compute) == pytest.approx(OVERHEAD + 100**2 / ROOFLINE.reached(dtype, None))
     without = replace(compute, flops_per_s=ROOFLINE.flops_per_s)
     assert seconds(lambda: a @ a, without) == seconds(lambda: a @ a, replace(ROOFLINE, memory_bytes_per_s=1e30))
 

@@ -14,7 +14,7 @@ from typing_extensions import override
 from hardware.simulated.costs import phases
 from hardware.simulated.costs.counts import rows
 from hardware.simulated.costs.counts.flops import LINEAR_ALGEBRA, allows_tf32, counted, product_flops
-from hardware.simulated.costs.counts.matmuls import attention_of, first_matrix, is_attention, matmul_of
+from hardware.simulated.costs.counts.matmuls import Attention, attention_of, first_matrix, is_attention, matmul_of
 from hardware.simulated.costs.counts.operands import distinct_bytes, nbytes, tensors, tensors_read, tensors_written
 from hardware.simulated.costs.gpu.kernels import Kernels
 from hardware.simulated.costs.gpu.meter import GpuMeter
@@ -296,31 +296,35 @@ class Roofline(Compute):
             flops = LINEAR_ALGEBRA[name](*[each.shape for each in inputs if isinstance(each, torch.Tensor)])
         else:
             flops = max([tensor.numel() for tensor in (loaded | stored).values()])
-        return extra_s + max(move_s, flops / (self._reached(dtype, None) * self.operator_efficiency.get(name, 1.0)))
+        return extra_s + max(move_s, flops / (self.reached(dtype, None) * self.operator_efficiency.get(name, 1.0)))
 
     def _product_s(self, operator: Any, inputs: tuple, options: Mapping, output: Any, dtype: torch.dtype) -> float:
         """Return the seconds in which a matmul, a convolution or attention with a result of this dtype computes."""
         product, name = operator.overloadpacket, operator.overloadpacket.__name__
         first = first_matrix(name)
-        reached = self._reached(dtype if first is None else inputs[first].dtype, product)
+        reached = self.reached(dtype if first is None else inputs[first].dtype, product)
         reached *= self.operator_efficiency.get(name, 1.0)
-        if self.kernels is not None and self.gpu is not None:
-            if first is not None:
-                left, right = inputs[first : first + 2]
-                reached = min(reached, self.kernels.loaded_flops_per_s(left, right, self.gpu.num_multiprocessors))
-                return self.kernels.matmul_s(matmul_of(name, inputs), reached, self.gpu.num_multiprocessors)
-            if is_attention(name) and self.attention_efficiency is None:
-                attention = attention_of(operator, inputs, options)
-                return self.kernels.attention_s(attention, reached, self.gpu.num_multiprocessors)
-        reached *= (self.attention_efficiency or 1.0) if is_attention(name) else 1.0
+        if is_attention(name):
+            return self.attention_s(attention_of(operator, inputs, options), reached)
+        if self.kernels is not None and self.gpu is not None and first is not None:
+            left, right = inputs[first : first + 2]
+            reached = min(reached, self.kernels.loaded_flops_per_s(left, right, self.gpu.num_multiprocessors))
+            return self.kernels.matmul_s(matmul_of(name, inputs), reached, self.gpu.num_multiprocessors)
         return product_flops(product, operator, inputs, options, output) / reached
+
+    def attention_s(self, attention: Attention, flops_per_s: float) -> float:
+        """Return the seconds in which a pass of fused attention computes, given the rate of large matmuls."""
+        if self.kernels is not None and self.gpu is not None and self.attention_efficiency is None:
+            return self.kernels.attention_s(attention, flops_per_s, self.gpu.num_multiprocessors)
+        return attention.flops / (flops_per_s * (self.attention_efficiency or 1.0))
 
     def _bytes_per_s(self, moved: float) -> float:
         """Return the bandwidth of an operator that moves this many bytes."""
         fits = [size for size in self.cached_bytes_per_s if moved <= size]
         return self.cached_bytes_per_s[min(fits)] if fits else self.memory_bytes_per_s
 
-    def _reached(self, dtype: torch.dtype, product: Any) -> float:
+    def reached(self, dtype: torch.dtype, product: Any) -> float:
+        """Return the flops per second in a dtype, for a kind of matmul or, with None, for other operators."""
         name = _name(dtype) if product is None else self.precision_of(_name(dtype), product)
         if name == "float8" and name not in self.flops_per_s and not self.streams:
             name = "float32"  # in which a CPU emulates it
