@@ -1,6 +1,6 @@
 """The inner steps of `algorithm/inner`: a group of neighbouring workers trains one replica, as if it were alone.
 
-    python run.py algorithm=diloco algorithm/inner=fsdp algorithm.inner.num_workers=8
+    twinclock run algorithm=diloco algorithm/inner=fsdp algorithm.inner.num_workers=8
 
 runs FSDP inside each group of 8 workers, and DiLoCo across the groups (Jaghouar et al., arXiv:2412.01152). The result
 is that of the outer algorithm on one worker for each replica, with that replica's whole batch.

@@ -1,4 +1,4 @@
-# The settings of a run. `python run.py --help` lists the options of each group; `python run.py --cfg job` prints the full config.
+# The settings of a run. `twinclock run --help` lists the options of each group; `twinclock run --cfg job` prints the full config.
 defaults:
   - algorithm: hogwild
   - hardware: numa2
@@ -29,7 +29,7 @@ target:
   mode: auto  # min if the metric is to fall, max if it is to rise; auto goes by its name
   resolution: 0.02  # the crossing is located to this fraction of its samples, by extra evaluations; null for none
 evaluate_on: auto  # who evaluates and saves the model: workers, on their devices and shards, or main, from snapshots; auto: workers if it is large
-loader:  # how real workers read their batches, in the words of torch's DataLoader (docs/guides/loading.md)
+loader:  # how real workers read their batches, in the words of torch's DataLoader (docs/guides/data.md)
   num_workers: 0  # loader processes of each worker; 0: it reads its batches itself
   prefetch_factor: 2  # batches that each of them reads ahead
   pin_memory: true  # copy batches to a GPU from pinned memory, without waiting
@@ -37,9 +37,9 @@ loader:  # how real workers read their batches, in the words of torch's DataLoad
 weights:
   save: true  # write the final model to model.safetensors in the run's folder
   load: null  # start from a safetensors file, the model.safetensors in a folder, or a checkpoint or its unfinished run
-  large_bytes: null  # a model of this size is built shard by shard (docs/guides/large_models.md); null for 256 MiB
+  large_bytes: null  # a model of this size is built shard by shard (docs/reference/models.md); null for 256 MiB
   check_memory: true  # refuse a run whose models seem not to fit into this host's free memory
-checkpoint:  # python run.py resume=RUN_FOLDER continues from the last one; SIGTERM saves one first
+checkpoint:  # twinclock run resume=RUN_FOLDER continues from the last one; SIGTERM saves one first
   every_epochs: null  # epochs between two checkpoints; null to disable
   every_s: null  # seconds of run time between two checkpoints; null to disable
   save_s: 0.0  # extra seconds per checkpoint, in real and simulated runs; assumed: none

@@ -21,5 +21,5 @@ run: |
   source .venv/bin/activate
   torchrun --nnodes $SKYPILOT_NUM_NODES --node-rank $SKYPILOT_NODE_RANK --nproc-per-node 4 \
     --master-addr $(echo "$SKYPILOT_NODE_IPS" | head -n 1) --master-port 29400 \
-    run.py algorithm=all_reduce hardware=torchrun problem=digits_mlp algorithm.linear_scaling=true \
+    --no-python twinclock run algorithm=all_reduce hardware=torchrun problem=digits_mlp algorithm.linear_scaling=true \
     checkpoint.every_s=600 runs_dir=/runs tracking=files

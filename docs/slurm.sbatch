@@ -21,6 +21,6 @@ source .venv/bin/activate
 export SRUN_CPUS_PER_TASK=${SLURM_CPUS_PER_TASK:-1}  # some versions of srun do not inherit it
 # At the time limit, let the run save and queue the job again. The same command then continues from its checkpoint.
 trap 'scancel --signal=USR1 "$SLURM_JOB_ID"; wait; scontrol requeue "$SLURM_JOB_ID"' USR1
-srun --kill-on-bad-exit python run.py algorithm=all_reduce hardware=torchrun problem=digits_mlp algorithm.linear_scaling=true \
+srun --kill-on-bad-exit twinclock run algorithm=all_reduce hardware=torchrun problem=digits_mlp algorithm.linear_scaling=true \
   checkpoint.every_s=600 &
 wait $!  # bash runs a trap only between commands, or while it waits like this

@@ -160,7 +160,7 @@ class Experiment:
     def main(self, arguments: Sequence[str]) -> int:
         """Run the command; return the exit status."""
         parser = argparse.ArgumentParser(f"python -m experiments.{self.folder.name}", allow_abbrev=False)
-        parser.add_argument("settings", nargs="*", metavar="key=value", help="a setting of every run, as of run.py")
+        parser.add_argument("settings", nargs="*", metavar="key=value", help="a setting of every run")
         parser.add_argument("--draw", action="store_true", help="run nothing: draw results.jsonl again")
         given = parser.parse_args(arguments)
         try:

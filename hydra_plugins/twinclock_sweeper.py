@@ -1,4 +1,4 @@
-"""The sweeper of `python run.py -m`. Hydra only finds sweepers in the package `hydra_plugins`.
+"""The sweeper of `twinclock run -m`. Hydra only finds sweepers in the package `hydra_plugins`.
 
 Hydra imports this module at every start, so it imports heavy modules only when a sweep begins.
 """

@@ -9,7 +9,10 @@ COMMAND = r"^(?:python run.py|twinclock run) ([^#\n]+)"
 
 
 def page(name):
-    return (ROOT / name).read_text()
+    """The text of a page. After `#`, a name may have the heading of the one section that is wanted."""
+    file, _, heading = name.partition("#")
+    text = (ROOT / file).read_text()
+    return re.search(rf"^## {re.escape(heading)}\n.*?(?=^## |\Z)", text, re.M | re.S)[0] if heading else text
 
 
 def shown(*names):

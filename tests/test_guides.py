@@ -11,14 +11,12 @@ from commands import command, module
 from pages import arguments, page, shown, write_study
 
 QUICK = ["budget.observations=4", "tracking=files", "baseline=none"]
-ALGORITHMS, PROBLEMS, CLUSTERS, METRICS, SEARCH = (
-    f"docs/{name}.md"
-    for name in ("guides/algorithms", "guides/problems", "guides/clusters", "reference/metrics", "guides/search")
-)
-COMPOSING, STREAMS = "docs/guides/composing.md", "docs/guides/streams.md"
+ALGORITHMS, PROBLEMS, CLUSTERS = (f"docs/guides/{name}.md" for name in ("algorithms", "problems", "clusters"))
+COMPOSING, METRICS = f"{ALGORITHMS}#Write an outer algorithm", f"{PROBLEMS}#Add a metric"
+STREAMS, TUNE = "docs/guides/data.md#Streams", "docs/guides/tune.md"
 
 
-@pytest.mark.parametrize("line", shown(ALGORITHMS))
+@pytest.mark.parametrize("line", [line for line in shown(ALGORITHMS) if "my_local_sgd" in line])
 def test_own_algorithm_runs_from_its_own_folder(tmp_path, line):
     assert 0 < write_study(ALGORITHMS, tmp_path)["my_study/my_local_sgd.py"] <= 32
     little = ["budget.observations=4", "budget.epochs=0.2", "tracking=files"]
@@ -60,7 +58,7 @@ def test_own_stream_runs_from_its_own_folder(tmp_path, line):
     assert "reached after" in outcome.stdout
 
 
-@pytest.mark.parametrize("line", shown(PROBLEMS))
+@pytest.mark.parametrize("line", [line for line in shown(PROBLEMS) if line not in shown(METRICS)])
 def test_own_problem_runs_from_its_own_folder(tmp_path, line):
     write_study(PROBLEMS, tmp_path)
     outcome = command(*arguments(line, tmp_path), *QUICK, "budget.epochs=4", runs_dir=tmp_path / "runs")
@@ -94,7 +92,7 @@ def test_own_metrics_are_recorded(tmp_path):
     assert summary["train/weight_norm"] > 0 and summary["train/gradient_norm_mean"] > 0
 
 
-SEARCHES = shown(SEARCH)
+SEARCHES = [line for line in shown(TUNE) if re.search("=hyperparameter_search|=ensemble|=sgd|shuf", line)]
 
 
 def executed(line):

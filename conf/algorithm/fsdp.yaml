@@ -19,5 +19,5 @@ shard_frozen: false  # shard frozen parameters too: less memory, but each pass g
 accumulate: 1  # gradient accumulation: number of micro-batches that a worker's batch is split into
 max_grad_norm: null  # clip the gradient of each step to this global norm; null for no clipping
 autocast: null  # mixed precision: bfloat16 runs forward passes under torch.autocast
-float8: false  # linear layers and experts multiply in float8: tensorwise (or true), rowwise, blockwise or mxfp8 scales (docs/guides/float8.md)
+float8: false  # linear layers and experts multiply in float8: tensorwise (or true), rowwise, blockwise or mxfp8 scales (docs/guides/splitting.md)
 float8_skip: []  # modules that keep their dtype besides the output layer, as patterns of names: ["*.k_proj", model.layers.0]

@@ -34,6 +34,6 @@ shard_frozen: false  # with shard_data, shard frozen parameters too: less memory
 accumulate: 1  # gradient accumulation: number of runs of the pipeline schedule per batch
 max_grad_norm: null  # clip the gradient of each step to this global norm; null for no clipping
 autocast: null  # mixed precision: bfloat16 runs forward passes under torch.autocast
-float8: false  # linear layers and experts multiply in float8: tensorwise (or true), rowwise, blockwise or mxfp8 scales (docs/guides/float8.md)
+float8: false  # linear layers and experts multiply in float8: tensorwise (or true), rowwise, blockwise or mxfp8 scales (docs/guides/splitting.md)
 float8_skip: []  # modules that keep their dtype besides the output layer, as patterns of names: ["*.k_proj", model.layers.0]
 float8_cache: false  # without shard_data, cast weights once a step and not in each micro-batch, for 2 more bytes a weight

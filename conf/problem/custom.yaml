@@ -11,7 +11,7 @@ target: null  # the key or position of the target; null for the last of a tuple,
 counting: auto  # whether ignored labels are counted: auto if inspected samples have some; always; forward; never (docs/reference/losses.md)
 tensor_plan: {}  # for tensor parallelism: {module name: style}, with styles such as column or row (docs/guides/splitting.md)
 evaluated_samples: 1024  # losses are measured on at most this many samples of each dataset, a fixed random subset; of a stream, the first
-epoch_samples: null  # the samples of a stream that count as an epoch; null for its __len__ (docs/guides/streams.md)
+epoch_samples: null  # the samples of a stream that count as an epoch; null for its __len__ (docs/guides/data.md)
 seed: 0  # seed of that subset, and of the global generators while a dataset is made or a stream is read
 dtype: float32  # dtype of the model and of floating-point data; or bfloat16, float64
 learning_rate: 0.01  # learning rate for algorithms that take one sample at a time

@@ -13,7 +13,7 @@ download: false  # fetch an address in path or test_path into the user's cache
 dataset: null  # instead of path: a dataset on the Hub or in a folder, or a .jsonl, .parquet or .csv file
 dataset_config: null  # the configuration of that dataset, such as wikitext-2-raw-v1
 dataset_revision: null  # its branch, tag or commit on the Hub; null for main
-streaming: false  # read the dataset as a stream, and tokenize it during the run (docs/guides/streams.md)
+streaming: false  # read the dataset as a stream, and tokenize it during the run (docs/guides/data.md)
 epoch_samples: null  # the samples of that stream that count as an epoch; null for max_samples
 split: train  # its training split, or a slice of it
 test_split: null  # its test split; null to hold out test_fraction

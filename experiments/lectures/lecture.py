@@ -44,7 +44,7 @@ class Lecture:
         return [*COMMON, *machine, *self.sweep, *settings]
 
     def run(self, folder: Path, settings: Sequence[str]) -> int:
-        """Run the sweep as `python run.py -m` does; return the exit status."""
+        """Run the sweep as `twinclock run -m` does; return the exit status."""
         command = [sys.executable, str(RUN), "-m", f"hydra.sweep.dir={folder}", *self.arguments(settings)]
         return subprocess.run(command, check=False).returncode
 

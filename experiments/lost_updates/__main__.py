@@ -10,7 +10,7 @@ from harness.commands.run.hydra_main import MISTAKES, leave, sentence
 from harness.settings.composing import composed
 
 DESCRIPTION = """\
-Count the additions that a run without locks loses, real or simulated, with the settings of run.py:
+Count the additions that a run without locks loses, real or simulated, with the settings of `twinclock run`:
 
   python -m experiments.lost_updates hardware=cpu problem.synthetic_samples=20000 budget.epochs=5
 
@@ -50,7 +50,7 @@ def _parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,
     )
-    parser.add_argument("overrides", nargs="*", metavar="key=value", help="settings, as of run.py")
+    parser.add_argument("overrides", nargs="*", metavar="key=value", help="settings, as of `twinclock run`")
     parser.add_argument("--config-dir", type=Path, help="a folder with groups, and modules, of your own")
     return parser
 

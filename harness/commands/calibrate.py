@@ -1,4 +1,4 @@
-"""python -m harness.calibrate: measure this machine, for the simulator."""
+"""twinclock calibrate: measure this machine, for the simulator."""
 
 import argparse
 import datetime

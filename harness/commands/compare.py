@@ -1,4 +1,4 @@
-"""Lay runs side by side: python -m harness.compare RUNS... (see docs/guides/compare.md)."""
+"""Lay runs side by side: twinclock compare RUNS... (see docs/guides/compare.md)."""
 
 import math
 import sys

@@ -1,6 +1,6 @@
 """Save a workspace on Weights & Biases that compares simulated runs with their real twin.
 
-The real run is its baseline, so that W&B's table shows how far the others are from it (see docs/guides/wandb.md).
+The real run is its baseline, so that W&B's table shows how far the others are from it (see docs/guides/compare.md).
 """
 
 import shlex
@@ -37,7 +37,7 @@ def dashboard(paths: Sequence[str]) -> Iterator[str]:
     """Save the workspace, or write it to a file if W&B is offline; yield lines for the user.
 
     Args:
-        paths: folders of runs, as `python -m harness.compare` takes them.
+        paths: folders of runs, as `twinclock compare` takes them.
 
     Raises:
         UserError: if they have no pair of a real and a simulated run on W&B, or W&B does not take the workspace.

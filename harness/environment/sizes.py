@@ -1,6 +1,6 @@
 """The limits on the sizes that users type. Beyond them a command would compute for hours before its first word.
 
-docs/reference/limits.md lists them all. This module imports nothing heavy.
+docs/reference/options.md lists them all. This module imports nothing heavy.
 """
 
 import math
@@ -59,7 +59,7 @@ REPEATED_VALUES = Limit(20_000, "repeated values")
 FILES = Limit(2_000, "files")
 LEVELS = Limit(32, "levels of nesting")
 
-LARGE_MODEL_BYTES = 2**28  # the default of `weights.large_bytes`; see docs/guides/large_models.md
+LARGE_MODEL_BYTES = 2**28  # the default of `weights.large_bytes`; see docs/reference/models.md
 
 _OF_SETTINGS = {  # by the group and the last name of a setting
     "hardware": {

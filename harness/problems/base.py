@@ -171,7 +171,7 @@ class Problem(Component, ABC):
 
     @property
     def is_large(self) -> bool:
-        """Whether no process builds the whole model unless it trains all of it (docs/guides/large_models.md).
+        """Whether no process builds the whole model unless it trains all of it (docs/reference/models.md).
 
         The model of a native kernel is one vector, and never counts.
         """

@@ -40,7 +40,7 @@ def why_no_early_end(setup: Setup) -> str:
         f"problem={setup.choices['problem']} has fake tensors, and takes a few steps only": setup.problem.is_fake,
         f"{name} trains no model": own.compared_with == "nothing",
         f"{name} divides its budget among its models in advance": own.compared_with == "itself",
-        f"{name} does not loop over worker.state.intervals() (docs/guides/checkpoints.md)": (
+        f"{name} does not loop over worker.state.intervals() (docs/guides/algorithms.md)": (
             chooses and not own.tracks_state
         ),
         "replay= repeats a whole run": setup.settings.replay is not None,

@@ -1,4 +1,4 @@
-"""Finds the run that a command continues, and says what has changed around it (docs/guides/resuming.md)."""
+"""Finds the run that a command continues, and says what has changed around it (docs/guides/checkpoints.md)."""
 
 import os
 import shlex

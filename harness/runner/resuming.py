@@ -47,7 +47,7 @@ def check_lasting(setup: Setup) -> list[str]:
 def _why_no_checkpoints(setup: Setup) -> str:
     kind = type(setup.algorithm)
     if not kind.tracks_state:
-        fix = "call worker.state.track(...) in `train`, and set tracks_state = True (docs/guides/checkpoints.md)"
+        fix = "call worker.state.track(...) in `train`, and set tracks_state = True (docs/guides/algorithms.md)"
         return f"{kind.__name__} of algorithm={setup.choices['algorithm']} does not declare its state: {fix}"
     if not setup.tracking.writes_files:
         return "tracking=none keeps no files: use tracking=files"

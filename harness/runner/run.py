@@ -60,7 +60,7 @@ def run(config: DictConfig, screen: Console | None = None, resumes: bool = False
     Args:
         screen: a terminal for progress bars, if everything else is printed to a log.
         resumes: whether to continue the run in that directory, as the setting `resume` asks too. A run with
-            checkpoints also continues if its command is repeated (docs/guides/resuming.md).
+            checkpoints also continues if its command is repeated (docs/guides/checkpoints.md).
 
     Returns:
         the run's summary.

@@ -67,7 +67,7 @@ def per_rack(gpus: int, *, _root_: Any) -> int:
 
 
 def calibrated(name: str, default: Any = None) -> Any:
-    """Return a constant of this machine that `python -m harness.calibrate` has measured, or a default without it.
+    """Return a constant of this machine that `twinclock calibrate` has measured, or a default without it.
 
     Raises:
         UserError: if this machine has not been calibrated; a run of `hardware=sim_here` does so first.

@@ -8,6 +8,7 @@ import pytest
 import torch
 from commands import ROOT, forked_torchrun
 from composed import execution, setup
+from pages import page
 from small_runs import settings
 from torch.distributed.elastic.multiprocessing.errors import ChildFailedError, ProcessFailure
 from worlds import by_hand, close_store, free_port, parameters, rows, summary, together, torchrun, world
@@ -31,15 +32,17 @@ def in_processes(*overrides):
 
 
 def documented(launcher):
-    """The arguments of run.py, as docs/guides/hosts.md would have it started by a launcher."""
-    (arguments,) = re.findall(rf"^{launcher} run\.py ([^#\n]*)", (ROOT / "docs/guides/hosts.md").read_text(), re.M)
+    """The arguments of the run that docs/guides/gpus.md starts by a launcher."""
+    (arguments,) = re.findall(
+        rf"^{launcher} (?:--no-python )?twinclock run ([^#\n]*)", page("docs/guides/gpus.md#Several hosts"), re.M
+    )
     return arguments.split()
 
 
 @pytest.mark.parametrize("file", ["slurm.sbatch", "skypilot.yaml"])
 def test_files_for_clusters_start_the_documented_run(file):
-    (line,) = re.findall(r"run\.py (.+) \\\n +checkpoint\.every_s=", (ROOT / "docs" / file).read_text())
-    assert line.split() == documented("srun -n 8 --kill-on-bad-exit python")
+    (line,) = re.findall(r"twinclock run (.+) \\\n +checkpoint\.every_s=", (ROOT / "docs" / file).read_text())
+    assert line.split() == documented("srun -n 8 --kill-on-bad-exit")
 
 
 @pytest.fixture(scope="module")
@@ -125,7 +128,7 @@ def slurm(rank, ranks, port):
 @pytest.mark.slow  # find_world reads what Slurm says, below, and two ranks are started by hand
 def test_slurm_starts_two_ranks(tmp_path, losses):
     port = free_port()
-    told = [*documented("srun -n 8 --kill-on-bad-exit python"), *TWO, "tracking=files", "baseline=none"]
+    told = [*documented("srun -n 8 --kill-on-bad-exit"), *TWO, "tracking=files", "baseline=none"]
     told.remove("algorithm.linear_scaling=true")  # for the eight ranks of the page
     done = together([slurm(rank, 2, port) for rank in range(2)], *told, f"runs_dir={tmp_path}")
     assert [each.returncode for each in done] == [0, 0], done

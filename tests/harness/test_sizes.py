@@ -120,6 +120,10 @@ def test_the_docs_state_every_limit():
     limits = [each for each in vars(sizes).values() if isinstance(each, sizes.Limit)]
     assert (
         limits
-        and [each for each in limits if f"| {each.what} | {each.most:,} |" not in page("docs/reference/limits.md")]
+        and [
+            each
+            for each in limits
+            if f"| {each.what} | {each.most:,} |" not in page("docs/reference/options.md#Limits")
+        ]
         == []
     )

@@ -8,8 +8,9 @@ import shlex
 import subprocess
 
 import pytest
-from commands import ROOT, command
+from commands import command
 from omegaconf import OmegaConf
+from pages import page
 
 from harness.commands.run import hydra_main
 from harness.commands.run.resume import continued
@@ -156,16 +157,18 @@ def test_a_deletion_may_stand_before_a_flag():
     assert hydra_main.for_hydra(["~target.loss", "seed=1", "-m"]) == ["-m", "~target.loss", "seed=1"]
 
 
-GUIDE = (ROOT / "docs/guides/sweeps.md").read_text()
+GUIDE = page("docs/guides/tune.md#Sweeps")
 LITTLE = ["problem.hidden_sizes=[4]", "budget.epochs=0.5", "budget.observations=2", "tracking=files", "baseline=none"]
 
 
 def executed(line):
     """Other tests do the like of what takes long."""
-    return pytest.param(line, marks=pytest.mark.slow if re.search("hydra/|seed=|sweep=", line) else ())
+    return pytest.param(line, marks=pytest.mark.slow if re.search("hydra/|seed=|sweep=|_rate=", line) else ())
 
 
-@pytest.mark.parametrize("line", [*map(executed, re.findall(r"^python run.py (-m (?!resume)[^\n]+)", GUIDE, re.M))])
+@pytest.mark.parametrize(
+    "line", [*map(executed, re.findall(r"^twinclock run (-m (?!resume|.*shuf|.*_slurm)[^\n]+)", GUIDE, re.M))]
+)
 def test_commands_of_the_page_run(tmp_path, line):
     done = command(*shlex.split(line), *LITTLE, runs_dir=tmp_path)
     assert done.returncode == ("gossip algorithm.linear_scaling" in line), done.stderr

@@ -10,7 +10,7 @@ from algorithms.parts.context.chunks import Chunks
 from harness.environment.torch_private import tree_map_only
 from harness.problems.chain import Arguments
 
-POSITIONS = "positions_of"  # the attribute of a module that numbers positions itself; see docs/guides/context.md
+POSITIONS = "positions_of"  # the attribute of a module that numbers positions itself; see docs/guides/splitting.md
 
 
 def positioned(modules: Iterable[nn.Module]) -> list[nn.Module]:

@@ -52,7 +52,7 @@ def check_context(problem: Problem, shape: Shape, is_ring: bool, sequence_parall
         raise UserError(f"algorithm.sequence_parallel=true needs {needs}: set it to false")
     notes = [f"{_FIELD} was not tried on this model, since a whole sequence does not fit"] * (sizes is None)
     whole = f"{_FIELD} splits {plan.blocks[0]} to {plan.blocks[-1]}; all else, with the loss, sees whole sequences"
-    return notes + [f"{whole} (docs/guides/context.md)"] * (not plan.cuts_tokens)
+    return notes + [f"{whole} (docs/guides/splitting.md)"] * (not plan.cuts_tokens)
 
 
 def _known_sizes(problem: Any) -> Sizes:

@@ -23,7 +23,7 @@ from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.trial_model import cached_on_problem, first_samples, trial_model
 
-_POSITIONS = f"compute positions outside of the blocks, or by `{POSITIONS}` (docs/guides/context.md), or {NO_SPLIT}"
+_POSITIONS = f"compute positions outside of the blocks, or by `{POSITIONS}` (docs/guides/splitting.md), or {NO_SPLIT}"
 
 
 class Sizes(NamedTuple):

@@ -9,5 +9,5 @@ checkpoint_early_stop: true  # stop recomputing a block once the backward pass h
 param_dtype: null  # mixed precision: dtype of gathered parameters and of their computation, such as bfloat16; null: problem.dtype
 reduce_dtype: null  # dtype in which gradients are reduced; null: param_dtype
 shard_frozen: false  # shard frozen parameters too: less memory, but each pass gathers them
-float8: false  # linear layers and experts multiply in float8: tensorwise (or true), rowwise, blockwise or mxfp8 scales (docs/guides/float8.md)
+float8: false  # linear layers and experts multiply in float8: tensorwise (or true), rowwise, blockwise or mxfp8 scales (docs/guides/splitting.md)
 float8_skip: []  # modules that keep their dtype besides the output layer, as patterns of names: ["*.k_proj", model.layers.0]

@@ -27,6 +27,6 @@ fused: false  # the default of hardware.compute.fused: simulated GPUs are timed 
 micro_batches: 1  # micro-batches of one run of the pipeline schedule
 balance: flops  # the cost by which stages are balanced: layers (embedding, norms and head count as one each), blocks (embedding and head count little), parameters or flops (of matmuls)
 shard_frozen: false  # with shard_data, shard frozen parameters too: less memory, but each pass gathers them
-float8: false  # linear layers and experts multiply in float8: tensorwise (or true), rowwise, blockwise or mxfp8 scales (docs/guides/float8.md)
+float8: false  # linear layers and experts multiply in float8: tensorwise (or true), rowwise, blockwise or mxfp8 scales (docs/guides/splitting.md)
 float8_skip: []  # modules that keep their dtype besides the output layer, as patterns of names: ["*.k_proj", model.layers.0]
 float8_cache: false  # without shard_data, cast weights once a step and not in each micro-batch, for 2 more bytes a weight

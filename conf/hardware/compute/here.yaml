@@ -1,4 +1,4 @@
-# One core of this machine, as `python -m harness.calibrate` has measured it
+# One core of this machine, as `twinclock calibrate` has measured it
 defaults:
   - shared/roofline@_here_
   - _self_

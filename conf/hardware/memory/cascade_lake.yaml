@@ -1,4 +1,4 @@
-# Two sockets of Intel Cascade Lake with 8 cores each; `python -m harness.calibrate memory` writes such a file of your machine
+# Two sockets of Intel Cascade Lake with 8 cores each; `twinclock calibrate memory` writes such a file of your machine
 _target_: hardware.simulated.shared_memory.memory.SharedMemory
 sockets: 2                           # sockets
 cores_per_socket: 8                  # cores; assumed

@@ -1,4 +1,4 @@
-# Sockets, caches and locks of this machine, as `python -m harness.calibrate` has measured them
+# Sockets, caches and locks of this machine, as `twinclock calibrate` has measured them
 _target_: hardware.simulated.shared_memory.memory.SharedMemory
 sockets: ${calibrated:memory.sockets}                           # sockets that hold workers of hardware=cpu
 cores_per_socket: ${calibrated:memory.cores_per_socket}         # cores of a socket, one per worker

@@ -2,4 +2,4 @@
 _target_: hydra_plugins.twinclock_sweeper.TwinclockSweeper
 max_batch_size: null  # jobs that the launcher gets at once; null for all
 params: null  # overrides in addition to those of the command line, such as {seed: "0,1,2"}
-resume: false  # set by `python run.py -m resume=...`
+resume: false  # set by `twinclock run -m resume=...`

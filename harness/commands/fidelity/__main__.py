@@ -1,4 +1,4 @@
-"""python -m harness.fidelity: how far off is the simulator on this machine?"""
+"""twinclock fidelity: how far off is the simulator on this machine?"""
 
 import sys
 import time

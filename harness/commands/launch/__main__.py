@@ -1,4 +1,4 @@
-"""Run your own script for torchrun: python -m harness.scripts --hardware sim_dgx --num-workers 8 train.py."""
+"""Run your own script for torchrun: twinclock launch --hardware sim_dgx --num-workers 8 train.py."""
 
 from harness.commands.launch.command import command_line
 

@@ -1,4 +1,4 @@
-"""Find the fastest layout that fits: python -m harness.plan --global-batch 512 problem=transformer_8b."""
+"""Find the fastest layout that fits: twinclock plan --global-batch 512 problem=transformer_8b."""
 
 import argparse
 import json

@@ -1,4 +1,4 @@
-"""The text of `python run.py ... --help`: one screen for a newcomer, or what the other arguments ask about.
+"""The text of `twinclock run ... --help`: one screen for a newcomer, or what the other arguments ask about.
 
     --help                  what to type first, and the names of all options
     algorithm --help        every option of a group in a line; `all` for those of every group

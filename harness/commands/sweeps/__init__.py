@@ -1,1 +1,1 @@
-"""Many runs by one command: what `python run.py -m` does around each of them."""
+"""Many runs by one command: what `twinclock run -m` does around each of them."""

@@ -1,4 +1,4 @@
-"""Continues a sweep that was interrupted or had failures: `python run.py -m resume=last`."""
+"""Continues a sweep that was interrupted or had failures: `twinclock run -m resume=last`."""
 
 import json
 import os

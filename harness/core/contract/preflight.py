@@ -65,8 +65,8 @@ class Preflight:
         unused: settings that change nothing because of another one, which is given as a user types it, such as
             {"staleness": "algorithm.consistency=asynchronous"}.
         compute_dtype: the dtype of the model's matmuls, if it is not the problem's.
-        direct_pairs: pairs of ranks whose untagged messages keep NCCL's order (docs/guides/gpus.md), and go from
-            GPU to GPU. All other messages between GPUs pass through the host.
+        direct_pairs: pairs of ranks whose untagged messages keep NCCL's order (docs/guides/algorithms.md), and go
+            from GPU to GPU. All other messages between GPUs pass through the host.
         period: the steps of a worker after which its communication repeats. A prediction is the mean over whole
             periods. None if it is not known: a prediction then looks for it in the steps that it runs.
         startup_steps: the first steps, which differ from those of later periods and which a prediction leaves out.

@@ -16,8 +16,8 @@ from harness.commands.compare import compare, parser
 from harness.records.record import Record
 
 GUIDE = (Path(__file__).parents[3] / "docs/guides/compare.md").read_text()
-SWEEP = re.findall(r"^python run.py ([^\n]+)", GUIDE, re.M)
-COMPARISONS = re.findall(r"^python -m harness.compare ([^#\n]+)", GUIDE, re.M)
+SWEEP = re.findall(r"^twinclock run ([^\n]+)", GUIDE, re.M)
+COMPARISONS = re.findall(r"^twinclock compare (?!.*--wandb)([^#\n]+)", GUIDE, re.M)
 
 
 def test_comparisons_run_in_the_order_in_which_they_stand(tmp_path, monkeypatch, capsys):

@@ -192,7 +192,7 @@ def test_linear_and_wsd_are_the_schedules_of_transformers(shape):
 @pytest.mark.parametrize("number", range(3))
 def test_the_commands_of_the_guide_run(number, tmp_path):
     write_study("docs/guides/optimizers.md", tmp_path)
-    words = arguments(shown("docs/guides/optimizers.md")[number], tmp_path)
+    words = arguments(shown("docs/guides/optimizers.md#Schedules")[number], tmp_path)
     words += ["budget.epochs=0.3", "budget.observations=1", "hardware.num_workers=2", "baseline=none", "tracking=files"]
     outcome = command(*words, runs_dir=tmp_path / "runs")
     assert outcome.returncode == 0, outcome.stderr
