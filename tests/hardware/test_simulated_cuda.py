@@ -14,8 +14,11 @@ OPTIONS = {  # script -> its ranks, and settings of sim_dgx
     "times": (1, ["hardware.compute.memory_bytes_per_s=1e9"]),
     "names": (2, ["hardware.compute.memory_bytes=1e7"]),
     "stores": (2, []),
+    "stand_ins": (1, []),
+    "large_attention": (1, ["--fake"]),
 }
 REPORTED = {"times": ("sort", "note: flex_attention is timed as"), "names": ("several ranks had tensors on one GPU",)}
+REPORTED["stand_ins"] = ("FlashAttention-2 was replaced", "FlashAttention-3 was replaced", "layer_norm_fn was replaced")
 pytestmark = [
     pytest.mark.skipif(shutil.which("g++") is None, reason="needs a C++ compiler, g++"),
     pytest.mark.filterwarnings("ignore"),  # ranks inherit the filters

@@ -1,15 +1,18 @@
 """The GPUs of a host as one process sees them, which is what NVIDIA's driver decides on a real one."""
 
 import ctypes
+import json
 import mmap
 import os
 from itertools import takewhile
+from typing import IO
 from uuid import UUID
 
 from hardware.launcher.simulated.cuda.library import library
 from hardware.simulated.devices.gpu import Gpu
 
 VISIBLE = "CUDA_VISIBLE_DEVICES"
+CUDA_VERSION, NCCL_VERSION = "13.0", (2, 28, 0)  # what scripts read, unless torch is a CUDA build, which has its own
 _MOST_GPUS, _COUNTER_BYTES = 128, 8  # in a host; the first is kMaxDevices of native/memory.h
 
 
@@ -36,9 +39,9 @@ class Usage(ctypes.Structure):
     )
 
 
-def shared_counters(num_hosts: int) -> mmap.mmap:
-    """Return shared counters in which processes forked from now on record their memory use on each GPU."""
-    return mmap.mmap(-1, num_hosts * _MOST_GPUS * _COUNTER_BYTES)
+def make_counters(file: IO[bytes], num_hosts: int) -> None:
+    """Prepare a file in which processes forked from now on count the memory that they have reserved on each GPU."""
+    file.truncate(num_hosts * _MOST_GPUS * _COUNTER_BYTES)
 
 
 class Driver:
@@ -48,7 +51,7 @@ class Driver:
         memory_bytes: the memory of each GPU.
         num_gpus: the GPUs of the host.
         host: the number of the host.
-        counters: see `shared_counters`; None if the process shares its GPUs with no other.
+        counters: the file of `make_counters`; None if the process shares its GPUs with no other.
 
     Attributes:
         native: the native half of the simulated GPU, once it is loaded.
@@ -57,10 +60,11 @@ class Driver:
     native: ctypes.CDLL
 
     def __init__(
-        self, gpu: Gpu, memory_bytes: int, num_gpus: int, host: int = 0, counters: mmap.mmap | None = None
+        self, gpu: Gpu, memory_bytes: int, num_gpus: int, host: int = 0, counters: IO[bytes] | None = None
     ) -> None:
         self.gpu, self.memory_bytes, self.num_gpus = gpu, memory_bytes, min(num_gpus, _MOST_GPUS - 1)
-        self._host, self._counters = host, counters
+        self._host, self._counters = host, counters and mmap.mmap(counters.fileno(), 0)
+        self._counters_path = counters and f"/proc/{os.getpid()}/fd/{counters.fileno()}"
         self._visible: list[int] | None = None
 
     @property
@@ -111,6 +115,13 @@ class Driver:
     def uuid(self, gpu: int) -> UUID:
         """Return the identifier of a GPU of the host."""
         return UUID(fields=(self._host * _MOST_GPUS + gpu, 0, 0, 0, 0, 0))
+
+    def description(self, cuda: str) -> str:
+        """Return what `nvidia-smi` needs to know of the host and of the version of CUDA, as JSON."""
+        gpu = {"name": self.gpu.name, "capability": self.gpu.capability, "memory_bytes": self.memory_bytes}
+        counters = {"counters": self._counters_path, "offset": self._host * _MOST_GPUS * _COUNTER_BYTES}
+        uuids = [str(self.uuid(each)) for each in range(self.num_gpus)]
+        return json.dumps(gpu | counters | {"uuids": uuids, "cuda": cuda})
 
     def usage(self, device: int) -> Usage:
         """Return the process's memory statistics on a visible GPU."""

@@ -2,12 +2,12 @@
 
 import warnings
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Protocol, cast
 
 import torch
 
-from hardware.launcher.simulated.cuda.kernels import flex
+from hardware.launcher.simulated.cuda.kernels import flash_time, flex
 from hardware.launcher.simulated.ranks.device import RankAccelerator
 from hardware.launcher.simulated.timing.compiling import Regions
 from hardware.launcher.simulated.timing.notes import note
@@ -90,6 +90,10 @@ class Costs(Operators):
                 self.wait()
             elif func in _FLASH:
                 return self._flex_attention(func, args)
+            elif func in flash_time.SECONDS:
+                output = func(*args)
+                self.launch(flash_time.SECONDS[func](self._roofline, args, output), args)
+                return output
             elif self.use.value and not types and func.namespace not in _TORCHS:
                 return self._custom(func, args, kwargs or {})
             return self.meter.__torch_dispatch__(func, types, args, kwargs)
@@ -105,6 +109,11 @@ class Costs(Operators):
         if self.sync_debug_mode == 1:
             warnings.warn("called a synchronizing CUDA operation", stacklevel=4)
         self._device.wait_for_stream()
+
+    def launch(self, run_s: float, arguments: Iterable[Any]) -> None:
+        """Charge a kernel that is none of torch's, and that reads the tensors among these arguments from memory."""
+        self.meter.end_kernel(*(each for each in arguments if isinstance(each, torch.Tensor)))
+        self._device.charge(self._launch_s, self._latency_s + run_s)
 
     def _higher_order(self, func: Any, args: tuple, kwargs: dict) -> Any:
         """Call an operator that takes functions, such as `torch.cond`, and charge the operators of these."""

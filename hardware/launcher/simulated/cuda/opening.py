@@ -5,22 +5,23 @@ half is loaded before ranks are forked, so that they share its memory.
 """
 
 import ctypes
-import mmap
 import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from tempfile import TemporaryFile
+from typing import IO, Any
 
 import torch
 import torch.accelerator
 
 from hardware.launcher.simulated.cuda import functions, patches, refusals, streams
-from hardware.launcher.simulated.cuda.driver import VISIBLE, Driver, shared_counters
+from hardware.launcher.simulated.cuda.driver import CUDA_VERSION, NCCL_VERSION, VISIBLE, Driver, make_counters
 from hardware.launcher.simulated.cuda.library import NoGpus, library
 from hardware.launcher.simulated.cuda.metering import Costs
+from hardware.launcher.simulated.cuda.stand_ins import nvidia_smi, packages
 from hardware.launcher.simulated.ranks.device import RankAccelerator, RankHost
 from hardware.launcher.simulated.ranks.engine import in_main_thread
 from hardware.launcher.simulated.timing import compiling
@@ -28,11 +29,12 @@ from hardware.launcher.simulated.timing.notes import note
 from hardware.simulated.costs.compute import Compute, Roofline
 from hardware.simulated.costs.gpu.cuda_operators import REPLACEMENTS
 from harness.environment.torch_private import require
+from harness.kernels.cache import cache_folder
 
 _NAMES = ("cuda", "torch.accelerator")
 _QUESTIONS = ("is_available", "device_count")  # torch itself calls them too
 _TORCH = os.path.join(os.path.dirname(torch.__file__), "")
-_counters = list[mmap.mmap]()  # the memory counters of the ranks that are being forked
+_counters = list[IO[bytes]]()  # the memory counters of the ranks that are being forked
 
 
 def names_gpus(script: Path, arguments: Sequence[str]) -> bool:
@@ -55,11 +57,13 @@ def prepare() -> None:
 @contextmanager
 def shared_by(num_ranks: int) -> Iterator[None]:
     """Let the ranks that are forked in this block see what the others take of a GPU's memory."""
-    _counters.append(shared_counters(num_ranks))
-    try:
-        yield
-    finally:
-        _counters.pop()
+    with TemporaryFile() as counters:
+        make_counters(counters, num_ranks)
+        _counters.append(counters)
+        try:
+            yield
+        finally:
+            _counters.pop()
 
 
 class Opening:
@@ -109,6 +113,8 @@ class Opening:
             | {"_C._cuda_get_sync_debug_mode": lambda: costs.sync_debug_mode}
         )
         refusals.refuse_all()
+        packages.install()
+        nvidia_smi.install(cache_folder(), driver.description(torch.version.cuda or CUDA_VERSION))
         compiling.regions = costs.regions
         REPLACEMENTS.thread.meter = costs.meter  # collectives end its fused kernel
         self._until_open.enter_context(REPLACEMENTS.charged_to(costs.meter))  # the CPU stands for the accelerator
@@ -129,6 +135,8 @@ class Opening:
             return
         require("a script on simulated GPUs")
         driver.load()
+        if torch.version.cuda is None:
+            functions.install({"version.cuda": CUDA_VERSION, "cuda.nccl.version": lambda: NCCL_VERSION})
         if in_main_thread():
             self._until_open.close()
         use = costs.use = driver.flag("is_used")

@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 
 import torch
 
-from hardware.launcher.simulated.cuda.kernels import attention, flex, others
+from hardware.launcher.simulated.cuda.kernels import attention, flash, flex, others
 from hardware.launcher.simulated.cuda.kernels.cells import gru_cell, gru_cell_backward, lstm_cell, lstm_cell_backward
 from hardware.launcher.simulated.cuda.kernels.norms import (
     batch_norm_apply,
@@ -45,7 +45,7 @@ def register(native: ctypes.CDLL) -> None:
     """Register the kernels for CUDA's dispatch key."""
     aten, own = torch.library.Library("aten", "IMPL"), torch.library.Library("twinclock", "IMPL")
     with warnings.catch_warnings(action="ignore"):  # about kernels that are replaced
-        for library, kernels in ((aten, _KERNELS), (own, flex.KERNELS)):
+        for library, kernels in ((aten, _KERNELS), (own, flex.KERNELS | flash.KERNELS)):
             for name, kernel in kernels.items():
                 library.impl(name, _fused(kernel, native), "CUDA")
         for name in ("_sparse_coo_tensor_with_dims", "_sparse_coo_tensor_with_dims_and_tensors"):

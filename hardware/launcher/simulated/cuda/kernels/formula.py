@@ -1,6 +1,6 @@
 """The values of fused attention and of its gradients.
 
-Without dropout the CPU's flash attention computes them. Otherwise the formula does, for one sample at a time. Its
+Without dropout or a cap the CPU's flash attention computes them. Otherwise the formula does, one sample at a time. Its
 backward pass is that of FlashAttention (Dao et al., NeurIPS 2022, algorithm 4): it draws the same dropout mask again.
 """
 
@@ -21,6 +21,7 @@ class Attention:
     Args:
         bias: what is added to the scores.
         seed: the seed of the dropout mask.
+        softcap: scores are `softcap * tanh(scores / softcap)` before the bias is added, unless it is 0.
     """
 
     query: Tensor
@@ -31,6 +32,7 @@ class Attention:
     is_causal: bool
     scale: float | None
     seed: int = 0
+    softcap: float = 0.0
 
     def forward(self) -> tuple[Tensor, Tensor]:
         """Return the output, and the log-sum-exp of each query's scores."""
@@ -62,6 +64,8 @@ class Attention:
                 weights, given = (scores - sums[sample, ..., None]).exp(), grad[sample].float()
                 along = (given * output[sample]).sum(-1, keepdim=True)
                 of_scores = weights * ((given @ value[sample].float().mT) * kept - along)
+                if self.softcap:
+                    of_scores *= 1 - (self._capped(query[sample], key[sample]) / self.softcap) ** 2
                 grads[0][sample] = self._scale() * of_scores @ key[sample].float()
                 grads[1][sample] = self._scale() * of_scores.mT @ query[sample].float()
                 grads[2][sample] = (weights * kept).mT @ given
@@ -82,7 +86,7 @@ class Attention:
         return replace(self, is_causal=False, bias=self.query.new_zeros(seen.shape).masked_fill(~seen, -inf))
 
     def _fits_the_cpu(self) -> bool:
-        return not self.dropout and self.query.size(3) == self.value.size(3)
+        return not self.dropout and not self.softcap and self.query.size(3) == self.value.size(3)
 
     def _scale(self) -> float:
         return self.query.size(3) ** -0.5 if self.scale is None else self.scale
@@ -96,11 +100,15 @@ class Attention:
             return self.key, self.value
         return self.key.repeat_interleave(group, 1), self.value.repeat_interleave(group, 1)
 
+    def _capped(self, query: Tensor, key: Tensor) -> Tensor:
+        scores = self._scale() * query.float() @ key.float().mT
+        return self.softcap * (scores / self.softcap).tanh() if self.softcap else scores
+
     def _scores(self, key: Tensor) -> Iterator[tuple[Tensor, Tensor | float]]:
         """Yield the scores of each sample, and the factors by which dropout multiplies its weights."""
         bias, generator = self._whole_bias(), torch.Generator(key.device).manual_seed(self.seed)
         for sample, query in enumerate(self.query):
-            scores = self._scale() * query.float() @ key[sample].float().mT
+            scores = self._capped(query, key[sample])
             if bias is not None:
                 scores += bias[sample]
             if self.is_causal:

@@ -1,0 +1,166 @@
+"""The kernels of the package flash_attn as operators: attention, attention over a cache, and rotary embeddings.
+
+Tensors have the shape (batch, length, heads, features), or (tokens, heads, features) if `starts` packs sequences into
+them. `../stand_ins/` has the package's functions, and `flash_time.py` the time of the operators.
+"""
+# mypy: allow-untyped-defs, allow-incomplete-defs
+
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from itertools import pairwise
+from math import inf
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor
+
+from hardware.launcher.simulated.cuda.kernels.formula import Attention
+
+
+class Options(NamedTuple):
+    """The last arguments of all operators of attention.
+
+    Args:
+        version: 2 or 3, for FlashAttention-2 or -3.
+        before, after: the keys that a query sees on each side of its own; -1 is no limit. The last query of a sequence
+            is at its last key.
+        softcap: scores are `softcap * tanh(scores / softcap)`, unless it is 0.
+        slopes: those of ALiBi, with the shape (heads) or (batch, heads).
+    """
+
+    version: int
+    scale: float | None
+    before: int
+    after: int
+    softcap: float
+    dropout: float
+    slopes: Tensor | None
+
+
+_OPTIONS = "int version, float? scale, int before, int after, float softcap, float dropout, Tensor? slopes"
+_GIVEN = "Tensor query, Tensor key, Tensor value, Tensor? starts, Tensor? key_starts, Tensor? key_lengths"
+_CACHE = "Tensor(a!) keys, Tensor(b!) values, Tensor? key, Tensor? value, Tensor? lengths, Tensor? pages"
+_SAVED = "Tensor grad, Tensor output, Tensor sums, Tensor seed"
+_library = torch.library.Library("twinclock", "FRAGMENT")
+_library.define(f"flash_attn({_GIVEN}, {_OPTIONS}) -> (Tensor, Tensor, Tensor)")
+_library.define(f"flash_attn_backward({_GIVEN}, {_SAVED}, {_OPTIONS}) -> (Tensor, Tensor, Tensor)")
+_library.define(f"flash_attn_cached(Tensor query, {_CACHE}, {_OPTIONS}) -> (Tensor, Tensor)")
+_library.define("rotary(Tensor x, Tensor cos, Tensor sin, bool interleaved, bool inverse) -> Tensor")
+FORWARD, BACKWARD = torch.ops.twinclock.flash_attn.default, torch.ops.twinclock.flash_attn_backward.default
+CACHED, ROTARY = torch.ops.twinclock.flash_attn_cached.default, torch.ops.twinclock.rotary.default
+
+
+def _heads_first(sequence: Tensor) -> Tensor:
+    return sequence.transpose(0, 1)[None].float()
+
+
+def _call(query: Tensor, key: Tensor, value: Tensor, options: Options, number: int, seed: int) -> Attention:
+    """Return the call for one sequence, whose tensors have the shape (length, heads, features)."""
+    tensors = _heads_first(query), _heads_first(key), _heads_first(value)
+    call = Attention(*tensors, None, options.dropout, False, options.scale, seed + number, options.softcap)
+    call = call.within(options.before, options.after)
+    if (slopes := options.slopes) is None:
+        return call
+    queries, keys = (torch.arange(-len(each), 0, device=key.device) for each in (query, key))
+    bias = -(slopes if slopes.dim() == 1 else slopes[number])[:, None, None] * (queries[:, None] - keys).abs()
+    return replace(call, bias=bias if call.bias is None else bias + call.bias)
+
+
+def _blind(num_queries: int, num_keys: int, after: int) -> int:
+    """Return how many queries at the start of a sequence see no key. Their output is 0."""
+    if num_keys == 0:
+        return num_queries
+    return 0 if after < 0 else max(0, num_queries - num_keys - after)
+
+
+def _sequences(query, key, value, starts, key_starts, key_lengths, options: Options, seed: int) -> Iterator[tuple]:
+    """Yield the index of the queries, the index of the keys and the call of each sequence."""
+    if starts is None:
+        bounds = [((sample,), (0, query.size(1)), (0, key.size(1))) for sample in range(len(query))]
+    else:
+        pairs = zip(pairwise(starts.tolist()), pairwise(key_starts.tolist()), strict=True)
+        bounds = [((), *pair) for pair in pairs]  # type: ignore[misc]
+    for number, (sample, (begin, end), (first, last)) in enumerate(bounds):
+        last = last if key_lengths is None else first + int(key_lengths[number])
+        begin += _blind(end - begin, last - first, options.after)
+        rows, columns = (*sample, slice(begin, end)), (*sample, slice(first, last))
+        if begin < end:
+            yield rows, columns, _call(query[rows], key[columns], value[columns], options, number, seed)
+
+
+def _results(query: Tensor, value: Tensor, version: int = 2) -> tuple[Tensor, Tensor]:
+    """Return the output and the log-sum-exp of queries that see no key."""
+    shape = (*query.shape[:-3], query.size(-2), query.size(-3))
+    sums = query.new_full(shape, inf if version == 2 else -inf, dtype=torch.float32)
+    return query.new_zeros(*query.shape[:-1], value.size(-1)), sums
+
+
+def _write(call: Attention, rows: tuple, output: Tensor, sums: Tensor) -> None:
+    output[rows], sums.mT[rows] = (each[0].transpose(0, 1) for each in call.forward())
+
+
+def _forward(query, key, value, starts, key_starts, key_lengths, *rest):
+    options = Options(*rest)
+    seed = torch.randint(2**62, (), device=query.device) if options.dropout else query.new_zeros((), dtype=torch.int64)
+    output, sums = _results(query, value, options.version)
+    for rows, _, call in _sequences(query, key, value, starts, key_starts, key_lengths, options, int(seed)):
+        _write(call, rows, output, sums)
+    return output, sums, seed
+
+
+def _forward_shapes(query, key, value, *rest):
+    return *_results(query, value), query.new_empty((), dtype=torch.int64)
+
+
+def _grads(query, key, value, *rest):
+    return tuple(each.new_zeros(each.shape) for each in (query, key, value))
+
+
+def _backward(query, key, value, starts, key_starts, key_lengths, grad, output, sums, seed, *rest):
+    grads, given = _grads(query, key, value), (query, key, value, starts, key_starts, key_lengths)
+    for rows, columns, call in _sequences(*given, Options(*rest), int(seed)):
+        found = call.backward(*(_heads_first(each[rows]) for each in (grad, output, sums.mT)))
+        for whole, part, values in zip(grads, (rows, columns, columns), found, strict=True):
+            whole[part] = values[0].transpose(0, 1)
+    return grads
+
+
+def _cached(query, keys, values, key, value, lengths, pages, *rest):
+    """Append key and value to the cache, and attend to it. A row of `pages` lists the entries of one sample."""
+    options, page_size, num_new = Options(*rest), keys.size(1), 0 if key is None else key.size(1)
+    output, sums = _results(query, values, options.version)
+    room = page_size * (1 if pages is None else pages.size(1))
+    for sample in range(len(query)):
+        length = num_new + (room if lengths is None else int(lengths[sample]))
+        if length > room:
+            raise RuntimeError(f"the cache has room for {room} keys of a sequence, and cache_seqlens needs {length}")
+        at = torch.arange(length, device=query.device)
+        page = torch.full_like(at, sample) if pages is None else pages[sample, at // page_size].long()
+        if num_new:
+            new = page[-num_new:], at[-num_new:] % page_size
+            keys[new], values[new] = key[sample], value[sample]
+        if (begin := _blind(query.size(1), length, options.after)) < query.size(1):
+            rows, columns = (sample, slice(begin, None)), (page, at % page_size)
+            _write(_call(query[rows], keys[columns], values[columns], options, sample, 0), rows, output, sums)
+    return output, sums
+
+
+def _rotary(x, cos, sin, interleaved, inverse):
+    """Rotate pairs of the first features of x by angles that broadcast over it, or back."""
+    half, output = cos.size(-1), x.clone()
+    pair = (slice(0, 2 * half, 2), slice(1, 2 * half, 2)) if interleaved else (slice(half), slice(half, 2 * half))
+    (first, second), sin = (x[..., each].float() for each in pair), -sin if inverse else sin
+    output[..., pair[0]], output[..., pair[1]] = first * cos - second * sin, first * sin + second * cos
+    return output
+
+
+KERNELS: dict[str, Callable[..., Any]] = {
+    "flash_attn": _forward,
+    "flash_attn_backward": _backward,
+    "flash_attn_cached": _cached,
+    "rotary": _rotary,
+}
+_library.impl("flash_attn", _forward_shapes, "Meta")
+_library.impl("flash_attn_backward", _grads, "Meta")
+_library.impl("flash_attn_cached", lambda query, keys, values, *rest: _results(query, values), "Meta")
+_library.impl("rotary", lambda x, *rest: torch.empty_like(x), "Meta")

@@ -1,0 +1,97 @@
+"""The seconds that the operators of `flash.py` run: attention is priced by the pairs of queries and keys that meet."""
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from math import prod
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from hardware.launcher.simulated.cuda.kernels import flash
+from hardware.launcher.simulated.fake import values
+from hardware.launcher.simulated.timing.notes import note
+from hardware.simulated.costs.compute import Roofline
+from hardware.simulated.costs.counts.matmuls import Attention
+from harness.environment.torch_private import FakeTensor, _disable_current_modes
+
+_SECOND_VERSION = "flash"  # the name of FlashAttention-2 in hardware.compute.kernels
+
+
+def visible_pairs(num_queries: int, num_keys: int, before: int, after: int) -> int:
+    """Return the number of scores in one sequence that its window leaves.
+
+    >>> visible_pairs(4, 4, -1, -1), visible_pairs(4, 4, -1, 0), visible_pairs(4, 4, 1, 0), visible_pairs(1, 9, -1, 0)
+    (16, 10, 7, 9)
+    """
+    own = np.arange(num_keys - num_queries, num_keys)
+    first = np.zeros_like(own) if before < 0 else np.maximum(own - before, 0)
+    end = num_keys if after < 0 else np.minimum(own + after + 1, num_keys)
+    return int(np.maximum(end - first, 0).sum())
+
+
+def _read(tensor: Tensor | None) -> list[int] | None:
+    """Return the values of a tensor at no cost; None if there is no tensor, or it is a fake tensor."""
+    if tensor is None:
+        return None
+    if isinstance(tensor, FakeTensor) or values.state(tensor) != values.TRUE:
+        note("flash_attn got lengths in fake tensors, and is timed for equal sequences that fill their tensors")
+        return None
+    with _disable_current_modes():
+        return tensor.tolist()
+
+
+def _lengths(tensor: Tensor, starts: Tensor | None) -> list[int]:
+    if starts is None:
+        return [tensor.size(1)] * len(tensor)
+    count, found = len(starts) - 1, _read(starts)
+    return [len(tensor) // count] * count if found is None else np.diff(found).tolist()
+
+
+def _computing_s(
+    roofline: Roofline, query: Tensor, value: Tensor, sizes: Iterable[tuple[int, int]], args: tuple, is_backward: bool
+) -> float:
+    """Return the seconds in which a pass computes, given the number of queries and of keys in each sequence."""
+    options, kernels = flash.Options(*args[-len(flash.Options._fields) :]), roofline.kernels
+    if not (counts := Counter(each for each in sizes if min(each) > 0)):
+        return 0.0
+    if options.version == 2 and kernels is not None and _SECOND_VERSION in kernels.attention_forward:
+        roofline = replace(roofline, kernels=replace(kernels, attention=_SECOND_VERSION))
+    pairs = sum(count * visible_pairs(*size, options.before, options.after) for size, count in counts.items())
+    num_queries, longest = sum(count * size[0] for size, count in counts.items()), max(size[1] for size in counts)
+    lengths = num_queries / counts.total(), longest, pairs / num_queries
+    attention = Attention(counts.total() * query.size(-2), *lengths, query.size(-1), value.size(-1), is_backward)
+    return roofline.attention_s(attention, roofline.reached(query.dtype, torch.ops.aten.mm))
+
+
+def _moving_s(roofline: Roofline, *things: Any) -> float:
+    return sum(each.nbytes for each in things if isinstance(each, Tensor)) / roofline.memory_bytes_per_s
+
+
+def _attention_s(roofline: Roofline, args: tuple, results: tuple) -> float:
+    query, key, value, starts, key_starts, key_lengths = args[:6]
+    sizes = zip(_lengths(query, starts), _read(key_lengths) or _lengths(key, key_starts), strict=True)
+    is_backward = isinstance(args[6], Tensor)
+    return max(_computing_s(roofline, query, value, sizes, args, is_backward), _moving_s(roofline, *args, *results))
+
+
+def _cached_s(roofline: Roofline, args: tuple, results: tuple) -> float:
+    """Return the seconds of attention over a cache, of which it reads only the keys in the window."""
+    query, keys, cached_values, key, value, lengths, pages, _, _, before = args[:10]
+    room, num_new = keys.size(1) * (1 if pages is None else pages.size(1)), 0 if key is None else key.size(1)
+    filled = [min(room, each + num_new) for each in _read(lengths) or [room] * len(query)]
+    num_read = sum(each if before < 0 else min(each, before + query.size(1)) for each in filled)
+    read_bytes = num_read * sum(prod(each.shape[2:]) * each.itemsize for each in (keys, cached_values))
+    moving_s = _moving_s(roofline, query, key, value, *results) + read_bytes / roofline.memory_bytes_per_s
+    sizes = ((query.size(1), each) for each in filled)
+    return max(_computing_s(roofline, query, cached_values, sizes, args, False), moving_s)
+
+
+SECONDS: dict[Any, Callable[[Roofline, tuple, Any], float]] = {
+    flash.FORWARD: _attention_s,
+    flash.BACKWARD: _attention_s,
+    flash.CACHED: _cached_s,
+    flash.ROTARY: lambda roofline, args, output: _moving_s(roofline, *args, output),
+}

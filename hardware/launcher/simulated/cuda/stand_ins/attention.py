@@ -1,0 +1,100 @@
+"""What the functions of FlashAttention-2 and -3 share: their checks, their gradients, and the note in the summary."""
+# mypy: allow-untyped-defs, allow-incomplete-defs
+
+from collections.abc import Sequence
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from hardware.launcher.simulated.cuda.kernels import flash
+from hardware.launcher.simulated.cuda.refusals import refused
+from hardware.launcher.simulated.timing.notes import note
+
+_MOST_FEATURES = 256
+
+
+def options(
+    version: int,
+    scale: float | None,
+    causal: bool,
+    window: Sequence[int],
+    softcap: float,
+    dropout: float = 0.0,
+    slopes: Tensor | None = None,
+) -> flash.Options:
+    """Return the options of the operators for those of a function."""
+    return flash.Options(version, scale, int(window[0]), 0 if causal else int(window[1]), softcap, dropout, slopes)
+
+
+def refuse_given(instead: str, **arguments: Any) -> None:
+    """Refuse the first of these arguments that is neither None nor 0."""
+    for name, value in arguments.items():
+        if isinstance(value, Tensor) or value:
+            refused(f"flash_attn's argument {name}", instead)()
+
+
+def attend(tensors: Sequence[Tensor], chosen: flash.Options, starts=None, key_starts=None, key_lengths=None):
+    """Return the output and the log-sum-exp of attention over query, key and value."""
+    _check(*tensors, chosen.version, 4 if starts is None else 3)  # type: ignore[call-arg]
+    _check_integers(cu_seqlens_q=starts, cu_seqlens_k=key_starts, seqused_k=key_lengths)
+    return _Function.apply(*tensors, starts, key_starts, key_lengths, chosen)
+
+
+def attend_to_cache(query, keys, values, key, value, lengths, entries, pages, chosen: flash.Options):
+    """Append key and value to a cache, and return the output and the log-sum-exp of attention over it.
+
+    Args:
+        entries: the entry of the cache for each sample.
+        pages: the entries of a paged cache for each sample.
+    """
+    _check(query, keys, values, chosen.version, 4)
+    if isinstance(lengths, int):
+        lengths = torch.full((len(query),), lengths, dtype=torch.int32, device=query.device)
+    _check_integers(cache_seqlens=lengths, cache_batch_idx=entries, block_table=pages)
+    if entries is not None:
+        pages = entries[:, None] if pages is None else pages[entries]
+    with torch.no_grad():
+        return flash.CACHED(query, keys, values, key, value, lengths, pages, *chosen)
+
+
+def _check(query: Tensor, key: Tensor, value: Tensor, version: int, dims: int) -> None:
+    """Raise the package's errors for tensors that its kernels do not take."""
+    if version == 3 and query.dtype == torch.float8_e4m3fn:
+        refused("FlashAttention-3 in float8", "pass bfloat16")()
+    rules = {
+        "FlashAttention only support fp16 and bf16 data type": query.dtype in (torch.float16, torch.bfloat16),
+        "query, key and value must have the same dtype": query.dtype == key.dtype == value.dtype,
+        "query, key and value must be on CUDA": query.is_cuda and key.is_cuda and value.is_cuda,
+        f"query, key and value must have {dims} dimensions": query.dim() == key.dim() == value.dim() == dims,
+        f"FlashAttention only supports head dimension at most {_MOST_FEATURES}": query.size(-1) <= _MOST_FEATURES,
+        "Number of heads in key/value must divide number of heads in query": query.size(-2) % key.size(-2) == 0,
+        "key must have the head dimension of query": key.size(-1) == query.size(-1),
+        "value must have the shape of key": key.shape[:-1] == value.shape[:-1]
+        and (version == 3 or key.size(-1) == value.size(-1)),
+    }
+    if broken := [rule for rule, holds in rules.items() if not holds]:
+        raise RuntimeError(broken[0])
+    note(f"FlashAttention-{version} was replaced by a stand-in, timed as fused attention over the keys that it sees")
+
+
+def _check_integers(**tensors: Tensor | None) -> None:
+    for name, tensor in tensors.items():
+        if tensor is not None and not (tensor.dtype == torch.int32 and tensor.is_cuda):
+            raise RuntimeError(f"{name} must have dtype int32 and be on CUDA")
+
+
+class _Function(torch.autograd.Function):
+    @staticmethod
+    def forward(ctx, *given):
+        *tensors, ctx.options = given
+        output, sums, seed = flash.FORWARD(*tensors, *ctx.options)
+        ctx.save_for_backward(*tensors, output, sums, seed)
+        ctx.mark_non_differentiable(sums)
+        ctx.set_materialize_grads(False)
+        return output, sums
+
+    @staticmethod
+    def backward(ctx, grad, _):
+        *tensors, output, sums, seed = ctx.saved_tensors
+        return *flash.BACKWARD(*tensors, grad, output, sums, seed, *ctx.options), None, None, None, None

@@ -1,0 +1,70 @@
+"""The attention functions of the package `flash_attn`, with the arguments of its version 2.8."""
+# mypy: allow-untyped-defs
+# fmt: off
+
+from hardware.launcher.simulated.cuda.stand_ins.attention import attend, attend_to_cache, options, refuse_given
+
+__all__ = [
+    "flash_attn_func", "flash_attn_kvpacked_func", "flash_attn_qkvpacked_func", "flash_attn_varlen_func",
+    "flash_attn_varlen_kvpacked_func", "flash_attn_varlen_qkvpacked_func", "flash_attn_with_kvcache",
+]
+
+
+def flash_attn_func(
+    q, k, v, dropout_p=0.0, softmax_scale=None, causal=False, window_size=(-1, -1), softcap=0.0, alibi_slopes=None,
+    deterministic=False, return_attn_probs=False,
+):
+    """Return attention over tensors of the shape (batch, length, heads, features)."""
+    chosen = options(2, softmax_scale, causal, window_size, softcap, dropout_p, alibi_slopes)
+    return _returned(*attend((q, k, v), chosen), dropout_p, return_attn_probs)
+
+
+def flash_attn_varlen_func(
+    q, k, v, cu_seqlens_q, cu_seqlens_k, max_seqlen_q, max_seqlen_k, dropout_p=0.0, softmax_scale=None, causal=False,
+    window_size=(-1, -1), softcap=0.0, alibi_slopes=None, deterministic=False, return_attn_probs=False,
+    block_table=None,
+):
+    """Return attention within each of the sequences in tensors of the shape (tokens, heads, features)."""
+    refuse_given("call flash_attn_with_kvcache", block_table=block_table)
+    chosen = options(2, softmax_scale, causal, window_size, softcap, dropout_p, alibi_slopes)
+    return _returned(*attend((q, k, v), chosen, cu_seqlens_q, cu_seqlens_k), dropout_p, return_attn_probs)
+
+
+def flash_attn_with_kvcache(
+    q, k_cache, v_cache, k=None, v=None, rotary_cos=None, rotary_sin=None, cache_seqlens=None, cache_batch_idx=None,
+    cache_leftpad=None, block_table=None, softmax_scale=None, causal=False, window_size=(-1, -1), softcap=0.0,
+    rotary_interleaved=True, alibi_slopes=None, num_splits=0, return_softmax_lse=False,
+):
+    """Append k and v to a cache, and return attention over it."""
+    refuse_given("rotate q and k first, with apply_rotary_emb", rotary_cos=rotary_cos)
+    refuse_given("begin each sequence at the start of its cache", cache_leftpad=cache_leftpad)
+    chosen = options(2, softmax_scale, causal, window_size, softcap, 0.0, alibi_slopes)
+    results = attend_to_cache(q, k_cache, v_cache, k, v, cache_seqlens, cache_batch_idx, block_table, chosen)
+    return results if return_softmax_lse else results[0]
+
+
+def flash_attn_qkvpacked_func(qkv, *arguments, **named):
+    """Call `flash_attn_func` with query, key and value stacked before the heads."""
+    return flash_attn_func(*qkv.unbind(-3), *arguments, **named)
+
+
+def flash_attn_kvpacked_func(q, kv, *arguments, **named):
+    """Call `flash_attn_func` with key and value stacked before the heads."""
+    return flash_attn_func(q, *kv.unbind(-3), *arguments, **named)
+
+
+def flash_attn_varlen_qkvpacked_func(qkv, cu_seqlens, max_seqlen, *arguments, **named):
+    """Call `flash_attn_varlen_func` with query, key and value stacked before the heads."""
+    given = *qkv.unbind(-3), cu_seqlens, cu_seqlens, max_seqlen, max_seqlen
+    return flash_attn_varlen_func(*given, *arguments, **named)
+
+
+def flash_attn_varlen_kvpacked_func(q, kv, *arguments, **named):
+    """Call `flash_attn_varlen_func` with key and value stacked before the heads."""
+    return flash_attn_varlen_func(q, *kv.unbind(-3), *arguments, **named)
+
+
+def _returned(output, sums, dropout, with_probabilities):
+    """Return the results. Without dropout the package, too, returns an empty tensor for the probabilities."""
+    refuse_given("leave it out, or set dropout_p=0", return_attn_probs=with_probabilities and dropout)
+    return (output, sums, output.new_empty(0)) if with_probabilities else output

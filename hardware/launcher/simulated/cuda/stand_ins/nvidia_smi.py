@@ -1,0 +1,95 @@
+"""The program `nvidia-smi` of a simulated host. It runs as a file, and imports only Python's own modules."""
+
+import argparse
+import json
+import os
+import shlex
+import struct
+import sys
+import zlib
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, NoReturn
+
+_HOST = "TWINCLOCK_SIMULATED_GPUS"  # the environment variable in which a rank describes its host, as JSON
+_DRIVER = "580.00"  # the first driver of CUDA 13
+_NOT_KNOWN = "[N/A]"
+_SENSORS = ("utilization.", "temperature.", "power.", "clocks", "fan.", "pstate", "pci", "ecc.", "mig.", "serial")
+_ALIASES = {"gpu_name": "name", "gpu_uuid": "uuid"}
+
+
+def install(cache: Path, description: str) -> None:
+    """Put the program on this process's PATH, for the host that a driver has described."""
+    text = f'#!/bin/sh\nexec {shlex.join([sys.executable, "-I", "-S", __file__])} "$@"\n'
+    program = cache / f"programs-{zlib.crc32(text.encode()):08x}" / "nvidia-smi"
+    with suppress(OSError):  # scripts that do not call it need no folder that can be written
+        if not program.exists():
+            program.parent.mkdir(parents=True, exist_ok=True)
+            (unfinished := program.with_suffix(f".{os.getpid()}")).write_text(text)
+            unfinished.chmod(0o755)
+            unfinished.rename(program)
+    os.environ.update({"PATH": os.pathsep.join([str(program.parent), *os.get_exec_path()]), _HOST: description})
+
+
+class _Parser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        self.exit(2, f"nvidia-smi: {message}: simulated GPUs have the listing, -L, and --query-gpu with --format=csv\n")
+
+
+def _gpus(host: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the fields of each GPU. Its memory is in MiB, and what all ranks have reserved counts as used."""
+    counters, total = Path(host["counters"]).read_bytes(), host["memory_bytes"] >> 20
+    used = [each >> 20 for each in struct.unpack_from(f"{len(host['uuids'])}q", counters, host["offset"])]
+    same = {"name": host["name"], "compute_cap": host["capability"], "driver_version": _DRIVER, "count": len(used)}
+    return [
+        {"index": index, "uuid": f"GPU-{uuid}", "memory.total": total, "memory.used": taken, **same}
+        | {"memory.free": total - taken, "memory.reserved": 0}
+        for index, (uuid, taken) in enumerate(zip(host["uuids"], used, strict=True))
+    ]
+
+
+def _listing(gpus: list[dict[str, Any]], cuda: str) -> list[str]:
+    head = f"NVIDIA-SMI {_DRIVER} (simulated by Twinclock)    Driver Version: {_DRIVER}    CUDA Version: {cuda}"
+    rows = [("GPU", "Name", "Memory-Usage")]
+    rows += [(gpu["index"], gpu["name"], f"{gpu['memory.used']}MiB / {gpu['memory.total']}MiB") for gpu in gpus]
+    lines = [f"{index:>3}  {name:<{len(head) - 30}}{memory:>25}" for index, name, memory in rows]
+    rule = f"+{'-' * (len(head) + 2)}+"
+    return [rule, f"| {head} |", rule, *(f"| {line} |" for line in lines), rule]
+
+
+def _table(gpus: list[dict[str, Any]], fields: list[str], style: list[str]) -> list[str]:
+    def cell(gpu: dict[str, Any], field: str) -> str:
+        unit = " MiB" if field.startswith("memory.") and "nounits" not in style else ""
+        return f"{gpu.get(field, _NOT_KNOWN)}{unit}"
+
+    header = ", ".join(f"{field} [MiB]" if field.startswith("memory.") else field for field in fields)
+    return [header] * ("noheader" not in style) + [", ".join(cell(gpu, field) for field in fields) for gpu in gpus]
+
+
+def main() -> None:
+    """Print what the arguments ask for."""
+    parser, host = _Parser("nvidia-smi"), json.loads(os.environ[_HOST])
+    parser.add_argument("-L", "--list-gpus", action="store_true")
+    parser.add_argument("-i", "--id")
+    parser.add_argument("--query-gpu")
+    parser.add_argument("--format", default="csv")
+    asked, gpus = parser.parse_args(), _gpus(host)
+    if asked.id is not None:
+        gpus = [gpu for gpu in gpus if {str(gpu["index"]), gpu["uuid"]} & set(asked.id.split(","))]
+    if not gpus:
+        print("No devices were found")
+        sys.exit(6)
+    if asked.list_gpus:
+        lines = [f"GPU {gpu['index']}: {gpu['name']} (UUID: {gpu['uuid']})" for gpu in gpus]
+    elif asked.query_gpu:
+        fields = [_ALIASES.get(field, field) for field in asked.query_gpu.replace(" ", "").split(",")]
+        if unknown := [field for field in fields if field not in gpus[0] and not field.startswith(_SENSORS)]:
+            parser.exit(2, f'Field "{unknown[0]}" is not simulated: ask for {", ".join(gpus[0])}\n')
+        lines = _table(gpus, fields, asked.format.replace(" ", "").split(","))
+    else:
+        lines = _listing(gpus, host["cuda"])
+    print("\n".join(lines))
+
+
+if __name__ == "__main__":
+    main()
