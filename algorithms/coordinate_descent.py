@@ -113,7 +113,7 @@ class CoordinateDescent(SharedModelAlgorithm):
                 f"algorithm={PrimalKernel.name} needs a smooth loss, unlike the hinge loss: set problem.squared=true, "
                 f"or use algorithm={DualKernel.name}"
             )
-        rule = "must be shared: workers share margins, of which there are no replicas"
+        rule = "must be shared: workers share the margins, which cannot be replicated"
         require(self.sharing == "shared", "algorithm.sharing", rule, self.sharing)
         return super().preflight(problem, num_workers, epochs)
 

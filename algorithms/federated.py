@@ -90,7 +90,7 @@ class Federated(WithClients):
         if stay >= 0.99:
             return Preflight(period=1, rounds=rounds)
         few = f"algorithm.dropout={self.dropout:g} leaves {stay:.2g} of {self.sampled} sampled clients on average"
-        return Preflight(notes=[f"{few}: one always takes part, so that there is a round"], period=1, rounds=rounds)
+        return Preflight(notes=[f"{few}: each round keeps at least one client"], period=1, rounds=rounds)
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

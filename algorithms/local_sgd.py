@@ -149,7 +149,7 @@ class LocalSGD(OuterAlgorithm):
         first = rounds * self.period + self.growth * rounds * (rounds - 1) // 2
         steps = self.steps_of_replica(problem, num_workers, epochs)
         if steps < first and not self.all_reduce_epochs and not problem.is_fake:
-            which = f"algorithm.period={self.period}" + f" and algorithm.group_rounds={rounds}" * (rounds > 1)
+            which = f"algorithm.period={self.period}" + (f" and algorithm.group_rounds={rounds}" if rounds > 1 else "")
             late = (
                 f"all workers would average after {first} steps each, and budget.epochs={epochs:g} ends after {steps}"
             )

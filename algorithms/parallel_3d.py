@@ -141,7 +141,8 @@ class Parallel3D(GradientAlgorithm, Float8Settings):
         check_costs(problem, self.balance)
         shape, schedule = self.mesh.shape(num_workers), self.pipeline_schedule
         notes = check_mesh(self, problem, shape) + without_effect(self, problem, shape)
-        notes += [schedule.holds_more] * (problem.is_fake and shape.pipeline > 1 and bool(schedule.holds_more))
+        if problem.is_fake and shape.pipeline > 1 and schedule.holds_more:
+            notes.append(schedule.holds_more)
         bubble_frac = schedule.bubble_frac(shape.pipeline, self.micro_batches)
         pairs = ring_pairs(num_workers, stride=shape.stage_size)
         skew = {"predicted/expert_skew": self.expert_skew} if problem.is_fake and shape.expert > 1 else {}

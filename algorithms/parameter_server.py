@@ -112,7 +112,8 @@ class ParameterServer(OuterAlgorithm):
         notes = self._check_shards(problem) if self.num_servers > 1 else []
         used = {"staleness": "bounded_staleness", "backups": "backup_workers"}
         unused = [name for name, policy in used.items() if self.consistency != policy]
-        unused += ["staleness_aware"] * self.by_rounds
+        if self.by_rounds:
+            unused.append("staleness_aware")
         because = f"algorithm.consistency={self.consistency}"
         return Preflight(notes=notes, unused=dict.fromkeys(unused, because), period=1)
 
@@ -123,13 +124,13 @@ class ParameterServer(OuterAlgorithm):
         require(not clips_apart, "algorithm.num_servers", rule, self.num_servers)
         layout = whole_layout(problem)
         size = sum(slot.shape.numel() for slot in layout)
-        rule = f"must be at most {size}, the parameters of the model"
+        rule = f"must be at most {size}, the number of parameters"
         require(self.num_servers <= size, "algorithm.num_servers", rule, self.num_servers)
         if notes := notes_of_coupling(self.optimizer, self.num_servers, "one server has the whole model"):
             return notes
         busy = len(self._shards(layout))
-        idle = f"algorithm.num_servers={self.num_servers}: the optimizer needs whole parameters, so {busy} get any"
-        return [idle] * (busy < self.num_servers)
+        idle = f"algorithm.num_servers={self.num_servers}: the optimizer needs unsplit tensors, so {busy} are used"
+        return [idle] if busy < self.num_servers else []
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

@@ -73,7 +73,7 @@ class PipeDream(GradientAlgorithm):
         check_no_hooks(problem)
         problem = check_layered(problem)
         check_stages(problem, num_workers, 1, "hardware.num_workers")
-        rule = "must be {} with algorithm=pipedream, whose stages take a step for each batch at their own times{}"
+        rule = "must be {} with algorithm=pipedream, whose stages each take their own step after every batch{}"
         fix = " (algorithm=pipeline has it)"
         require(self.accumulate == 1, "algorithm.accumulate", rule.format(1, fix), self.accumulate)
         unclipped = self.max_grad_norm is None or num_workers == 1

@@ -74,7 +74,8 @@ class Pipeline(GradientAlgorithm):
         metrics = {"pipeline/bubble_frac": schedule.bubble_frac(num_workers, self.micro_batches)}
         notes = check_batch_norm(problem, self.accumulate * self.micro_batches, self.batch_size)
         notes += notes_of_stages(self.optimizer, num_workers)
-        notes += [schedule.holds_more] * (problem.is_fake and bool(schedule.holds_more))
+        if problem.is_fake and schedule.holds_more:
+            notes.append(schedule.holds_more)
         return Preflight([Axis(num_workers, own_batches=False)], metrics, notes, direct_pairs=ring_pairs(num_workers))
 
     @override

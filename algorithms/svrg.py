@@ -100,7 +100,7 @@ class SVRG(SharedModelAlgorithm, GradientAlgorithm):
             )
         few = f"budget.epochs={epochs:g} is spent on the first full gradient, and no step is made: a round takes"
         steps = f"1 + algorithm.inner_epochs = {1 + self.inner_epochs} epochs"
-        return replace(answer, notes=[*answer.notes, *[f"{few} {steps}"] * (epochs <= 1)])
+        return replace(answer, notes=[*answer.notes, *([f"{few} {steps}"] if epochs <= 1 else [])])
 
 
 class _ByTorch(Gradients):

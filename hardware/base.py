@@ -275,5 +275,5 @@ def crowd(num_ranks: int, num_servers: int) -> str:
     ('hardware.num_workers=3: 3 workers', 'hardware.num_workers=2: 2 workers and 1 server')
     """
     counts = [(num_ranks - num_servers, "worker"), (num_servers, "server")]
-    words = [f"{count} {noun}{'s' * (count > 1)}" for count, noun in counts if count]
+    words = [f"{count} {noun}{'s' if count > 1 else ''}" for count, noun in counts if count]
     return f"hardware.num_workers={num_ranks - num_servers}: {' and '.join(words)}"

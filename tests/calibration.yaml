@@ -12,7 +12,7 @@ memory:
   remote_memory_s: 1.404e-07  # s to fetch a line from another socket's memory; made up
   outstanding_misses: 10  # cache misses that a core has in flight at once; made up
   outstanding_clashes: 1.800e+00  # lines in flight at once, of those that other cores took between read and write; made up
-  outstanding_atomics: 1.000e+00  # the same for atomic operations; made up
+  outstanding_atomics: 1.000e+00  # concurrent misses of atomic operations on lines that another core took; made up
   migrates: true  # whether a read of a line that another core wrote also gives the right to write it; made up
   atomic_s: 7.000e-09  # s of an atomic operation on a line in the core's own cache; made up
   lock_s: 9.000e-08  # s that an uncontended lock adds to an update; made up

@@ -58,7 +58,7 @@ def test_hints_know_options_of_ones_own(told, tmp_path, monkeypatch):
     (tmp_path / "algorithm/flavour/sour.yaml").write_text("_target_: mine.Sour\n")
     assert "algorithm=mine" not in unknown_key("algorithm.warmth", "warmth", ["batch_size"])
     monkeypatch.setattr("sys.argv", ["run.py", *(each.format(tmp_path) for each in told)])
-    hint = "it is one of algorithm=mine; here, use one of batch_size"
+    hint = "it belongs to algorithm=mine; here, use one of batch_size"
     assert unknown_key("algorithm.warmth", "warmth", ["batch_size"]) == f"algorithm.warmth is not a setting: {hint}"
     assert group_with("algorithm", "schedule", "sour") == "flavour"
     assert group_with("algorithm", "schedule", "cosine") == "schedule"
@@ -192,7 +192,7 @@ def test_an_integer_is_accepted_as_a_time_and_a_wrong_value_is_named():
     [
         (
             "data.num_servers=2",
-            r"^data\.num_servers is not a setting: it is one of data=streamed; here, use one of order$",
+            r"^data\.num_servers is not a setting: it belongs to data=streamed; here, use one of order$",
         ),
         (
             "algorithm.space.weight_decay=0.1",

@@ -28,8 +28,9 @@ LENGTH = (f"budget.seconds={TRAINED_S}", "budget.observations=12", "target.loss=
 def settings(method: str, gigabits: float, period: int, fragments: int) -> tuple[str, ...]:
     """Return the settings of a method on the sites."""
     bandwidth = f"hardware.network.site_bandwidth_bytes_per_s={gigabits * GIGABIT}"
-    own = [f"algorithm.period={period}"] * ("DiLoCo" in method)
-    own += [f"algorithm.fragments={fragments}"] * ("Streaming" in method)
+    own = [f"algorithm.period={period}"] if "DiLoCo" in method else []
+    if "Streaming" in method:
+        own.append(f"algorithm.fragments={fragments}")
     return *METHODS[method], *SITES, bandwidth, *own
 
 

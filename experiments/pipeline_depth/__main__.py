@@ -109,7 +109,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         closed = [predicted(rows, workers, count) for count in MICRO_BATCHES]
         measured = [speedup(rows, workers, count) for count in MICRO_BATCHES]
         drawn.append(Line(MICRO_BATCHES, closed, colour=colour, width=1))
-        name = f"{workers} worker{'s' * (workers > 1)}"
+        name = f"{workers} worker{'s' if workers > 1 else ''}"
         drawn.append(Line(MICRO_BATCHES, measured, name, colour, stroke="", marks="filled"))
     found = figures(rows)
     waits = {order: [found[order]["not_computing"]] for order in ORDERS}

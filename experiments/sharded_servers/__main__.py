@@ -17,7 +17,7 @@ METHODS: dict[str, tuple[str, ...]] = {
     "halving-doubling": ("algorithm=all_reduce", "hardware.protocol.algorithms={all_reduce: halving_doubling}"),
 }
 METHODS |= {
-    f"{count} server{'s' * (count > 1)}": (
+    f"{count} server{'s' if count > 1 else ''}": (
         "algorithm=parameter_server",
         "algorithm.consistency=synchronous",
         f"algorithm.num_servers={count}",

@@ -83,7 +83,8 @@ class Gpus(Hardware):
 
         execution = run_in_processes(self._crew, program, progress)
         execution.facts = {**self._facts(), "workers": "processes", **execution.facts}
-        execution.tags += ["shared-devices"] * (max(Counter(self._placed).values()) > 1)
+        if max(Counter(self._placed).values()) > 1:
+            execution.tags.append("shared-devices")
         return execution
 
     @cached_property
@@ -128,5 +129,5 @@ class Gpus(Hardware):
 
 
 def _sharing(ranks: int, num_servers: int, count: int) -> str:
-    devices = f"{count} CUDA device{'s' * (count > 1)}"
+    devices = f"{count} CUDA device{'s' if count > 1 else ''}"
     return f"{crowd(ranks, num_servers)} share {devices}, so their speed is not that of separate devices"

@@ -96,7 +96,8 @@ class LinkedHosts(Hardware):
         except (UserError, KeyboardInterrupt) as failure:
             return Execution(failure=failure)
         execution.facts = {**self._facts(), "workers": "processes", **execution.facts}
-        execution.tags += ["oversubscribed"] * bool(self._oversubscription())
+        if self._oversubscription():
+            execution.tags.append("oversubscribed")
         return execution
 
     @cached_property
@@ -124,7 +125,9 @@ class LinkedHosts(Hardware):
         workers, cores = self.workers_offered, self._topology.num_cores
         if workers <= cores:
             return ""
-        return f"{crowd(workers, num_servers)} share {cores} core{'s' * (cores > 1)}, so each computes more slowly"
+        return (
+            f"{crowd(workers, num_servers)} share {cores} core{'s' if cores > 1 else ''}, so each computes more slowly"
+        )
 
     def _facts(self) -> dict[str, Any]:
         crew = self._crew

@@ -123,9 +123,10 @@ class RealMachine(Hardware):
         threads = program.algorithm.releases_gil(program.problem)
         execution = (run_in_threads if threads else run_in_processes)(self._crew, program, progress)
         execution.facts = {**self._facts(), "workers": "threads" if threads else "processes", **execution.facts}
-        execution.tags += ["virtual-sockets"] * self.topology.virtual + ["oversubscribed"] * bool(
-            self._oversubscription()
-        )
+        if self.topology.virtual:
+            execution.tags.append("virtual-sockets")
+        if self._oversubscription():
+            execution.tags.append("oversubscribed")
         return execution
 
     @cached_property
@@ -185,7 +186,7 @@ class RealMachine(Hardware):
             return ""
         each = f" with {threads} threads each" if threads > 1 else ""
         noun = "hardware thread" if self.pin_policy == "siblings" else "core"
-        quota = f"a quota of {self._quota:.3g} CPU" + "s" * (self._quota != 1)
+        quota = f"a quota of {self._quota:.3g} CPU" + ("s" if self._quota != 1 else "")
         shared = _count(places, noun) if places <= self._quota else quota
         return f"{crowd(workers, num_servers)}{each} share {shared}"
 

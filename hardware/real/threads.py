@@ -199,7 +199,7 @@ class _Run:
 
     def _give_up(self, who: str) -> None:
         """Record that threads are left behind, since nothing can end a thread that makes no call."""
-        stuck = f"{who} did not leave within {GRACE_S:g} s: left behind, until this process ends"
+        stuck = f"{who} did not stop within {GRACE_S:g} s: left behind until this process ends"
         with self._lock:
             reason = self.failures[0] if self.failures else None
             if isinstance(reason, KeyboardInterrupt):

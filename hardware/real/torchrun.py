@@ -147,7 +147,8 @@ class Torchrun(Hardware):
 
         execution = lead(self._world, self._crew, self._cards, program, progress)
         execution.facts = {**self._facts(), "workers": "ranks", **execution.facts}
-        execution.tags += ["oversubscribed"] * bool(self._oversubscription())
+        if self._oversubscription():
+            execution.tags.append("oversubscribed")
         return execution
 
     def _apart(self, num_workers: int, intra_op_threads: int) -> Hardware:

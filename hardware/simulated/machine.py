@@ -172,7 +172,7 @@ class Simulated(Hardware):
         lacks_tf32 = self.tf32 and not all("tf32" in getattr(each, "flops_per_s", ()) for each in self.devices)
         if self.memory is None or self.workers_offered <= (cores := self.memory.places):
             return ["hardware.tf32=true has no effect on a device without tf32 in flops_per_s"] if lacks_tf32 else []
-        shared = f"{crowd(self.workers_offered, num_servers)} share {cores} core{'s' * (cores > 1)}"
+        shared = f"{crowd(self.workers_offered, num_servers)} share {cores} core{'s' if cores > 1 else ''}"
         return [f"{shared}; the prediction has no time slices, so its waits and staleness are rough"]
 
     @override

@@ -70,7 +70,7 @@ class Comparison:
         from harness.compare.plots.catalogue import drawn  # noqa: PLC0415 - imports Plotly
 
         found = enumerate(tables(self._runs, self._metrics), start=1)
-        return {plot.name + f"_{i}" * (i > 1): figure for i, table in found for plot, figure in drawn(table)}
+        return {plot.name + (f"_{i}" if i > 1 else ""): figure for i, table in found for plot, figure in drawn(table)}
 
     @cached_property
     def answers(self) -> dict[str, list[tuple[str, str]]]:

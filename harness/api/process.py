@@ -41,7 +41,7 @@ def main() -> None:
             sys.argv[1:] = for_hydra(request["arguments"])
             hydra.main(str(CONF), "config", version_base="1.3")(lambda config: _run(config, answer))()
     except KeyboardInterrupt as interrupt:
-        print(f"interrupted {str(interrupt) or 'before the run began: nothing is kept' * (not is_tuning)}")
+        print(f"interrupted {str(interrupt) or ('' if is_tuning else 'before the run began: nothing is kept')}")
         leave(130)
     except Exception as error:
         answer = _described(error)

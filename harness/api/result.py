@@ -32,7 +32,7 @@ def load(folder: str | Path, config_dir: str | Path | None = None) -> Result:
     """
     path = Path(folder).expanduser()
     if not (path / "manifest.json").is_file():
-        several = "; twinclock.compare takes a folder of several runs" * path.is_dir()
+        several = "; twinclock.compare takes a folder of several runs" if path.is_dir() else ""
         raise UserError(f"{folder} has no manifest.json: name the folder that a run printed after `files`{several}")
     return Result(path, config_dir)
 

@@ -25,7 +25,7 @@ def trained_model(folder: Path, config: Mapping[str, Any]) -> nn.Module:
     """
     checkpoint = checkpoint_at(folder)
     if checkpoint is None and not file_in(folder).exists():
-        leaves = "a run leaves it if it trains one model to the end, with weights.save=true"
+        leaves = "a run writes that file if it trains one model to the end, with weights.save=true"
         raise UserError(f"{folder} has no {FILE} and no checkpoint: {leaves}")
     with forked_generators():
         problem = build(OmegaConf.create(read_again(config, "problem")), "problem")

@@ -40,8 +40,12 @@ def tune(
     for name, count in (("seeds=", seeds), ("jobs=", 1 if jobs is None else jobs)):
         require(isinstance(count, int), name, "must be an integer", count)
     flags = [f"--tune={key}" for key in ([tune] if isinstance(tune, str) else tune)]
-    flags += [f"--seeds={seeds}"] * (seeds != 5) + [f"--jobs={jobs}"] * (jobs is not None)
-    flags += [f"--config-dir={config_dir}"] * (config_dir is not None)
+    if seeds != 5:
+        flags.append(f"--seeds={seeds}")
+    if jobs is not None:
+        flags.append(f"--jobs={jobs}")
+    if config_dir is not None:
+        flags.append(f"--config-dir={config_dir}")
     given = dict(
         model=model, dataset=dataset, loss=loss, test_dataset=test_dataset, collate_fn=collate_fn, metrics=metrics
     )

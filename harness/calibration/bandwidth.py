@@ -34,7 +34,7 @@ def _cached(cpu: int, size: int, name: str) -> Iterator[Constant]:
     length = size // 16  # float32, as many read as written
     probes.on_cores([cpu], [lambda: seconds.extend((_negative_s(length), _negative_s(1)))])
     moved_s = max(seconds[0] - seconds[1], 1e-9)
-    how = f"the negative of numbers in half the cache of the {name} level"
+    how = f"torch.neg of a tensor that fills half of the {name} level cache"
     yield Constant(f"cached_bytes_per_s.{size}", 8 * length / moved_s, how)
 
 
@@ -60,4 +60,4 @@ def _together(cpus: Sequence[int]) -> Iterator[Constant]:
         rates.append(8 * length * PASSES / (time.perf_counter() - begin_s))
 
     probes.on_cores(cpus, [body] * len(cpus))
-    yield Constant("host_bytes_per_s", sum(rates), f"{len(cpus)} cores at once, each on {length >> 20} M numbers")
+    yield Constant("host_bytes_per_s", sum(rates), f"{len(cpus)} cores at once, each on {length >> 20} M elements")

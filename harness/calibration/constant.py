@@ -39,8 +39,9 @@ def warning(found: Sequence[Constant]) -> str:
     """Return a warning about constants that are not to be trusted; "" if there are none."""
     noisy = [each.name for each in found if each.spread is not None and each.spread > NOISY]
     unfit = [each.name for each in found if each.misfit is not None and each.misfit > UNFIT]
-    reasons = [f"repetitions of {_listed(noisy)} often differ by more than {100 * NOISY:.0f} %"] * bool(noisy)
-    reasons += [f"predictions of {_listed(unfit)} are off by more than {100 * UNFIT:.0f} %"] * bool(unfit)
+    reasons = [f"repetitions of {_listed(noisy)} often differ by more than {100 * NOISY:.0f} %"] if noisy else []
+    if unfit:
+        reasons.append(f"predictions of {_listed(unfit)} are off by more than {100 * UNFIT:.0f} %")
     if not reasons:
         return ""
     return (

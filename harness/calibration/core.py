@@ -65,10 +65,10 @@ def _operators() -> Iterator[Constant]:
             yield Constant(f"flops_per_s.{name}", flops, f"a matmul of size {SIDE} x {SIDE}")
         large = torch.ones(LARGE)
         moved = 2 * LARGE * 4 / warm_s(lambda: torch.neg(large, out=large))
-        yield Constant("memory_bytes_per_s", moved, f"the negative of {LARGE >> 20} M numbers, in place")
+        yield Constant("memory_bytes_per_s", moved, f"torch.neg of {LARGE >> 20} M elements, in place")
         little = torch.ones(LITTLE)
         each_s = warm_s(lambda: [torch.neg(little) for _ in range(LITTLES)]) / LITTLES
-        yield Constant("operator_overhead_s", each_s, f"the negative of {LITTLE} numbers")
+        yield Constant("operator_overhead_s", each_s, f"torch.neg of {LITTLE} elements")
     finally:
         torch.set_num_threads(threads)
 
@@ -93,7 +93,7 @@ def _passes(kernel: SparseLinearKernel, cases: dict[str, tuple[torch.Tensor, Acc
     ratio = min(1.0, each_s["stored"] / each_s["random"])
     yield Constant("sequential_rows", ratio, "rows visited as stored, against random ones")
     lock_s = max(0.0, (each_s["locked"] - each_s["random"]) / SAMPLES)
-    yield Constant("lock_s", lock_s, "an update under an uncontended spin lock, less one without")
+    yield Constant("lock_s", lock_s, "an update under an uncontended spin lock, minus one without a lock")
 
 
 def throughput_together(cpus: Sequence[int]) -> float:

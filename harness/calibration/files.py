@@ -21,7 +21,7 @@ MEMORY = {  # fields of SharedMemory and their comments, in the order of the fil
     "remote_memory_s": "s to fetch a line from another socket's memory",
     "outstanding_misses": "cache misses that a core has in flight at once",
     "outstanding_clashes": "concurrent misses on lines that another core took between a read and its write",
-    "outstanding_atomics": "the same for atomic operations",
+    "outstanding_atomics": "concurrent misses of atomic operations on lines that another core took",
     "migrates": "whether a read of a line that another core wrote also gives the right to write it",
     "atomic_s": "s of an atomic operation on a line in the core's own cache",
     "lock_s": "s that an uncontended lock adds to an update",
@@ -65,7 +65,7 @@ UNITS = {  # comments on all constants that `hardware=sim_here` needs
     "after_computing_s": "extra s of a collective or send/recv on a rank that has computed since its last one",
     "slice_s": "time slice: longest time in s that a worker's background activity waits for the core",
     "core_share": "fraction of a collective's time for which it needs the cores of its ranks",
-    "message_share": "the same of a message's time",
+    "message_share": "fraction of a message's time for which it needs the cores of its ranks",
 }
 
 
@@ -125,7 +125,8 @@ def write_all(path: Path, machine: str, found: Sequence[Constant]) -> None:
     for group, parents in groups.items():
         lines.append(f"{group}:")
         for parent, rows in parents.items():
-            lines += [f"  {parent}:"] * bool(parent)
+            if parent:
+                lines.append(f"  {parent}:")
             lines += [f"{'    ' if parent else '  '}{row}" for row in rows]
     partial = _put(path.with_suffix(".partial"), lines, VARIABLE)
     partial.replace(path)

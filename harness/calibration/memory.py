@@ -140,7 +140,7 @@ def _within_core(cpu: int, overlap: float) -> Iterator[Constant]:
     how = f"{_ns(beyond_s)} per miss of the kernel, on a model twice as large as the core's own cache"
     yield Constant("shared_cache_s", max(0.0, beyond_s) * overlap, how)
 
-    yield Constant("atomic_s", atomic(cpu), "additions to the core's own lines, atomic less plain")
+    yield Constant("atomic_s", atomic(cpu), "additions to the core's own lines, atomic minus plain")
     spin_s, yield_s = spin(cpu)
     yield Constant("spin_s", spin_s, f"{SPINS} polls of a waiting worker")
     yield Constant("yield_s", yield_s, "one of the following polls, with sched_yield")
@@ -155,7 +155,7 @@ def mutexes(topology: Topology) -> Iterator[Constant]:
     yield Constant("wake_s", wake_s, "to release a contended mutex on which a core sleeps")
     yield Constant("sleep_s", sleep_s, "from then until that core tries again")
     yield Constant("doze_s", doze_s, "after which a core that waits for a mutex had to be woken")
-    yield Constant("futex_s", futex_s, "to release it before that, or to try again")
+    yield Constant("futex_s", futex_s, "to release a mutex before its waiter sleeps, or to try again")
 
 
 def pairs(topology: Topology) -> tuple[Pair, Pair | None]:

@@ -43,7 +43,8 @@ def cases(
     found = step_cases(num_workers, stepping) if "swap" in kinds else {}
     for kind in kinds:
         for size_bytes, num_steps in _variants(kind, num_workers):
-            name = f"{kind} of {size_bytes:,} bytes among {num_workers} with {num_steps} step{'s' * (num_steps != 1)}"
+            noun = "step" if num_steps == 1 else "steps"
+            name = f"{kind} of {size_bytes:,} bytes among {num_workers} with {num_steps} {noun}"
             turn = getattr(exchange_kinds.Exchanges, kind)
             found[name] = partial(exchange_kinds.loop, turn, size_bytes, num_steps, stepping)
     return found

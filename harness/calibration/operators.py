@@ -49,7 +49,7 @@ def fitted(rounds: Sequence[Seconds], passes: Sequence[Pass], compute: Roofline)
         values, spreads = cost.found.constants, cost.found.spreads
         if (more_s := values["launch_s"] - usual_s) > MATTERS * usual_s:
             yield constant(
-                f"operator_launch_s.{name}", more_s, f"beyond the {usual_s:.2g} s of others", spreads["launch_s"]
+                f"operator_launch_s.{name}", more_s, f"on top of the usual {usual_s:.2g} s", spreads["launch_s"]
             )
         for field in filter(cost.is_noticed, PLAIN):
             yield constant(

@@ -74,7 +74,9 @@ class Rounds:
             if not self.times:
                 raise
             self.is_over, done = True, len(self.times)
-            self._deadlines.say(f"warning: the calibration has only {done} round{'s' * (done > 1)}, because {error}")
+            self._deadlines.say(
+                f"warning: the calibration has only {done} round{'s' if done > 1 else ''}, because {error}"
+            )
 
     def constants(self, sizes: Sequence[Constant]) -> list[Constant]:
         """Fit the constants in stages, each on a simulated machine that has those of the stages before, and return all.

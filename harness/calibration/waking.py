@@ -82,7 +82,7 @@ def found(machine: Hardware) -> Iterator[Constant]:
     measured = twins.measured(machine, Beginning(1.0, 1), twins.small_network(1, steps.UNITS), loops.ENDLESS)
     yield Constant("start_s", measured["start_s_mean"], "mean, of processes asleep when the clock starts")
     yield Constant("meeting_s", measured["meeting_s_mean"], "mean, of processes that arrive at once")
-    yield Constant("warm_up_s", measured["warm_up_s_mean"], f"a small model and {WARM} steps, less the next {WARM}")
+    yield Constant("warm_up_s", measured["warm_up_s_mean"], f"a small model and {WARM} steps, minus the next {WARM}")
 
 
 def answers() -> Iterator[Constant]:

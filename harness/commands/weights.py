@@ -35,7 +35,9 @@ def written(source: Path, file: Path, config_dir: str | None = None) -> tuple[Pa
 
     file = file / FILE if file.is_dir() or file.suffix != ".safetensors" else file
     if (checkpoint := checkpoint_at(source) or checkpoint_at(source / "checkpoints")) is None:
-        has = f"its final weights are {source / FILE}" if (source / FILE).exists() else "name the folder of one"
+        has = (
+            f"its final weights are {source / FILE}" if (source / FILE).exists() else "name the folder of a checkpoint"
+        )
         raise UserError(f"{source} has no checkpoint: {has}")
     if file.exists():
         raise UserError(f"{file} exists: delete it, or name another file")

@@ -23,7 +23,7 @@ COMMANDS = 3  # deciding commands of a clock in the answer; the notes below the 
 
 def answer(table: Table) -> Iterator[tuple[str, str]]:
     """Yield what a reader asks first, as pairs of a label and a sentence."""
-    step = " step" * (table.key == SCRIPT_STEP and not table.unit)  # more workers may do more in a step
+    step = " step" if table.key == SCRIPT_STEP and not table.unit else ""  # more workers may do more in a step
     if note := table.lines[0].cell.runs[0].summary.get("timed_as/note"):
         yield "timed as", note
     for kind in KINDS:
@@ -50,11 +50,12 @@ def _fastest(table: Table, kind: str) -> str:
         closest = "" if last is None else f"; {described(first.cell)} came closest, with {name} {last:.3g}"
         return f"no run reached the target{closest}"
     sentence = f"{described(first.cell)}, {_rate(first, table.unit) if table.unit else f'in {_time(first)}'}"
-    sentence += " (disturbed)" * first.cell.is_disturbed
+    if first.cell.is_disturbed:
+        sentence += " (disturbed)"
     if first.reached:
         return f"{sentence}, but only {first.reached} reached the target"
     won = winner(table, kind)
-    lead = lead_phrase(won) if won else "all others missed the target in at least one run" * (len(lines) > 1)
+    lead = lead_phrase(won) if won else "all others missed the target in at least one run" if len(lines) > 1 else ""
     margins = "; ".join(filter(None, (lead, _speedup(first))))
     return f"{sentence}: {margins}" if margins else sentence
 
@@ -70,19 +71,20 @@ def _open_race(races: Sequence[Undecided]) -> str:
 
 def _time(line: Line) -> str:
     assert line.time is not None
-    return "about " * line.is_rough + seconds(line.time.value, dict(line.cell.runs[0].summary))
+    return ("about " if line.is_rough else "") + seconds(line.time.value, dict(line.cell.runs[0].summary))
 
 
 def _rate(line: Line, unit: str) -> str:
     tokens = quantity(line.cell, tokens_per_s)
     rate = f"{written(tokens.value)} tokens" if tokens else f"{written(line.rate or 0.0)} {unit}"
     second = "virtual second" if line.cell.runs[0].clock == "virtual" else "second"
-    return f"at {rate} a {second}" + " if each rank adds a batch to a step (--scaling weak)" * (unit == "batches")
+    condition = " if each rank adds a batch to a step (--scaling weak)" if unit == "batches" else ""
+    return f"at {rate} a {second}{condition}"
 
 
 def _speedup(line: Line) -> str:
     speedup = line.speedups.get("time_to_target")
-    about = "about " * line.has_rough_speedup
+    about = "about " if line.has_rough_speedup else ""
     return f"{about}{factor(speedup.value)} as fast as its sequential baseline" if speedup else ""
 
 
@@ -98,7 +100,7 @@ def _baseline(table: Table, baseline: Baseline) -> str:
     sentence += f": {'tuned, and the best of the sequential settings tried' if baseline.is_tuned else untuned}"
     compared = [[run for run in each.cell.runs if ID in run.summary] for each in table.on(cell.kind)]
     others = sum(not all(map(baseline.is_that_of, runs)) for runs in compared)
-    return sentence + f"; another baseline is kept for {counted(others, 'row')}" * (others > 0)
+    return sentence + (f"; another baseline is kept for {counted(others, 'row')}" if others > 0 else "")
 
 
 def _accuracy(table: Table) -> str:
@@ -109,7 +111,9 @@ def _accuracy(table: Table) -> str:
         quantity = "time per epoch"
     if not errors:
         is_simulated = any(row.simulated for row in table.rows)
-        return "not checked: no simulated run has an undisturbed real twin to compare times with" * is_simulated
+        return (
+            "not checked: no simulated run has an undisturbed real twin to compare times with" if is_simulated else ""
+        )
     verdicts = Counter("undecided" if error.missing_runs else error.verdict for error in errors)
     values = sorted((error.signed for error in errors), key=abs)
     if len(values) == 1:

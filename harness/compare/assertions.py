@@ -71,7 +71,7 @@ def _differing(row: Mapping[str, Any], other: Mapping[str, Any]) -> list[str]:
 def _departures(now: Record, then: Record, tolerance: float) -> Iterator[str]:
     for kind in ("real", "simulated"):
         if f"{kind}_missed_for_s" in now and f"{kind}_missed_for_s" not in then:
-            yield f"a {kind} run misses its target, which all reached"
+            yield f"a {kind} run misses its target, which all earlier runs reached"
     for key, old in then.items():
         if not key.endswith(NUMBERS) or key.endswith("missed_for_s"):
             continue

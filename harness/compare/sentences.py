@@ -17,7 +17,7 @@ def factor(value: float) -> str:
 
 def counted(number: int, noun: str) -> str:
     """Return a number with its noun, such as "2 runs"."""
-    return f"{number} {noun}{'s' * (number != 1)}"
+    return f"{number} {noun}{'s' if number != 1 else ''}"
 
 
 def winner_sentence(won: Winner) -> str:

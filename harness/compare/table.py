@@ -70,7 +70,7 @@ def parts(table: Table) -> Iterator[tuple[str, Grid]]:
     if any(row.errors for row in table.rows):
         yield "simulated against real", _errors(table.rows)
     if any(row.causes for row in table.rows):
-        yield f"the error of the time per {table.period} by what workers did", _causes(table.rows)
+        yield f"the error of the time per {table.period} by the workers' activity", _causes(table.rows)
 
 
 def conclusions(table: Table) -> Iterator[str]:
@@ -180,9 +180,9 @@ def _line(row: Row, line: Line, table: Table, unit: str, is_undecided: bool) -> 
         RANKED_BY[table.key].replace(" to ", " to\n"): _time(line, unit),
         " ": f"virtual {unit}" if line.cell.runs[0].clock == "virtual" else unit,
         "95%\ninterval": line.reached or _range(line.time, unit),
-        "  ": "undecided" * is_undecided,
+        "  ": "undecided" if is_undecided else "",
         LOSS if metric == target.LOSS else f"{metric}\nat the end": _number(line.missed_loss),
-        "error": _against(row) if line is row.simulated else "disturbed" * line.cell.is_disturbed,
+        "error": _against(row) if line is row.simulated else ("disturbed" if line.cell.is_disturbed else ""),
         "sim.\nrank": "" if is_first_clock or len(table.rows) == 1 else rank,
         "speedup =\nthroughput x stat.": _speedup(line),
         **{header: f"{100 * line.shares[name]:.0f}" if name in line.shares else "" for name, header in HEADERS.items()},
@@ -227,7 +227,7 @@ def _percent(shares: Sequence[float]) -> str:
 def _speedup(line: Line) -> str:
     values = [f"{_factor(line.speedups[name].value)}" for name in SPEEDUPS if name in line.speedups]
     if len(values) == len(SPEEDUPS):
-        return "~" * line.has_rough_speedup + "{} = {} x {}".format(*values)
+        return ("~" if line.has_rough_speedup else "") + "{} = {} x {}".format(*values)
     return f"throughput {values[0]}" if values else ""
 
 
@@ -297,7 +297,7 @@ def _unit(table: Table) -> str:
 
 def _time(line: Line, unit: str) -> str:
     if line.time is not None:
-        return "~" * line.is_rough + written(line.time.value / UNITS[unit])
+        return ("~" if line.is_rough else "") + written(line.time.value / UNITS[unit])
     if any(run.status == "diverged" for run in line.cell.runs):
         return "diverged"
     return f"> {written((line.missed_s or 0.0) / UNITS[unit])}"

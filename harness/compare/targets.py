@@ -44,7 +44,7 @@ def with_target(runs: Sequence[Run], wanted: Wanted, option: str) -> tuple[list[
         known = sorted({key for run in runs for key in _metrics(run)})
         close = get_close_matches(target.metric, known, n=1) or known
         hint = f"use {' or '.join(close)}" if close else "scripts and predictions have no target, so leave it out"
-        raise UserError(f"{option}{wanted}: no run has a curve of {target.metric} to reach it on: {hint}")
+        raise UserError(f"{option}{wanted}: no run has a curve of {target.metric}: {hint}")
     return distinguished(found), skipped
 
 

@@ -127,7 +127,7 @@ def read(run: Run) -> Timeline:
     """
     path = run.directory / FILE
     if not path.exists():
-        why = "real runs that failed have none, nor have those of early versions"
+        why = "failed real runs and runs of early versions have none"
         raise UserError(f"{run.directory} has no timeline ({why}): choose another run, or run it again")
     try:
         events = json.loads(gzip.decompress(path.read_bytes()))["traceEvents"]
@@ -158,7 +158,7 @@ def grid(pair: Pair) -> Grid:
     found = Grid(box=None, padding=(0, 2, 0, 0), pad_edge=False, header_style="dim")
     found.add_column("mean time in a step")
     for timeline, label in zip((pair.upper, pair.lower), _labels(pair.upper.run, pair.lower.run), strict=True):
-        found.add_column(f"{label}\n{'virtual ' * (timeline.run.clock == 'virtual')}{unit}", justify="right")
+        found.add_column(f"{label}\n{'virtual ' if timeline.run.clock == 'virtual' else ''}{unit}", justify="right")
     found.add_column("difference", justify="right")
     found.add_column("share of it", justify="right")
     for name, each in rows:

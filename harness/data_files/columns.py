@@ -115,10 +115,12 @@ def _of_csv(path: Path, lines: Iterator[str], start: Start, has_title: bool) -> 
     cells, ends = read_cells(path, lines, start, width=max(named.values()) + 1)
     width, first = cells.shape[1], f"line {start.skipped + 1} of {path}"
     if start.is_header:
-        notices = [] if start.is_plain else [f"{first} is taken as the header: set problem.header=false if it is none"]
+        notices = (
+            [] if start.is_plain else [f"{first} is taken as the header: set problem.header=false if it is a sample"]
+        )
     else:
         width = np.flatnonzero((cells != "").any(axis=0))[-1] + 1  # rows may end with a separator
-        title = "; the lines above it are left out" * has_title
+        title = "; the lines above it are left out" if has_title else ""
         notices = [f"{first} is taken as a sample, not as a header, and columns are numbered from 0{title}"]
     columns = {name: cells[:, i] for name, i in named.items() if i < width}
     return Columns(path, start.separator, columns, ends, header[:width], start.is_header, notices=notices)

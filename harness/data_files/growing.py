@@ -55,7 +55,7 @@ class Growing:
             if needed > free:
                 raise UserError(
                     f"{self._path} needs about {needed / 1e9:.3g} GB of memory, and {free / 1e9:.3g} GB are free: "
-                    "take a part of it, or a machine with more memory"
+                    "use fewer rows, or a machine with more memory"
                 )
 
     def whole(self) -> dict[str, np.ndarray]:

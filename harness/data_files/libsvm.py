@@ -102,7 +102,7 @@ def _parse_text(path: Path) -> Arrays:
         arrays.fill(block.share, labels=new_rows, indptr=new_rows, indices=new, values=new)
         rows, nonzeros = rows + new_rows, end
         if rows > MOST:
-            raise UserError(f"{path} has more than {MOST:,} rows: take a part of it")
+            raise UserError(f"{path} has more than {MOST:,} rows: use fewer rows")
     if not nonzeros:
         raise UserError(f"{path} holds no {'features' if rows else 'samples'}: fetch or convert it again")
     return arrays.whole()

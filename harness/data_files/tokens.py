@@ -107,7 +107,7 @@ def _bits_of(path: Path, size: int) -> int:
 
 
 def _of_numpy(path: Path) -> Shard:
-    fix = "save one array of integers, with a row after the other"
+    fix = "save one array of integers, with one row after another"
     try:
         array = np.load(path, mmap_mode="r")
     except ValueError as error:

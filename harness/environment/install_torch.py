@@ -173,7 +173,8 @@ def _sources(version: str, build: str, index: str) -> list[list[str]]:
     pin = f"torch=={version}+{build}"
     own = f"torch==={version}" if build == ON_PYPI else pin  # == would also match VERSION+cpu
     urls = [f"{index.rstrip('/').removesuffix('/cpu')}/{build}"]
-    urls += [index] * (index not in (INDEX, *urls))  # a mirror of one build's index may have any name
+    if index not in (INDEX, *urls):
+        urls.append(index)  # a mirror of one build's index may have any name
     return [[own], *([pin, "--index-url", url, "--retries=1", "--timeout=15"] for url in urls)]
 
 

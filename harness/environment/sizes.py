@@ -106,5 +106,5 @@ def check_on_cores(limit: Limit, count: int, cause: str, fix: str) -> None:
     """Refuse more `PROCESSES` or `THREADS` than the cores that this process may use can take."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     cores = min(cores, math.ceil(cpu_quota() or cores))
-    what = f"{limit.what} on {cores} core{'s' * (cores > 1)}"
+    what = f"{limit.what} on {cores} core{'s' if cores > 1 else ''}"
     Limit(limit.most * cores, what).check(count, cause, f"{fix} ({limit.most:,} for each core at most)")

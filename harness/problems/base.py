@@ -256,7 +256,10 @@ class Problem(Component, ABC):
         if self.is_fake or not self.runs_user_code:
             return LossTerms()
         assert self.traits  # this refuses a model that cannot be trained
-        with suppress(*[torch.OutOfMemoryError] * self.is_large), trial_model(self, needs_values=True) as model:
+        with (
+            suppress(*([torch.OutOfMemoryError] if self.is_large else [])),
+            trial_model(self, needs_values=True) as model,
+        ):
             return find_terms(cast(Inspected, self), model)
         with trial_model(self) as model:  # the terms are still read, though not tested
             return find_terms(cast(Inspected, self), model, has_values=False)

@@ -64,7 +64,7 @@ def decoder_of(model: Any) -> Decoder | None:
     if hasattr(base, "wpe") and hasattr(base, "drop"):
         embeddings = LearnedPositions(embeddings, base.wpe, base.drop)
     rescaling = Rescaling(getattr(model, "config", None))
-    last = nn.Sequential(norm, head, *[rescaling] * (not rescaling.is_identity))
+    last = nn.Sequential(norm, head, *([] if rescaling.is_identity else [rescaling]))
     return Decoder(embeddings, nn.ModuleList(blocks), last)
 
 

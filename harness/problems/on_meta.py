@@ -91,7 +91,7 @@ def examine(problem: "Problem") -> ModelFacts:
                 if fresh.total_bytes >= problem._large_bytes and not fresh.why_whole:
                     raise  # the file does not fit, which needs no whole model to be said
             why = str(error).partition("\n")[0]
-        return _facts(problem, None)._replace(why_whole=f"its constructor fails without values ({why})")
+        return _facts(problem, None)._replace(why_whole=f"its constructor fails on meta tensors ({why})")
 
 
 def _facts(problem: "Problem", recording: Recording | None) -> ModelFacts:

@@ -112,7 +112,7 @@ class SparseLinear(Problem):
     @override
     def model_size(self) -> tuple[int, str]:
         features = self.rows.num_features
-        return features * self.rows.values.itemsize, f"{features:,} features, the largest number in the data,"
+        return features * self.rows.values.itemsize, f"{features:,} features, the largest feature index in the data,"
 
     @override
     def notices(self) -> list[str]:

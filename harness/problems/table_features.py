@@ -128,7 +128,7 @@ def _check_test_labels(
     found = f"{other.place(row - len(table.lines))} has the label {shown(labels[row])}, which {table.path} lacks"
     if misspelt or len(unseen) > _RARE * len(test):
         fix = f"use its labels, {listed(map(shown, sorted(classes)))}"
-        raise UserError(f"{found}: {fix}{', or set problem.task=regression' * _is_numeric(labels)}")
+        raise UserError(f"{found}: {fix}{', or set problem.task=regression' if _is_numeric(labels) else ''}")
     return [f"{found}: {len(unseen):,} of {len(test):,} test rows have such labels"]
 
 

@@ -64,7 +64,7 @@ def decoder_plan(model: nn.Module) -> dict[str, str]:
             for key, style in plan.items()
             if not all(each.startswith(mixtures) for each in matching(modules, key))
         }
-        plan |= dict.fromkeys(names.blocks + [names.norm] * (splits_vocabulary and not is_reshaped), SEQUENCE)
+        plan |= dict.fromkeys(names.blocks + ([names.norm] if splits_vocabulary and not is_reshaped else []), SEQUENCE)
     return plan
 
 

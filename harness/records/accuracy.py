@@ -72,4 +72,4 @@ def signed(error: float) -> str:
 
 
 def _named(case: Case) -> str:
-    return f"{case.problem}, {case.num_workers} worker{'s' * (case.num_workers > 1)}"
+    return f"{case.problem}, {case.num_workers} worker{'s' if case.num_workers > 1 else ''}"

@@ -75,7 +75,8 @@ class Places:
 
         beside, candidates = Path(os.path.abspath(self.now / os.path.relpath(path, self.folder))), []
         if self.folder.is_relative_to(path):  # any moved record has some folder above it
-            candidates += [beside] * (beside / self.folder.relative_to(path) == self.now or files_in(beside) > 0)
+            if beside / self.folder.relative_to(path) == self.now or files_in(beside) > 0:
+                candidates.append(beside)
         elif self.now != self.folder or self.folder.is_relative_to(self.working):
             candidates.append(beside)
         if path.is_relative_to(self.working):

@@ -24,9 +24,10 @@ def changed_files(recorded: Mapping[str, str]) -> list[Path]:
     imported, changed = _imported(), []
     for name, then in recorded.items():
         if name in imported:
-            changed += [imported[name][0]] * (imported[name][1][:16] != then)
-        elif file := _on_path(name):
-            changed += [file] * (stamp(file)[:16] != then)
+            if imported[name][1][:16] != then:
+                changed.append(imported[name][0])
+        elif (file := _on_path(name)) and stamp(file)[:16] != then:
+            changed.append(file)
     return changed
 
 

@@ -65,7 +65,7 @@ def advice(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_wo
     smaller = f" or algorithm.batch_size={size}" if size else ""
     if needed == math.inf:
         return f"{fell}, but too slowly to say when it meets the target: try a larger algorithm.learning_rate{smaller}"
-    return f"{fell}: going by its curve, budget.epochs={rounded_up(needed)}{smaller} reaches the target"
+    return f"{fell}: judging by its curve, budget.epochs={rounded_up(needed)}{smaller} reaches the target"
 
 
 def _best(rows: Sequence[Row], target: Target) -> str:
@@ -100,7 +100,7 @@ def search_advice(rows: Sequence[Row], target_loss: float, trials: int) -> str:
 
     >>> rows = [{"progress/epoch": 0.0, "train/loss": 1.0}, {"progress/epoch": 10.0, "train/loss": 0.5}]
     >>> search_advice(rows, target_loss=0.25, trials=16)
-    '16 trials shared 10 epochs, too few for the best of them: going by its loss, budget.epochs=60 reaches the target'
+    '16 trials shared 10 epochs, too few for the best of them: judging by its loss, budget.epochs=60 reaches the target'
     """
     first, last, epochs = rows[0]["train/loss"], rows[-1]["train/loss"], rows[-1]["progress/epoch"]
     if not 0 < target_loss < last < first:
@@ -109,7 +109,7 @@ def search_advice(rows: Sequence[Row], target_loss: float, trials: int) -> str:
     shared = f"{trials} trials shared {epochs:.3g} epochs, too few for the best of them"
     if needed > epochs * FURTHEST:
         return f"{shared}: try a larger budget.epochs"
-    return f"{shared}: going by its loss, budget.epochs={rounded_up(needed)} reaches the target"
+    return f"{shared}: judging by its loss, budget.epochs={rounded_up(needed)} reaches the target"
 
 
 def batch_size_for(times: float, batch: float, algorithm: Algorithm, num_workers: int) -> int | None:

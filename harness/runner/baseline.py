@@ -278,7 +278,7 @@ def measured(
         watch: takes its progress, see `execute`.
     """
     info, origin = run_info(setup, _described(setup), None), Origin(setup)
-    label = f"running the baseline{' first' * (not setup.settings.budget.until_target)}: {info.name}"
+    label = f"running the baseline{'' if setup.settings.budget.until_target else ' first'}: {info.name}"
     outcome = execute(setup, info, label, progress, watch=watch)
     if isinstance(outcome.failure, size.TooLong):
         raise outcome.failure
@@ -338,7 +338,9 @@ def _given(run_id: str, setup: Setup, index: RunIndex) -> Reference:
 
 def _described(setup: Setup) -> dict[str, Any]:
     """Return the settings of a baseline, which no command line has named."""
-    components = ("algorithm", "hardware", "problem", "data", "settings", *["timed_as"] * (setup.timed_as is not None))
+    components = ["algorithm", "hardware", "problem", "data", "settings"]
+    if setup.timed_as is not None:
+        components.append("timed_as")
     given_up = {"stop_epochs": setup.stop_epochs} if setup.stop_epochs < math.inf else {}
     return {name: _as_in_yaml(getattr(setup, name)) for name in components} | given_up
 

@@ -44,7 +44,7 @@ def why_no_early_end(setup: Setup) -> str:
             chooses and not own.tracks_state
         ),
         "replay= repeats a whole run": setup.settings.replay is not None,
-        "a rank of hardware.deaths never agrees to end": setup.hardware.known_settings.deaths,
+        "a rank that hardware.deaths kills cannot agree on the last step": setup.hardware.known_settings.deaths,
         "workers of data.order=permuted wait for each other between epochs": setup.data.order == "permuted",
     }
     return next((reason for reason, holds in reasons.items() if holds), "")

@@ -179,11 +179,11 @@ def _check_values(setup: Setup) -> None:
     algorithm, hardware, problem = (f"{group}={setup.choices[group]}" for group in ("algorithm", "hardware", "problem"))
     reason = setup.hardware.why_no_fake_tensors
     if reason:
-        raise UserError(f"{problem} has shapes and no values, and {hardware} {reason}: use hardware=sim_dgx")
+        raise UserError(f"{problem} has fake tensors, and {hardware} {reason}: use hardware=sim_dgx")
     if not setup.algorithm.supports_fake_tensors:
         able = names_of("algorithm", lambda each: each.supports_fake_tensors)
         rule = f"and {algorithm} is not predicted, as {_why_not_predicted(setup.algorithm)}"
-        raise UserError(f"{problem} has shapes and no values, {rule}: use algorithm={able}")
+        raise UserError(f"{problem} has fake tensors, {rule}: use algorithm={able}")
 
 
 def _why_not_predicted(algorithm: Algorithm) -> str:
@@ -301,13 +301,13 @@ def _check_streams(setup: Setup) -> None:
     algorithm, problem = (f"{group}={setup.choices[group]}" for group in ("algorithm", "problem"))
     reason = ""
     if setup.algorithm.needs_shared_memory:
-        reason = f"workers of {algorithm} have them in memory that all share"
+        reason = f"workers of {algorithm} read the rows from shared memory"
     elif setup.algorithm.releases_gil(setup.problem):
-        reason = f"{algorithm} with algorithm.batch_size=1 runs a native kernel on rows at hand"
+        reason = f"{algorithm} with algorithm.batch_size=1 runs a native kernel on local rows"
     elif setup.hardware.device_per_rank:
-        reason = f"hardware={setup.choices['hardware']} would give a device to each rank that serves"
+        reason = f"hardware={setup.choices['hardware']} would give a device to each data server"
     elif not setup.problem.has_rows:
-        reason = f"{problem} has no method `gather` that says what they are"
+        reason = f"{problem} has no method `gather` that returns its rows"
     if reason:
         raise UserError(f"data={setup.choices['data']} sends rows by message, and {reason}: use data=partitioned")
 
@@ -335,9 +335,9 @@ def _why_rows_stay(setup: Setup) -> str:
             return f"{name} runs one only with algorithm.batch_size=1, got {algorithm.batch_size}"
         return f"{name} has none" + (f" for {on}" if algorithm.takes in KERNELS else "")
     if algorithm.takes != "rows":
-        return f"{name} keeps a value for each sample, which stays where it is"
+        return f"{name} keeps a value for each sample, which cannot be moved with its row"
     kernel = problem.kernel
-    return f"that of {on} reads no rows that could be moved" if kernel is None or kernel.row_data is None else ""
+    return f"the kernel of {on} reads no rows that could be moved" if kernel is None or kernel.row_data is None else ""
 
 
 def _notices_of_settings(setup: Setup) -> list[str]:
@@ -371,7 +371,7 @@ def _notices_of_steps(setup: Setup) -> list[str]:
     if unused or not isinstance(optimizer, Adam) or rate < LONG_FOR_ADAM:
         return []
     return [
-        f"algorithm.learning_rate={rate:g} is a step for SGD, and long for algorithm/optimizer=adam or adamw: try "
+        f"algorithm.learning_rate={rate:g} suits SGD, but is high for algorithm/optimizer=adam or adamw: try "
         "algorithm.learning_rate=0.001"
     ]
 
@@ -387,5 +387,5 @@ def _notices_of_kernels(setup: Setup) -> list[str]:
         return []
     name, on = setup.choices["algorithm"], setup.choices["problem"]
     return [
-        f"algorithm={name} has no native kernel for problem={on}: torch's autograd does it, hundreds of times slower"
+        f"algorithm={name} has no native kernel for problem={on}: it uses torch's autograd, hundreds of times slower"
     ]

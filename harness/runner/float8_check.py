@@ -24,4 +24,4 @@ def check_float8(setup: Setup) -> list[str]:
     if devices:
         return []
     where = "CPUs, on GPUs without float8, with scales of blocks, and in experts" if setup.hardware.has_gpus else "CPUs"
-    return [f"float8 is emulated on {where}: values are rounded as by its kernels, but steps take longer"]
+    return [f"float8 is emulated on {where}: values are rounded as in float8 kernels, but steps take longer"]

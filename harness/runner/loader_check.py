@@ -12,9 +12,9 @@ def check_loader(setup: Setup) -> list[str]:
     loader = setup.settings.loader
     if not loader.num_workers:
         unused = f"loader.prefetch_factor={loader.prefetch_factor} has no effect: set loader.num_workers too"
-        return [unused] * (loader.prefetch_factor != Loader().prefetch_factor)
+        return [unused] if loader.prefetch_factor != Loader().prefetch_factor else []
     reason = why_no_loaders(setup)
-    return [f"loader.num_workers={loader.num_workers} has no effect, since {reason}"] * bool(reason)
+    return [f"loader.num_workers={loader.num_workers} has no effect, since {reason}"] if reason else []
 
 
 def data_advice(setup: Setup, summary: Summary) -> Summary:

@@ -22,11 +22,15 @@ def check_loss(setup: Setup) -> list[str]:
         return [
             "with counting=never, ranks and micro-batches are weighted by their samples, whatever the loss divides by"
         ]
-    why = "the loss has noise or state of its own" + ", or its trial passes fit no device" * setup.problem.is_large
-    notes = [f"{why}, so it is not known whether it can be split (docs/reference/losses.md)"] * terms.is_untested
+    why = "the loss has noise or state of its own"
+    if setup.problem.is_large:
+        why += ", or its trial passes fit no device"
+    notes = (
+        [f"{why}, so it is not known whether it can be split (docs/reference/losses.md)"] if terms.is_untested else []
+    )
     if terms.difference:
         if terms.needs_pairs and batch_size // passes == 1:
-            fix = "raise algorithm.batch_size" + ", or use fewer micro-batches" * (passes > 1)
+            fix = "raise algorithm.batch_size" + (", or use fewer micro-batches" if passes > 1 else "")
             raise UserError(
                 f"the loss compares samples, and would get them one by one (algorithm.batch_size={batch_size}): {fix}"
             )
@@ -39,7 +43,7 @@ def check_loss(setup: Setup) -> list[str]:
         notes.append("no rule gives the loss's denominator from the labels, so an extra forward pass counts it")
     if ranks > 1 and terms.is_weighted and not is_ours(type(algorithm).__module__):
         needs = "only if it gets its gradients from `FlatModel.backward` or a `Replica`"
-        notes.append(f"the loss is no mean over samples, and {type(algorithm).__name__} weights ranks for it {needs}")
+        notes.append(f"the loss is not a mean over samples, and {type(algorithm).__name__} weights ranks {needs}")
     return notes
 
 

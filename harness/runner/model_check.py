@@ -70,7 +70,8 @@ def _check_modes(setup: Setup, name: str, optimizer: Optimizer) -> None:
     if not is_observed and optimizer.bind(stand_ins(setup.problem.traits.shapes), 1e-3).has_modes:
         why = f"algorithm={setup.choices['algorithm']} evaluates other weights than this optimizer has"
         fix = "use another optimizer, or an algorithm such as ddp, fsdp or pipeline"
-        fix += "; zero1 takes it without per_tensor=true" * optimizer.is_per_tensor
+        if optimizer.is_per_tensor:
+            fix += "; zero1 takes it without per_tensor=true"
         raise UserError(f"algorithm.{name} has train() and eval(), as schedule-free optimizers do, and {why}: {fix}")
 
 
@@ -93,7 +94,7 @@ def _notes_of_generators(problem: Problem) -> list[str]:
 
     if is_ours(type(problem).__module__) or not generators_in_use((problem,), forward):
         return []
-    effect = "so real workers all draw the same numbers, and simulated ones others"
+    effect = "so real workers all draw the same numbers, and simulated workers draw different ones"
     return [f"{type(problem).__name__} draws from a generator of its own, {effect}: use torch's or numpy's global one"]
 
 

@@ -70,7 +70,7 @@ def _sequentially(setup: Setup, is_faster_alone: bool) -> list[str]:
     one_worker = _one_worker(setup)
     is_usual = setup.settings.baseline in FOUND and setup.algorithm.compared_with == "sgd"
     if one_worker and is_usual and (sgd := _switched(sequential(setup), "sgd")):
-        return sgd + one_worker + ["data=partitioned"] * bool(setup.data.servers())
+        return sgd + one_worker + (["data=partitioned"] if setup.data.servers() else [])
     return one_worker if is_faster_alone else []
 
 
@@ -119,7 +119,7 @@ def _replicas(setup: Setup, algorithm: Hogwild) -> list[str]:
         return []
     merge_every = max(algorithm.merge_every, parameters // MERGED)
     found = _with(setup, sharing="replica_per_worker", locking="none", merge_every=merge_every)
-    return found and found + [f"hardware.num_workers={REPLICAS}"] * (setup.num_workers > REPLICAS)
+    return found and found + ([f"hardware.num_workers={REPLICAS}"] if setup.num_workers > REPLICAS else [])
 
 
 def _with(setup: Setup, **settings: Any) -> list[str]:

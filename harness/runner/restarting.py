@@ -97,7 +97,8 @@ class Earlier(Record):
         """Return whether the settings that both versions know are equal, except those of the tracking."""
         manifest, others = self._compared()
         derived = derived_settings(self.setup, manifest)
-        derived += ["checkpoint.resume_from"] * (self.setup.settings.checkpoint.resume_from is None)
+        if self.setup.settings.checkpoint.resume_from is None:
+            derived.append("checkpoint.resume_from")
         found = (key for key, _, _ in differences(manifest["config"], plain(self.config)) if key not in derived)
         known = (key for key in found if _has(manifest["config"], key) or _is_argument(self.setup, key))
         return not others and all(key.startswith("tracking") for key in known)
@@ -117,7 +118,8 @@ class Earlier(Record):
 
         def updated(then: Any, now: Any, key: Key) -> Any:
             if (setting := read.get(dotted(key))) and (is_hidden(setting.recorded) or then == setting.recorded):
-                others.extend([dotted(key)] * (then not in (setting.recorded, now) and not stands_for(then, now)))
+                if then not in (setting.recorded, now) and not stands_for(then, now):
+                    others.append(dotted(key))
                 return now
             if isinstance(then, dict) and isinstance(now, dict):
                 return {name: updated(value, now.get(name), (*key, name)) for name, value in then.items()}

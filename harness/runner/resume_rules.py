@@ -163,21 +163,29 @@ class Resume:
             fix = "resume it as it was until it has saved again"
             raise self._refusal(first, "the layout of a checkpoint that an earlier version wrote", fix)
         if not isinstance(setup.data.at_hand(), Partitioned):
-            raise self._refusal(first, f"the layout, since with data={setup.choices['data']} workers have own samples")
+            raise self._refusal(
+                first, f"the layout, since with data={setup.choices['data']} each worker has its own samples"
+            )
         total = self.manifest.get("step_samples") or (start.step_samples if start else None)
         if total != setup.update_samples:
-            fix = "leave out algorithm.batch_size, which then follows" if total else "keep the setting"
+            fix = (
+                "leave out algorithm.batch_size, which is then derived from the global batch"
+                if total
+                else "keep the setting"
+            )
             raise self._refusal(("the global batch", total, setup.update_samples), "how the run trains", fix)
 
     def _check_steering(self) -> None:
         algorithm, first = self.setup.algorithm, self.steering[0]
         if self.start is not None and self.start.format == 1 and not is_ours(type(algorithm).train.__module__):
             fix = "resume it as it was until it has saved again"
-            raise self._refusal(first, "the rates in a checkpoint that an earlier version wrote", fix)
+            raise self._refusal(first, "the learning rates in a checkpoint that an earlier version wrote", fix)
         options = getattr(algorithm.known_settings.schedule, "options", {})
         fixed = [key for key in ("max_lr", "base_lr") if options.get(key) is not None]
         if fixed and not any(_of_algorithm(key) == "schedule" for key, _, _ in self.steering):
-            raise self._refusal(first, f"a rate that {fixed[0]} of algorithm.schedule sets", f"change {fixed[0]}")
+            raise self._refusal(
+                first, f"a learning rate that {fixed[0]} of algorithm.schedule sets", f"change {fixed[0]}"
+            )
 
     def _refusal(self, change: Change, what: str, fix: str = "keep the setting") -> UserError:
         key, old, new = change
@@ -195,12 +203,15 @@ def how_to_go_back(setup: Setup, folder: CheckpointFolder, diverged_at: float = 
     kept = [each for each in folder.kept() if not each.is_last]
     before = [each for each in kept if each.samples < diverged_at]
     if not before or setup.algorithm.plans_by_budget:
-        return "its checkpoints are all later, and checkpoint.keep keeps more" * bool(kept and not before)
+        return (
+            "all its checkpoints are later: raise checkpoint.keep to keep earlier ones" if kept and not before else ""
+        )
     usual, start = (([each for each in some if each.is_finite] or some)[-1] for some in (kept, before))
     rate = setup.algorithm.learning_rate / 4
     command = f"{shlex.quote(f'resume={shown(folder.run)}')} algorithm.learning_rate={rate:.3g}"
-    command += f" checkpoint.resume_from={start.number}" * (start is not usual)
-    earlier = f" (checkpoint.resume_from={kept[0].number} goes further back)" * (kept[0] is not start)
+    if start is not usual:
+        command += f" checkpoint.resume_from={start.number}"
+    earlier = f" (checkpoint.resume_from={kept[0].number} goes further back)" if kept[0] is not start else ""
     return f"to go back to epoch {start.samples / setup.problem.num_samples:.3g}, run with {command}{earlier}"
 
 

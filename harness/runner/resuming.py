@@ -22,15 +22,16 @@ def check_lasting(setup: Setup) -> list[str]:
     """
     checkpoint, faults = setup.settings.checkpoint, setup.settings.faults
     asked = [f"checkpoint.{key}" for key in ("every_epochs", "every_s") if getattr(checkpoint, key) is not None]
-    asked += ["checkpoint.keep"] * bool(checkpoint.keep)
+    if checkpoint.keep:
+        asked.append("checkpoint.keep")
     asked += [f"faults.{key}" for key in ("times_s", "mtbf_s") if getattr(faults, key)]
     if not asked:
         return []
     algorithm, hardware, problem = (f"{group}={setup.choices[group]}" for group in ("algorithm", "hardware", "problem"))
     reasons = {
-        f"{problem} has fake tensors, of which a few steps are predicted": setup.problem.is_fake,
+        f"{problem} has fake tensors, and only a few of its steps are predicted": setup.problem.is_fake,
         f"{algorithm} trains no model": setup.algorithm.compared_with == "nothing",
-        "replay= repeats a run without any": setup.settings.replay is not None,
+        "replay= repeats a run without checkpoints or faults": setup.settings.replay is not None,
         "hardware.deaths lets the other ranks go on without a restart": setup.hardware.known_settings.deaths,
     }
     for reason in (reason for reason, holds in reasons.items() if holds):
@@ -88,7 +89,7 @@ def resumed(setup: Setup, info: RunInfo, record: Record) -> tuple[RunInfo, list[
         Record(record.directory).rewrite([row for row in record.rows() if row["progress/sample"] <= resume.samples])
     identity = _identity(resume)
     if identity.changes and setup.settings.baseline != "none":
-        notes.append("there is no speedup, since the run's parts had different settings")
+        notes.append("there is no speedup, since a resume has changed the run's settings")
     return identity, notes
 
 
@@ -99,8 +100,8 @@ def _notes_of_change(resume: Resume) -> list[str]:
     if resume.moving and setup.problem.traits.is_random:
         notes.append("in another layout, dropout and augmentation draw other random numbers")
     if _bends_schedule(resume):
-        then = "the steps so far had those of the earlier budget, and the rate may jump"
-        notes.append(f"algorithm/schedule follows the budget: from here on its rates are those of the new one; {then}")
+        then = "the learning rate may jump, since the steps so far followed the earlier budget"
+        notes.append(f"algorithm/schedule follows the budget: from here on it follows the new one; {then}")
     if resume.limits and resume.start.is_last and setup.algorithm.takes == "own":
         notes.append("the last round or batch of the earlier budget may have been shorter than in a long run")
     return notes
@@ -116,7 +117,7 @@ def _identity(resume: Resume) -> RunInfo:
     manifest, info = resume.manifest, resume.info
     new = [*resume.moving, *resume.steering, *(resume.limits if _bends_schedule(resume) else ())]
     epoch = resume.samples / resume.setup.problem.num_samples
-    changes = [*manifest.get("changes", ()), *[f"at epoch {epoch:.3g}, {said(new)}"] * bool(new)]
+    changes = [*manifest.get("changes", ()), *([f"at epoch {epoch:.3g}, {said(new)}"] if new else [])]
     changes = changes if resume.start else []
     kept = {key: manifest[key] for key in ("id", "group", "problem_id", "varied")}
     if not new and changes == manifest.get("changes", []):
@@ -124,7 +125,7 @@ def _identity(resume: Resume) -> RunInfo:
     elif changes:
         kept |= {"name": f"{info.name}-{CHANGED}", "pair_id": digest([manifest["id"], changes])}
     mixes_clocks = bool(changes) and (manifest.get("mixes_clocks", False) or manifest["kind"] != info.kind)
-    tags = [*info.tags, *[CHANGED] * bool(changes)]
+    tags = [*info.tags, *([CHANGED] if changes else [])]
     return replace(info, **kept, tags=tags, changes=changes, mixes_clocks=mixes_clocks)
 
 

@@ -40,11 +40,11 @@ def _of_large_model(setup: Setup) -> tuple[float, str]:
     """Return the bytes of weights and gradients, as if all workers split the model evenly, and a subject for them."""
     facts, here = setup.problem.model_facts, _copies(setup)
     model = f"a model of {facts.total_bytes / 1e9:.3g} GB"
-    workers = f"{here} worker{'s' * (here > 1)} on this host"
+    workers = f"{here} worker{'s' if here > 1 else ''} on this host"
     if not setup.algorithm.splits_model:
         each = facts.total_bytes + (0 if _is_on_gpus(setup) else facts.trained_bytes)
         return here * each, f"the copies of {model} for {workers} take"
-    whole = facts.total_bytes * bool(facts.why_whole) * (1 if facts.key else here)
+    whole = facts.total_bytes * (1 if facts.key else here) if facts.why_whole else 0
     shards = 0 if _is_on_gpus(setup) else (facts.total_bytes + facts.trained_bytes) / setup.num_workers
     return whole + here * (shards + facts.largest_bytes), f"the shards of {model} for {workers} take"
 

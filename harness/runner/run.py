@@ -132,7 +132,7 @@ def _run(config: DictConfig, composed: Setup, screen: Console | None, resumes: b
         kept, notes = resumed(setup, replace(info, config=settings), earlier)
         info, notices = replace(kept, config=info.config), [*notices, *stays, *notes, *earlier.notes()]
     elif command.is_repeated:
-        notices.append("the job has restarted, but this very command has begun no run in it: a new one begins")
+        notices.append("the job has restarted, but this command has not begun a run in it: a new run begins")
     command.remember(directory)
     for notice in notices:
         console.say(f"note: {scrubbed(notice)}")

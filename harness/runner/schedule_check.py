@@ -45,7 +45,7 @@ def with_scheduler_tried(setup: Setup) -> tuple[Setup, list[str]]:
         f"algorithm.schedule.interval={schedule.interval} calls the native kernel every {chunk} samples, which is slow"
     )
     fix = "use a round number of samples, such as algorithm.schedule.interval=1000"
-    return setup, [f"{slow}: {fix}"] * (chunk < _FEW and setup.algorithm.releases_gil(problem))
+    return setup, ([f"{slow}: {fix}"] if chunk < _FEW and setup.algorithm.releases_gil(problem) else [])
 
 
 def scheduled_by_samples(setup: Setup) -> Algorithm:

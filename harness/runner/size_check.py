@@ -7,9 +7,9 @@ from harness.runner.setup import Setup
 def check_ranks(setup: Setup) -> None:
     """Refuse more workers and servers than can be started or simulated, before anything is computed for each."""
     hardware, ranks = setup.hardware, setup.num_workers + setup.num_servers
-    cause = f"hardware.num_workers={setup.num_workers}" + f" with {setup.num_servers:,} servers" * (
-        setup.num_servers > 0
-    )
+    cause = f"hardware.num_workers={setup.num_workers}"
+    if setup.num_servers > 0:
+        cause += f" with {setup.num_servers:,} servers"
     sizes.RANKS.check(ranks, cause)
     if hardware.kind == "simulated" and not setup.problem.is_fake:
         sizes.SIMULATED_RANKS.check(ranks, cause, "lower it, or predict its steps with fake tensors")
@@ -20,7 +20,8 @@ def check_ranks(setup: Setup) -> None:
         fix, threads = "lower it, or simulate them with hardware=sim_ethernet", hardware.known_settings.intra_op_threads
         if not setup.algorithm.releases_gil(setup.problem):
             sizes.check_on_cores(sizes.PROCESSES, ranks, cause, fix)
-        cause += f" with hardware.intra_op_threads={threads}" * (threads > 1)
+        if threads > 1:
+            cause += f" with hardware.intra_op_threads={threads}"
         sizes.check_on_cores(sizes.THREADS, ranks * threads, cause, fix)
 
 

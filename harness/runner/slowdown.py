@@ -96,8 +96,8 @@ def _why_longer(setup: Setup) -> str:
         return ", with stragglers among the workers"
     if algorithm.needs_shared_memory and algorithm.known_settings.sharing != "replica_per_worker":
         locks = algorithm.known_settings.locking not in ("none", "atomic")
-        return ", because workers write to the same cache lines" + " and compete for locks" * locks
-    return ", summed over the workers that split the model" * algorithm.splits_model
+        return ", because workers write to the same cache lines" + (" and compete for locks" if locks else "")
+    return ", summed over the workers that split the model" if algorithm.splits_model else ""
 
 
 def _work_s(run: Summary) -> float:

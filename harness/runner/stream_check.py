@@ -25,7 +25,9 @@ def check_stream(setup: Setup) -> list[str]:
         does = f"data={setup.choices['data']} chooses the samples of each worker"
         raise UserError(f"{does}, and {what}, which has one order: use data=partitioned, or {at_hand}")
     shard = f"{stream.field} asks for its rank but not for the world size, and all workers divide what rank 0 gets"
-    notes = [f"{shard}: if that is a shard, let it call torch.distributed.get_world_size()"] * stream.may_be_a_shard
+    notes = []
+    if stream.may_be_a_shard:
+        notes.append(f"{shard}: if that is a shard, let it call torch.distributed.get_world_size()")
     if stream.length is not None or setup.algorithm.compared_with == "nothing":
         return notes
     if (epochs := setup.settings.budget.epochs) is not None and for_epochs(setup):
@@ -40,7 +42,9 @@ def check_stream(setup: Setup) -> list[str]:
 
 def for_epochs(setup: Setup) -> list[str]:
     """Return the settings that a run needs for a budget in epochs, unless that only limits the way to its target."""
-    return [f"problem.epoch_samples={USUAL_EPOCH}"] * (lacks_length(setup) and not setup.settings.budget.until_target)
+    if lacks_length(setup) and not setup.settings.budget.until_target:
+        return [f"problem.epoch_samples={USUAL_EPOCH}"]
+    return []
 
 
 def lacks_length(setup: Setup) -> bool:

@@ -195,7 +195,8 @@ def tuning_entries(setup: Setup) -> Summary:
     budget = ("budget.seconds", "budget.until_target") if why_length_matters(setup) else ("budget.",)
     left_out = (*budget, "baseline=", "resume=", "checkpoint.", "faults.")
     settings = [each for each in overrides(setup.invocation.overrides, []) if not each.lstrip("+").startswith(left_out)]
-    settings += ["budget.until_target=true"] * (lacks_length(setup) and not why_length_matters(setup))
+    if lacks_length(setup) and not why_length_matters(setup):
+        settings.append("budget.until_target=true")
     return {
         "speedup/baseline_tuned": False,
         "speedup/tune_command": f"{typed('tune')} {shlex.join([*folders, *settings])}".strip(),

@@ -258,7 +258,7 @@ def _part_rule(field: str, kind: str, option: str, settings: Sequence[str] = ())
     >>> _part_rule("algorithm.server", "Optimizer", "adam")
     'has settings of its own, and is chosen with a slash: algorithm/optimizer@algorithm.server=adam'
     >>> _part_rule("algorithm.mesh", "Mesh", "1x2", ["data", "tensor"])
-    'has settings of its own, each of which is set: algorithm.mesh.data, algorithm.mesh.tensor'
+    'has settings of its own, which are set one by one: algorithm.mesh.data, algorithm.mesh.tensor'
     """
     parent, _, name = field.partition(".")
     group = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", kind).lower()
@@ -267,7 +267,7 @@ def _part_rule(field: str, kind: str, option: str, settings: Sequence[str] = ())
         return f"has settings of its own, and is chosen with a slash: {parent}/{able}={option}"
     if found(f"{parent}/{group}/"):
         return f"has settings of its own, and is chosen with a slash: {parent}/{group}@{field}={option}"
-    return f"has settings of its own, each of which is set: {', '.join(f'{field}.{name}' for name in settings)}"
+    return f"has settings of its own, which are set one by one: {', '.join(f'{field}.{name}' for name in settings)}"
 
 
 def group_with(parent: str, name: str, option: str) -> str:
@@ -291,7 +291,7 @@ def unknown_key(path: str, key: str, names: list[str]) -> str:
         [f"did you mean {close}? ({', '.join(names)})" if close else f"use one of {', '.join(names)}"] if names else []
     )
     if able := _options_with(path):
-        hints.insert(0, f"it is one of {able}")
+        hints.insert(0, f"it belongs to {able}")
     return f"{path} is not a setting" + (f": {'; here, '.join(hints)}" if hints else "")
 
 

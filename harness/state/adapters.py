@@ -124,7 +124,7 @@ def merge_adapters_(module: nn.Module) -> None:
 
 def _readable(key: str) -> str:
     """Return a name that both peft and transformers read. The latter skips DoRA's magnitudes as peft names them."""
-    return key.replace("_orig_mod.", "") + ".weight" * key.endswith("lora_magnitude_vector")
+    return key.replace("_orig_mod.", "") + (".weight" if key.endswith("lora_magnitude_vector") else "")
 
 
 def _own_parameters(module: nn.Module) -> list[tuple[str, nn.Parameter]]:

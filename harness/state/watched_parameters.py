@@ -160,7 +160,7 @@ def _check_memory(seen: _Seen) -> None:
         fix = "write `weight.data.copy_(new)` in place of `weight.data = new`"
         raise UserError(f"the model replaces the parameter {seen.name} {_LATE}, so the optimizer would miss it: {fix}")
     if seen.kind == "frozen" and parameter.requires_grad:
-        fix = "leave it trainable from the start, and detach it for as long as it is to stay"
+        fix = "leave it trainable from the start, and detach it for as long as it should stay frozen"
         raise UserError(f"the model unfreezes the parameter {seen.name} {_LATE}, and no optimizer has it: {fix}")
 
 

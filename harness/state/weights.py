@@ -94,7 +94,7 @@ def delete_weights(folder: Path) -> None:
 def files_of(path: Path) -> list[Path]:
     """Return all files that `load_weights_` may read for a path."""
     adapter = [_adapter_of(path), path.with_name(adapters.CONFIG)] if _has_adapter(path) else []
-    return [*shards_of(path), *[_rest_of(path)] * _rest_of(path).exists(), *adapter]
+    return [*shards_of(path), *([_rest_of(path)] if _rest_of(path).exists() else []), *adapter]
 
 
 def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> None:

@@ -16,11 +16,13 @@ def predicted(summary: dict[str, Any]) -> str:
     if "predicted/step_s" not in summary:
         return ""
     found = {key.removeprefix("predicted/"): value for key, value in summary.items()}
-    parts = [f"{seconds(found['step_s'], summary)} a step" + " on average" * (found.get("period", 1) > 1)]
+    parts = [f"{seconds(found['step_s'], summary)} a step" + (" on average" if found.get("period", 1) > 1 else "")]
     if "tokens_per_s_per_device" in found:
         parts.append(f"{written(found['tokens_per_s_per_device'], digits=4)} tokens/s a device")
     if "mfu" in found:
-        above = " (above 100%: what causal attention skips counts as work, but takes no time)" * (found["mfu"] > 1)
+        above = (
+            " (above 100%: what causal attention skips counts as work, but takes no time)" if found["mfu"] > 1 else ""
+        )
         if "float8" in found:
             above = f" of the {found['compute_dtype']} peak"
         parts.append(f"MFU {100 * found['mfu']:.3g}%{above}")
@@ -84,13 +86,13 @@ def known_error(summary: dict[str, Any]) -> str:
     >>> found = {"step_error_frac": 0.05, "step_error_frac_low": -0.2, "step_error_frac_high": 0.1}
     >>> found["error_basis"] = "published steps"
     >>> known_error({f"predicted/{key}": value for key, value in found.items()})
-    'such steps were from 20% too fast to 10% too slow, and off by 5% in the median (published steps)'
+    'such predictions were from 20% too fast to 10% too slow, and off by 5% in the median (published steps)'
     """
     basis = summary.get("predicted/error_basis", "")
     if "predicted/step_error_frac" not in summary:
         return basis
     median = summary["predicted/step_error_frac"]
-    return f"such steps were {error_range(summary)}, and off by {median:.0%} in the median ({basis})"
+    return f"such predictions were {error_range(summary)}, and off by {median:.0%} in the median ({basis})"
 
 
 def error_range(summary: Mapping[str, Any]) -> str:

@@ -108,7 +108,8 @@ def _target(summary: dict[str, Any]) -> str:
         return f"{goal} not reached; {loss}"
     if "target/time_s" not in summary:
         return f"{goal} reached; {loss}"
-    return f"{goal} reached after {'about ' * is_rough(summary)}{seconds(summary['target/time_s'], summary)}; {loss}"
+    about = "about " if is_rough(summary) else ""
+    return f"{goal} reached after {about}{seconds(summary['target/time_s'], summary)}; {loss}"
 
 
 def _metrics(summary: dict[str, Any]) -> str:
@@ -172,7 +173,7 @@ def _deaths(summary: dict[str, Any]) -> str:
 
 LINKS = {  # patterns of link names, see hardware/simulated/network/topologies.py
     r"device\d+\.(out|in)": "what a device {0} within its host, such as over NVLink",
-    r"card\d+\.(up|down)": "what the network card of a device {0}",
+    r"card\d+\.(up|down)": "what the NIC of a device {0}",
     r"host\d+\.(up|down)": "what a host {0}",
     r"gloo\d+\.(up|down)": "what the rank of a GPU {0} through its host",
     r"(?:leaf|site)\d+\.(up|down)": "between those of one switch or site and all others",
@@ -211,7 +212,7 @@ def _statistics(summary: dict[str, Any]) -> str:
     if "stat/epochs_to_target" not in summary:
         return ""
     rough = f", known roughly: the evaluations around it are {summary.get('target/uncertainty_frac', 0):.0%} apart"
-    return f"{summary['stat/epochs_to_target']:.3g} epochs to target{rough * is_rough(summary)}"
+    return f"{summary['stat/epochs_to_target']:.3g} epochs to target{rough if is_rough(summary) else ''}"
 
 
 def _conflicts(summary: dict[str, Any]) -> str:
@@ -323,7 +324,7 @@ def _disturbed(summary: dict[str, Any]) -> str:
     """
     keys = {"this run": "perf/disturbed_frac", "the baseline": "speedup/baseline_disturbed_frac"}
     lost = [f"{summary[key]:.0%} of {name}" for name, key in keys.items() if is_disturbed(summary, key)]
-    fix = "repeat it on idle cores" + " with baseline=fresh" * is_disturbed(summary, keys["the baseline"])
+    fix = "repeat it on idle cores" + (" with baseline=fresh" if is_disturbed(summary, keys["the baseline"]) else "")
     return f"other programs took a worker's core for {' and '.join(lost)}: {fix}" if lost else ""
 
 

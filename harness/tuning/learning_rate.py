@@ -129,7 +129,7 @@ class RateSearch:
             limit = CLOSE * self._score(best, UNLUCKY * epochs)
             more = [each for each in self._around(best, 1, 1) if self._first(each).epochs <= limit]
             is_unsafe = self._mean(best) == math.inf and best - 1 >= min(close) - 2  # some seed has missed
-            if not (more := sorted({*more, *[best - 1] * is_unsafe} - {*points})):
+            if not (more := sorted({*more, *([best - 1] if is_unsafe else [])} - {*points})):
                 return best
             points += more
 

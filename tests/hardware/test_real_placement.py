@@ -122,7 +122,7 @@ def test_filling_leaves_a_node_without_workers(monkeypatch, policy, nodes, num_n
     [
         (WildTwice, "worker.memory.shared('model') must be given each name once, got 'model'"),
         (WildNowhere, "worker.memory.shared('lost') must be given a node from 0 to 1, or None, got 2"),
-        (WildOddNode, "all must share the same tensors"),
+        (WildOddNode, "all workers must share tensors"),
     ],
 )
 def test_invalid_shared_tensors_are_refused(native, algorithm, words):

@@ -128,14 +128,14 @@ def stuck(monkeypatch):
 def test_a_worker_that_cannot_be_ended_is_left_behind(algorithm, who):
     failure = machine(2).execute(program(algorithm, budget=10**6, milestones=[10**6]), no_progress).failure
     assert isinstance(failure, WorkerFailed)
-    assert lacks(failure, f"{who} raised ZeroDivisionError: by design", "worker 1 did not leave") == []
+    assert lacks(failure, f"{who} raised ZeroDivisionError: by design", "worker 1 did not stop") == []
     assert "ZeroDivisionError" in failure.details
 
 
 @pytest.mark.usefixtures("stuck")
 def test_a_worker_that_waits_for_the_lock_of_one_that_is_left_behind_leaves():
     failure = machine(2).execute(program(StuckWithLock), no_progress).failure
-    assert lacks(failure, "activity of worker 1 raised ZeroDivisionError: by design", "worker 1 did not leave") == []
+    assert lacks(failure, "activity of worker 1 raised ZeroDivisionError: by design", "worker 1 did not stop") == []
 
 
 @pytest.mark.usefixtures("stuck")
@@ -149,7 +149,7 @@ def test_interrupt_gets_by_a_worker_that_cannot_be_ended():
 
     failure = machine(2).execute(program(WildStuck), interrupt).failure
     assert isinstance(failure, KeyboardInterrupt)
-    assert ["worker 1 did not leave" in note for note in failure.__notes__] == [True]
+    assert ["worker 1 did not stop" in note for note in failure.__notes__] == [True]
 
 
 def test_torch_threads_are_restored():

@@ -64,4 +64,6 @@ def test_a_run_notes_a_key_of_another_meaning_only_if_the_user_has_chosen_its_va
     run = "algorithm=all_reduce", "problem=digits_mlp", "hardware=sim_fat_tree", "tracking=none"
     assert not [each for each in checked(*run)[1] if "latency_s" in each]
     monkeypatch.setattr("harness.settings.invocation.Invocation.overrides", ["hardware.network.latency_s=1e-3"])
-    assert [each for each in checked(*run)[1] if each.startswith("hardware.network.latency_s is that of one cable")]
+    assert [
+        each for each in checked(*run)[1] if each.startswith("hardware.network.latency_s is the latency of one cable")
+    ]

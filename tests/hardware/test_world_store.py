@@ -65,7 +65,7 @@ def test_a_pickle_in_the_store_is_refused_and_not_run(store, tmp_path):
 
 def test_components_do_not_pass_through_the_store(store):
     store.put("job", unchecked(*SIMULATED).problem)
-    with pytest.raises(NoData, match="is not one of a message"):
+    with pytest.raises(NoData, match="is not allowed in a message"):
         store.get("job")
 
 

@@ -67,7 +67,7 @@ def test_tensors_keep_their_bits_and_layouts():
 def test_the_classes_of_fields_are_accepted_with_their_owner():
     box = Box({"low": [Corner((1, 2))]})
     assert repr(again(box, Box)) == repr(box)
-    with pytest.raises(NoData, match="Box' is not one of a message"):
+    with pytest.raises(NoData, match="Box' is not allowed in a message"):
         again(box, Corner)
 
 

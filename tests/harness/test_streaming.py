@@ -237,7 +237,10 @@ def test_servers_are_in_the_summary():
             ["algorithm=hogwild", "hardware=sim_numa2"],
             "algorithm=hogwild",
         ),
-        (["algorithm=sgd", "algorithm.batch_size=1", "problem=least_squares", SIM], "runs a native kernel on rows at"),
+        (
+            ["algorithm=sgd", "algorithm.batch_size=1", "problem=least_squares", SIM],
+            "runs a native kernel on local rows",
+        ),
         (
             ["algorithm=all_reduce", "hardware=gpus", "hardware.num_workers=2"],
             "hardware=gpus",

@@ -86,7 +86,9 @@ def _(algorithm: FSDP, problem: Problem, num_workers: int, use: MemoryUse) -> li
     if shards < num_workers:
         found.append(use.kept_less("algorithm.shard_size=0", num_workers / shards))
     elif more := use.sharers(num_workers):
-        settings = " ".join([f"hardware.num_workers={more}", *["algorithm.shard_size=0"] * (algorithm.shard_size > 0)])
+        settings = f"hardware.num_workers={more}"
+        if algorithm.shard_size > 0:
+            settings += " algorithm.shard_size=0"
         found.append(use.kept_less(settings, more / num_workers))
     return [*found, *_of_any(algorithm, problem, num_workers, use)]
 

@@ -38,7 +38,7 @@ def check_hook(compression: Compression, problem: Problem, bucket_bytes: int, nu
     rule = f"must be at least {size}, the bytes of the model, with algorithm/compression=power_sgd"
     require(bucket_bytes >= size, "algorithm.bucket_bytes", rule, bucket_bytes)
     whole = f"the first {WHOLE_STEPS} steps send uncompressed gradients, as torch's PowerSGD begins after them"
-    return [f"algorithm/compression=power_sgd with algorithm=ddp: {whole}"] * (num_workers > 1)
+    return [f"algorithm/compression=power_sgd with algorithm=ddp: {whole}"] if num_workers > 1 else []
 
 
 def register_hook(parallel: DistributedDataParallel, compression: Compression, seed: int) -> dict[str, Any]:

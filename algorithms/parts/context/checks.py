@@ -50,9 +50,9 @@ def check_context(problem: Problem, shape: Shape, is_ring: bool, sequence_parall
         ranks = f"positions that {_FIELD} x algorithm.mesh.tensor = {shape.context * shape.tensor} divides"
         needs = ranks if plan.cuts_tokens else f"a built-in model or a decoder, and its plain loss, with {_FIELD}"
         raise UserError(f"algorithm.sequence_parallel=true needs {needs}: set it to false")
-    notes = [f"{_FIELD} was not tried on this model, since a whole sequence does not fit"] * (sizes is None)
-    whole = f"{_FIELD} splits {plan.blocks[0]} to {plan.blocks[-1]}; all else, with the loss, sees whole sequences"
-    return notes + [f"{whole} (docs/guides/splitting.md)"] * (not plan.cuts_tokens)
+    notes = [f"{_FIELD} was not tried on this model, since a whole sequence does not fit"] if sizes is None else []
+    whole = f"{_FIELD} splits {plan.blocks[0]} to {plan.blocks[-1]}; other modules and the loss get full sequences"
+    return notes + ([] if plan.cuts_tokens else [f"{whole} (docs/guides/splitting.md)"])
 
 
 def _known_sizes(problem: Any) -> Sizes:
@@ -71,7 +71,7 @@ def _check_sizes(sizes: Sizes, shape: Shape, chunks: Chunks) -> None:
         raise UserError(f"{split}, which must divide its {sizes.length} positions: {fix}")
     for heads in () if chunks.is_balanced else sorted(sizes.heads):
         if heads % (ranks := shape.context * shape.tensor):
-            needs = f"heads that {_FIELD}{' x algorithm.mesh.tensor' * (shape.tensor > 1)} = {ranks} divides"
+            needs = f"heads that {_FIELD}{' x algorithm.mesh.tensor' if shape.tensor > 1 else ''} = {ranks} divides"
             raise UserError(f"algorithm.context_attention=all_to_all needs {needs}, got {heads}: set it to ring")
 
 
@@ -83,7 +83,7 @@ def _check_trace(problem: Problem) -> None:
     faults |= {stack[-1]: "trains the mask of its attention" for stack in trace.trains_masks}
     for name in trace.changed_buffers:
         if any(name.startswith(f"{block}.") for block in blocks):
-            faults[name] = "is a buffer that would follow only some positions"
+            faults[name] = "is a buffer that would be updated from only one shard of a sequence"
     if any(term.is_injected for term in problem.loss_terms.terms.values()):
         faults["the model"] = "adds the gradient of an auxiliary loss"
     model, owner = shapes_of(problem), blocks[0].rpartition(".")[0]

@@ -129,7 +129,7 @@ class _Trial:
             fix = f"use is_causal=True, or pass the mask to the block, or {NO_SPLIT}"
             _refuse(f"the mask of the whole sequence, and {self._name} makes its own", fix)
         for own, full in zip(call[:3], whole[:3], strict=True):
-            self._compare(own, self._chunks.cut(full, 2), "numbers or mixes positions before attention")
+            self._compare(own, self._chunks.cut(full, 2), "encodes or mixes positions before attention")
         return self._chunks.cut(output.transpose(1, 2)).transpose(1, 2)
 
     def _compare(self, found: Tensor, expected: Tensor, fault: str) -> None:

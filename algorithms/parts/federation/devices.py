@@ -63,7 +63,7 @@ class Classes(Devices):
         shares: the expected fraction of clients with each kind.
     """
 
-    slowdowns: list[Annotated[float, Within(1), Why("no device is faster than its worker")]]
+    slowdowns: list[Annotated[float, Within(1), Why("a device cannot be faster than the worker that runs it")]]
     shares: list[float]
 
     def __post_init__(self) -> None:

@@ -52,7 +52,9 @@ def check_layers(problem: Problem, recipe: Recipe, skipped: Sequence[str]) -> li
     if chosen_layers(model, skipped):
         return []
     why = f"it needs a linear layer before the last one, whose sizes are multiples of {MULTIPLE}"
-    return [f"algorithm.float8={recipe.name} has no effect: {'algorithm.float8_skip names all' if names else why}"]
+    if names:
+        why = "algorithm.float8_skip names all of its layers"
+    return [f"algorithm.float8={recipe.name} has no effect: {why}"]
 
 
 class Float8Layers:

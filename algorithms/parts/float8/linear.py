@@ -128,7 +128,9 @@ class _Call:
             operand = Operand(recipe, dtype, gradient.reshape(-1, gradient.shape[-1]))
             if self._for_weight:
                 operand.transposed()  # before any matmul, so that one fused kernel writes both casts
-        self._gradients = {name: operand for name in ["input"] * self._for_input + ["weight"] * self._for_weight}
+        self._gradients = {
+            name: operand for name in (["input"] if self._for_input else []) + (["weight"] if self._for_weight else [])
+        }
 
     def _input_gradient(self, restorer: Restorer, _: Tensor, weight: Tensor, *saved: Tensor) -> Tensor:
         restorer.begin(saved)

@@ -31,7 +31,7 @@ class Float8Settings(Component):
     def with_float8(self, preflight: Preflight, problem: Problem) -> Preflight:
         """Return a preflight with the recipe, and with warnings about it."""
         if (recipe := self.float8_recipe) is None:
-            idle = ["algorithm.float8_skip has no effect: algorithm.float8 is false"] * bool(self.float8_skip)
+            idle = ["algorithm.float8_skip has no effect: algorithm.float8 is false"] if self.float8_skip else []
             return replace(preflight, notes=[*preflight.notes, *idle])
         from algorithms.parts.float8.layers import check_layers  # noqa: PLC0415 - it imports FSDP, which is slow
 

@@ -14,7 +14,7 @@ def preflight_of_pairs(mixing: Mixing, num_workers: int) -> Preflight:
     edges = "edges of algorithm/mixing join workers of one side (active or passive)"
     note = f"{left_out} of {len(joined)} {edges} and are left out"
     gap = spectral_gap([expected_exchange(matrix)])
-    notes = [*mixing.notices(num_workers), *[note] * bool(left_out)]
+    notes = [*mixing.notices(num_workers), *([note] if left_out else [])]
     return Preflight(metrics={"mixing/spectral_gap": gap}, notes=notes, period=1)
 
 

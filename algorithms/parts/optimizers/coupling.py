@@ -28,7 +28,7 @@ def takes_whole_model(optimizer: Optimizer, worker: Worker) -> bool:
     if worker.state.is_resumed and not worker.state.has_saved(_MARK):
         with worker.clock.paused():
             if is_seen_to_couple(optimizer):
-                what = "combines several parameters, and the checkpoint has its state for parts of the model"
+                what = "combines several parameters, and the checkpoint has its state for shards of the model"
                 raise UserError(f"algorithm/optimizer {what}: start a new run")
         return False
     worker.state.track(**{_MARK: {}})

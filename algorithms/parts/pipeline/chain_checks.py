@@ -59,9 +59,9 @@ def check_chain(problem: Layered, optimizer: Optimizer, num_workers: int, autoca
     for site, term in problem.loss_terms.counted.items():
         if term.is_injected:
             where = f"the auxiliary loss in {site.file} line {site.line}"
-            raise UserError(f"{where} is no mean over samples, and a pipeline stage cannot count for it: {_UNCUT}")
+            raise UserError(f"{where} is not a mean over samples, and a pipeline stage cannot weight it: {_UNCUT}")
     if not optimizer.is_plain and (name := _cut_off_parameter(problem)):
-        reason = "a later layer detaches its input, which a pipeline stage cannot tell from a gradient of zeros"
+        reason = "a later layer detaches its input, which a pipeline stage cannot distinguish from a zero gradient"
         raise UserError(f"the parameter {name} gets no gradient because {reason}: freeze it, or {_UNCUT}")
     if autocast:
         outlines(problem, 2, autocast)  # cached while the data are on the CPU

@@ -67,7 +67,9 @@ class HeldStages:
     def no_input_gradient(self, number: int) -> None:
         """Raise an error if a stage's input got no gradient, unless the optimizer treats that like a zero gradient."""
         if not self.plain_sgd:
-            effect = "which earlier stages cannot tell from zeros: freeze their parameters, or use algorithm=fsdp"
+            effect = (
+                "which earlier stages cannot distinguish from zeros: freeze their parameters, or use algorithm=fsdp"
+            )
             raise UserError(f"a batch has given the input of pipeline stage {number} no gradient, {effect}")
 
 

@@ -26,8 +26,9 @@ algorithm.batch_size=4
         return
     more = next(number for number in count(micro_batches) if order.fits(num_workers, number))
     fewer = [number for number in range(1, min(micro_batches, batch_size) + 1) if order.fits(num_workers, number)]
-    changes = [f"algorithm.micro_batches={more}"] * (more != micro_batches)
-    changes += [f"algorithm.batch_size={more}"] * (more > batch_size)
+    changes = [f"algorithm.micro_batches={more}"] if more != micro_batches else []
+    if more > batch_size:
+        changes.append(f"algorithm.batch_size={more}")
     ways = [f"algorithm.micro_batches={number}" for number in fewer[-1:]] + [" ".join(changes)]
     rule = f"must be {order.rule(num_workers)}, and at most algorithm.batch_size={batch_size}"
     raise UserError(f"algorithm.micro_batches {rule}, got {micro_batches}: set {', or '.join(ways)}")

@@ -145,7 +145,7 @@ class InRounds(PipelineSchedule, ABC):
 
     @override
     def rule(self, num_workers: int) -> str:
-        workers = f"{num_workers}, the workers of the pipeline"
+        workers = f"{num_workers}, the number of workers in the pipeline"
         return f"a multiple of {workers}, with algorithm/pipeline_schedule={self.option}"
 
     @override

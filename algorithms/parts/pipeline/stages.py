@@ -56,13 +56,15 @@ def check_stages(problem: Problem, num_workers: int, stages_per_worker: int, fie
     layers = most_stages(problem)
     most, needed = layers // stages_per_worker, num_workers * stages_per_worker
     if needed > layers:
-        ways = [f"{field}={most}"] * (most > 0) + [problem.deepened(needed)] * bool(problem.deepened(needed))
+        ways = [f"{field}={most}"] if most > 0 else []
+        if deeper := problem.deepened(needed):
+            ways.append(deeper)
         if stages_per_worker > 1 and num_workers <= layers:
-            ways.append("algorithm/pipeline_schedule=one_f_one_b, of one stage a worker")
+            ways.append("algorithm/pipeline_schedule=one_f_one_b, which has one stage per worker")
         remedy = f"set {', or '.join(ways)}" if ways else "use a deeper model"
         raise UserError(
-            f"{field}={num_workers} needs {needed} layers with parameters, {stages_per_worker} a worker, and the model "
-            f"has {layers}: {remedy}"
+            f"{field}={num_workers} needs {needed} layers with parameters, {stages_per_worker} per worker, and the "
+            f"model has {layers}: {remedy}"
         )
 
 

@@ -139,7 +139,7 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
     def _notes_of_size(self, size: int, num_workers: int) -> list[str]:
         if size < num_workers or size == 1 or self.servers():
             return []
-        fix = "set more hardware.num_workers, or fewer algorithm.inner.num_workers"
+        fix = "raise hardware.num_workers, or lower algorithm.inner.num_workers"
         return [f"algorithm.inner.num_workers={size} makes one replica of all workers, with no other to average: {fix}"]
 
 

@@ -37,7 +37,7 @@ class Piece:
         piece = cls(parameter, held)
         is_flat = any(isinstance(shard, FlatShard) for shard in parameter.shards)  # its length differs among workers
         if (replicas := parameter.expert_replicas) is not None:  # other workers hold other experts
-            groups = [replicas] * (replicas.size() > 1)
+            groups = [replicas] if replicas.size() > 1 else []
         for group in () if is_flat else groups:
             if all(shard.group is not group for shard in parameter.shards) and held.numel():
                 piece = replace(piece, cuts=[*piece.cuts, DimShard(group, 0, len(piece.take(torch.atleast_1d(held))))])

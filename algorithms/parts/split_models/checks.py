@@ -40,7 +40,9 @@ def paths_differ(problem: Problem) -> bool:
 def notes_of_gathering(optimizer: Optimizer, num_shards: int) -> list[str]:
     """Return a warning if the optimizer cannot update shards."""
     cost = "each step gathers the gradients, and every worker keeps unsharded parameters and optimizer state"
-    return [f"algorithm/optimizer is not elementwise: {cost}"] * (num_shards > 1 and not optimizer.is_elementwise)
+    if num_shards > 1 and not optimizer.is_elementwise:
+        return [f"algorithm/optimizer is not elementwise: {cost}"]
+    return []
 
 
 def notes_of_stages(optimizer: Optimizer, num_stages: int) -> list[str]:

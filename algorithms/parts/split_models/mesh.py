@@ -107,10 +107,11 @@ class Shape(_Sizes):
 
     def axes(self) -> list[Axis]:
         """Return the axes of the mesh, outermost first."""
+        context = Axis(self.context, alike=True, own_batches=False, name="context", continues=True)
         return [
             Axis(self.pipeline, own_batches=False, name="pipeline"),
             Axis(self.data, alike=True, name="data"),
-            *[Axis(self.context, alike=True, own_batches=False, name="context", continues=True)] * (self.context > 1),
+            *([context] if self.context > 1 else []),
             Axis(self.tensor, alike=True, own_batches=False, name="tensor"),
         ]
 
@@ -162,7 +163,7 @@ class Mesh(Component):
         rest, over = divmod(num_workers, product)
         open_ended = None in given.values()
         if over or not (open_ended or num_workers == product):
-            rule = f"must multiply to {'a divisor of ' * open_ended}hardware.num_workers={num_workers}"
+            rule = f"must multiply to {'a divisor of ' if open_ended else ''}hardware.num_workers={num_workers}"
             fewest = max(1, rest) * product if open_ended else product
             raise UserError(f"algorithm.mesh {rule}, got {_shown(given)}: set hardware.num_workers={fewest}")
         shape = Shape(**{name: rest if size is None else size for name, size in given.items()}, expert=self.expert)

@@ -27,10 +27,13 @@ _SHARDED_TWICE = (
 
 def without_effect(algorithm: Parallel3D, problem: Problem, shape: Shape) -> list[str]:
     """Return warnings about settings that have no effect."""
-    needs = [("sequence_parallel=true", "tensor")] * (algorithm.sequence_parallel is True)
-    needs += [("shard_data=true", "data")] * (algorithm.shard_data and shape.context == 1)
-    needs += [("context_attention=all_to_all", "context")] * (algorithm.context_attention != "ring")
-    needs += [("pipeline_schedule", "pipeline")] * (not isinstance(algorithm.pipeline_schedule, OneFOneB))
+    needs = [("sequence_parallel=true", "tensor")] if algorithm.sequence_parallel is True else []
+    if algorithm.shard_data and shape.context == 1:
+        needs.append(("shard_data=true", "data"))
+    if algorithm.context_attention != "ring":
+        needs.append(("context_attention=all_to_all", "context"))
+    if not isinstance(algorithm.pipeline_schedule, OneFOneB):
+        needs.append(("pipeline_schedule", "pipeline"))
     idle = {setting: f"there is one worker along {axis}" for setting, axis in needs if getattr(shape, axis) == 1}
     if (
         algorithm.master_weights
@@ -42,13 +45,15 @@ def without_effect(algorithm: Parallel3D, problem: Problem, shape: Shape) -> lis
     if algorithm.distributed_optimizer and algorithm.shard_data:
         idle["distributed_optimizer=true"] = "algorithm.shard_data=true shards the optimizer's state too"
     if shape.tensor > 1 and algorithm.tensor_overlap != "none" and not algorithm.pieces(shape):
-        idle[f"tensor_overlap={algorithm.tensor_overlap}"] = "a zero-bubble schedule delays the gradients of weights"
+        idle[f"tensor_overlap={algorithm.tensor_overlap}"] = "a zero-bubble schedule delays the weight gradients"
     elif (
         shape.tensor > 1 and algorithm.tensor_overlap == "all" and not algorithm.uses_sequence_parallel(problem, shape)
     ):
-        idle["tensor_overlap=all"] = "without sequence parallelism it is tensor_overlap=backward"
+        idle["tensor_overlap=all"] = "without sequence parallelism it equals tensor_overlap=backward"
     if algorithm.expert_skew > 1 and not (problem.is_fake and shape.expert > 1):
-        idle[f"expert_skew={algorithm.expert_skew:g}"] = "it is for predictions with algorithm.mesh.expert above 1"
+        idle[f"expert_skew={algorithm.expert_skew:g}"] = (
+            "it applies only to predictions with algorithm.mesh.expert above 1"
+        )
     return [f"algorithm.{setting} has no effect: {why}" for setting, why in idle.items()]
 
 

@@ -112,7 +112,7 @@ class SplitOptimizer:
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Restore what `state_dict` has returned."""
         if state["weights"].keys() != (weights := self._named_weights()).keys():
-            raise ValueError("this rank held other parameters")
+            raise ValueError("this rank had other parameters when the state was saved")
         for name, weight in weights.items():
             load_(weight, state["weights"][name])
         (self._flat_optimizer or self._bound).load_state_dict(state["optimizer"])

@@ -142,7 +142,7 @@ class Weighing:
             term, size = self.terms.terms.get(site), self._sizes[number]
             is_new = site not in self.terms.sites and site[:3] not in self.terms.loops and not self.terms.site_of(site)
             if is_new and each.node is not None and _needs_weight(each, size):
-                fix = "compute it without an `if`, since a mean of nothing is 0 here"
+                fix = "compute it without an `if`, since the mean of an empty tensor is 0 here"
                 unseen = (
                     f"the term of the loss in {_at(site)} was not computed in the trial passes, so it has no weight"
                 )

@@ -40,7 +40,7 @@ def check_tensor_parallel(problem: Problem, degree: int, field: str, sequence_pa
     mixed = [name or "the model" for name, kinds in sharded_draws(problem, degree).items() if len(kinds) > 1]
     note = "draws random numbers for sharded and replicated activations, so all shards get one mask: use nn.Dropout"
     untested = "the tensor_plan is not tested, since its trial passes fit no device: try it on a smaller model"
-    return [f"{name} {note}" for name in mixed[:1]] + [untested] * (reason is None)
+    return [f"{name} {note}" for name in mixed[:1]] + ([untested] if reason is None else [])
 
 
 def _check_parameters(problem: Layered, model: nn.Module, inside: set[str]) -> None:

@@ -73,7 +73,7 @@ def _tried(problem: Layered, degree: int) -> str:
     for name, gradient in reversed(expected.items()):
         is_partial = plan.get(name.rpartition(".")[0]) == PARTIAL
         if is_partial and LATENT not in plan.values() and gradient.any() and torch.equal(found[name], gradient):
-            return f'every rank has the full gradient of {name}: take "partial" off its module'
+            return f'every rank has the full gradient of {name}: remove the style "partial" from its module'
         if not is_partial and not _is_close(found[name], gradient, floor):
             return f'each rank would get only one term of the gradient of {name}: give its module the style "partial"'
     return ""

@@ -12,7 +12,7 @@ local_memory_s: 8.08e-8              # s; idle latency, own socket's memory: sam
 remote_memory_s: 1.404e-7            # s; idle latency, other socket's memory: same file
 outstanding_misses: 10               # cache misses that a core has in flight at once; assumed: line fill buffers of an Intel core
 outstanding_clashes: 1.8             # concurrent misses on lines that another core took between a read and its write; measured: twinclock calibrate, another Xeon
-outstanding_atomics: 1.0             # the same for atomic operations; assumed: each waits for its line
+outstanding_atomics: 1.0             # concurrent misses of atomic operations on lines that another core took; assumed: each waits for its line
 migrates: true                       # whether a read of a line that another core wrote also gives the right to write it; measured likewise
 atomic_s: 7.0e-9                     # s; 18 cycles of a locked instruction (Agner Fog, instruction tables, Skylake-X) at 2.5 GHz
 lock_s: 9.0e-8                       # s that an uncontended lock adds to an update; measured likewise

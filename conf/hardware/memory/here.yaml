@@ -12,7 +12,7 @@ local_memory_s: ${calibrated:memory.local_memory_s}             # s to fetch a l
 remote_memory_s: ${calibrated:memory.remote_memory_s}           # s to fetch a line from another socket's memory
 outstanding_misses: ${calibrated:memory.outstanding_misses}     # cache misses that a core has in flight at once
 outstanding_clashes: ${calibrated:memory.outstanding_clashes}   # concurrent misses on lines that another core took between a read and its write
-outstanding_atomics: ${calibrated:memory.outstanding_atomics}   # the same for atomic operations
+outstanding_atomics: ${calibrated:memory.outstanding_atomics}   # concurrent misses of atomic operations on lines that another core took
 migrates: ${calibrated:memory.migrates}                         # whether a read of a line that another core wrote also gives the right to write it
 atomic_s: ${calibrated:memory.atomic_s}                         # s of an atomic operation on a line in the core's own cache
 lock_s: ${calibrated:memory.lock_s}                             # s that an uncontended lock adds to an update

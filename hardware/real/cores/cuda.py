@@ -56,7 +56,7 @@ def why_no_kernels(used: Sequence[CudaDevice]) -> str:
         if not any(lowest[kind] <= int(number) <= gpu.capability for kind, number in compiled):
             driver = install_torch.find_driver()
             remedy = _remedy(install_torch.Driver(driver.cuda, (gpu,))) if driver else "install another build"
-            return f"it has no kernels for {gpu}: {remedy}"
+            return f"this build has no kernels for {gpu}: {remedy}"
     return ""
 
 

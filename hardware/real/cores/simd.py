@@ -57,7 +57,9 @@ def check_level(level: str | None, cpuinfo: Path = Path("/proc/cpuinfo")) -> Non
     if level is None:
         return
     having = supported(cpuinfo)
-    require(level in having, "hardware.simd", f"must be null or what this processor has: {', '.join(having)}", level)
+    require(
+        level in having, "hardware.simd", f"must be null or a level that this processor has: {', '.join(having)}", level
+    )
 
 
 def environment(level: str | None) -> dict[str, str]:

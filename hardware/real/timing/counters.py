@@ -53,7 +53,7 @@ class LocalCounters:
     def swap(self, counter: str, expected: int, desired: int) -> int:
         """Set a counter if it has the expected value; return its value afterwards."""
         with self._lock:
-            self._add(counter, (desired - expected) * (self.value(counter) == expected))
+            self._add(counter, desired - expected if self.value(counter) == expected else 0)
             return self.value(counter)
 
     def value(self, counter: str) -> int:
@@ -91,7 +91,7 @@ class SharedCounters:
     def swap(self, counter: str, expected: int, desired: int) -> int:
         """Set a counter if it has the expected value; return its value afterwards."""
         with self._lock:
-            self._add(COUNTERS.index(counter), (desired - expected) * (self.value(counter) == expected))
+            self._add(COUNTERS.index(counter), desired - expected if self.value(counter) == expected else 0)
             return self.value(counter)
 
     def value(self, counter: str) -> int:

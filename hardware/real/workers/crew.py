@@ -147,7 +147,7 @@ def as_failure(who: str, error: BaseException) -> Exception:
         return error
     if late := re.search(r"Timed out waiting (\d+)ms", str(error)):  # gloo's message
         limit = f"hardware.timeout_s={int(late[1]) / 1000:g} s{own_place(error)}"
-        remedy = "raise it, or run with hardware=sim_cpu, which tells at once who waits for what"
+        remedy = "raise it, or run with hardware=sim_cpu, which reports at once what each worker waits for"
         return WaitedInVain(f"{who} waited for the others for more than {limit}: {remedy}")
     if re.search(r"Connection (closed|reset) by|Broken pipe", str(error)):
         return LostConnection(f"{who} lost its connection to another rank, which has given up or ended")

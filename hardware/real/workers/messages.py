@@ -79,7 +79,7 @@ class Arrived:
 
 def disagreement(first: Arrived, who: str, other: Arrived) -> UserError:
     """Return the error for workers that have reached different points."""
-    rule = "all must share the same tensors, and meet, in the same order"
+    rule = "all workers must share tensors and reach barriers in the same order"
     return UserError(f"worker 0 {first}, but {who} {other}: {rule}")
 
 

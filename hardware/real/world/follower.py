@@ -60,7 +60,7 @@ def follow(world: World, own: Callable[[Job], Program]) -> int:
         status = int(store.get("end")) if store.has("end") else 128 + signal.SIGTERM
         store.add("left", 1)
         if status:
-            explain_end(os.environ, "as rank 0 did, which says why")
+            explain_end(os.environ, "as rank 0 did, whose output gives the reason")
     except dist.DistError:
         return _failed(
             f"rank {world.rank} has lost its connection to rank 0, which was killed or cut off: see its output"

@@ -179,7 +179,7 @@ class _Leader:
         here = [(rank, card) for rank, card in enumerate(self._cards) if card.machine == self._cards[0].machine]
         gone = [f"{self._job.names[rank]} (pid {card.pid})" for rank, card in here if _is_gone(card)]
         who = gone[0] if gone else "a worker on another host"
-        return WorkerFailed(f"{who} was killed, or ended in mid-run: see what its launcher says", error.details)
+        return WorkerFailed(f"{who} was killed, or ended in mid-run: see the output of its launcher", error.details)
 
 
 def _is_gone(card: Card) -> bool:

@@ -155,7 +155,7 @@ def store_of(world: World) -> WorldStore:
             os.strerror(number) if (number := getattr(error, "errno", None)) else (str(error).splitlines() or [""])[0]
         )
         where = f"{address}:{world.port} (MASTER_ADDR, MASTER_PORT)"
-        raise WorkerFailed(f"rank {world.rank} cannot meet the others at {where}: {reason}") from error
+        raise WorkerFailed(f"rank {world.rank} cannot join the rendezvous at {where}: {reason}") from error
     return WorldStore(dist.PrefixStore(f"twinclock {start}", store))
 
 

@@ -380,7 +380,7 @@ class Channel:
         size_bytes = tensor.nbytes if size_bytes is None else size_bytes
         if sends and device is not None:
             fabric.count_sent(self.ranks[rank], size_bytes, frozenset((self.ranks[rank], device)))
-            fabric.host_bytes[self.ranks[rank]] += size_bytes * (route == "host")
+            fabric.host_bytes[self.ranks[rank]] += size_bytes if route == "host" else 0
         lane = self if route == "group" else (self, peer) if route == "pair" else (self, sends, peer)
         part = Part(name, size_bytes, words, lane, self._mailbox.why, fabric.breaks, gives=sends, peer=device)
         part.route, part.joins = route, joins

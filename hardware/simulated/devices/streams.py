@@ -391,7 +391,7 @@ class StreamDevice(Device):
 
     def _busy_with(self) -> str:
         part = next(iter(self._open), None)
-        return "its device" if part is None else f"its device, and that for {part.waited_for()}"
+        return "its device" if part is None else f"its device, which waits for {part.waited_for()}"
 
     def _ended(self, part: Part) -> None:
         del self._open[part]

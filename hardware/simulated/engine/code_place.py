@@ -33,7 +33,7 @@ def read_of_values(error: BaseException) -> str:
     for frame, line in reversed([*walk_tb(error.__traceback__)]):
         if is_the_users(path := frame.f_code.co_filename):
             reads = f"{frame.f_code.co_qualname}{CodePlace(path, line)}, needs the values of a tensor"
-            fix = "keep them in tensors whose shapes follow from other shapes, or train a problem that has values"
+            fix = "use tensors whose shapes do not depend on values, or train a problem with real tensors"
             return f"{reads}, and the fake tensors of a prediction have none: {fix}"
     return ""
 

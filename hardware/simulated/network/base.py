@@ -63,7 +63,7 @@ class Network(Component, ABC):
     @property
     def unusual_meanings(self) -> dict[str, str]:
         """The settings that mean something else here than in other topologies, each with the rest of a sentence."""
-        usual = "in sim_ethernet and sim_dgx it is that of a whole route"
+        usual = "in sim_ethernet and sim_dgx it is the latency of a whole route"
         return {"latency_s": f"{self.latency_meaning}; {usual}"} if self.latency_meaning else {}
 
     @abstractmethod
@@ -99,6 +99,6 @@ class Network(Component, ABC):
             rule = f"must be in [0, {bandwidth[link]:g}), the link's bandwidth"
             require(0 <= taken < bandwidth[link], f"hardware.network.background.{link}", rule, taken)
             for factor in self.changes.get(link, {}).values():
-                rule = f"must leave more than the background takes, {taken:g} bytes/s, or be 0 for a break"
+                rule = f"must leave more than the background traffic, {taken:g} bytes/s, or be 0 for a break"
                 fits = factor == 0 or factor * bandwidth[link] > taken
                 require(fits, f"hardware.network.changes.{link}", rule, factor)

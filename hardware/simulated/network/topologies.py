@@ -18,7 +18,7 @@ from hardware.simulated.network.base import Network, Wires
 from harness.errors import UserError, require
 from harness.rules import Count, NonNegative, Positive, optional
 
-_TWICE = "is that of one cable, and a route has at least two"
+_TWICE = "is the latency of one cable, and a route has at least two"
 
 
 @dataclass(frozen=True)
@@ -54,7 +54,7 @@ class Torus(Network):
         bandwidth_bytes_per_s: the bandwidth of a link in each direction.
     """
 
-    latency_meaning: ClassVar[str] = "is that of one hop"
+    latency_meaning: ClassVar[str] = "is the latency of one hop"
 
     shape: list[Count]
     latency_s: NonNegative

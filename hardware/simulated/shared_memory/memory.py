@@ -139,7 +139,7 @@ class SharedMemory(Component):
             nouns, factors = "hardware threads", f"{factors} x threads_per_core={self.threads_per_core}"
         rule = f"must be <= {self.places}, the {nouns} of hardware.memory ({factors})"
         require(num_workers <= self.places or self.oversubscribe, "hardware.num_workers", rule, num_workers)
-        rule = f"must be <= {MAX_WORKERS} with hardware.memory, which keeps a line's sharers in one word"
+        rule = f"must be <= {MAX_WORKERS} with hardware.memory, which has one bit per worker for each cache line"
         require(min(num_workers, self.places) <= MAX_WORKERS, "hardware.num_workers", rule, num_workers)
 
     def core(self, rank: int) -> int:

@@ -130,5 +130,5 @@ class Player(Follower):
 def _of_smaller_batch(cost: Cost, fraction: float) -> Cost:
     """Return the cost of passes over a fraction of a batch, which send as much and compute less."""
     alone_s, overlapped_s = fraction * cost.alone_s, fraction * cost.overlapped_s
-    total_s = cost.total_s - (1 - fraction) * (cost.alone_s + cost.overlapped_s * (cost.exposed_s <= 0))
+    total_s = cost.total_s - (1 - fraction) * (cost.alone_s + (cost.overlapped_s if cost.exposed_s <= 0 else 0.0))
     return replace(cost, total_s=total_s, alone_s=alone_s, overlapped_s=overlapped_s)

@@ -58,7 +58,7 @@ class _Rank:
         calls = self.calls[name][1:] or self.calls[name]
         begin, end, sent_bytes = min(calls, key=lambda call: call.end.at_s - call.begin.at_s)
         split = self._between(begin.at_s, end.at_s)
-        return _cost(split, end.at_s - begin.at_s - split.idle_s * (name not in _WITH_BUBBLES), 1.0, sent_bytes)
+        return _cost(split, end.at_s - begin.at_s - (0.0 if name in _WITH_BUBBLES else split.idle_s), 1.0, sent_bytes)
 
     def whole_step(self, step_s: float) -> Cost:
         """Return the cost of the mean step."""
@@ -136,7 +136,7 @@ class Recorder(Follower):
         name = type(self._algorithm).__name__
         if not is_marked and (self._algorithm.servers() or not self._algorithm.synchronous):
             fix = "derive it from OuterAlgorithm, and call replica.train or replica.backward"
-            return UserError(f"the passes of {name} cannot be told from its messages: {fix}")
+            return UserError(f"the passes of {name} cannot be timed apart from its messages: {fix}")
         if "predicted/step_s" not in execution.metrics:
             return UserError(execution.metrics.get("predicted/unknown", f"{name} takes no steps that could be timed"))
         return None

@@ -50,7 +50,9 @@ def execute(hardware: "Simulated", program: Program, progress: Callable[[int], N
     peaks = [rank.peak_bytes for rank in profile.ranks]
     execution.workers = [replace(each, device_peak_bytes=peaks[each.rank]) for each in execution.workers]
     execution.metrics = {key: value for key, value in execution.metrics.items() if not key.startswith("mem/")}
-    kept = (*_ERRORS, *("sim/busiest_link", "sim/busiest_link_frac") * ("sim/busiest_link" not in execution.metrics))
+    kept = [*_ERRORS]
+    if "sim/busiest_link" not in execution.metrics:
+        kept += ["sim/busiest_link", "sim/busiest_link_frac"]
     execution.metrics |= {key: profile.metrics[key] for key in kept if key in profile.metrics}
     execution.metrics["timed_as/predicted_step_s"] = profile.metrics["predicted/step_s"]
     return execution

@@ -54,7 +54,7 @@ def table(results: Sequence[Result]) -> Iterator[str]:
         ["algorithm", "problem", "workers", "real epoch, ms", "spread", *(f"error, {each}" for each in CALIBRATIONS)]
     ]
     for each in results:
-        name = each.case.algorithm + " (c)" * each.case.is_calibrated
+        name = each.case.algorithm + (" (c)" if each.case.is_calibrated else "")
         errors = [f"{round(100 * each.error(calibration)):+}%" for calibration in CALIBRATIONS]
         rows.append(
             [name, each.case.detail, str(each.num_workers), f"{1e3 * each.real_s:.1f}", f"{each.spread:.0%}", *errors]

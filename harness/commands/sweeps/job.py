@@ -107,7 +107,7 @@ def _result(summary: Summary, key: str) -> str:
     if key != DEFAULT and key in summary:
         return f"{key} {summary[key]:.4g}"
     if summary.get("target/reached"):
-        return f"target after {'about ' * is_rough(summary)}{seconds(summary['target/time_s'], summary)}"
+        return f"target after {'about ' if is_rough(summary) else ''}{seconds(summary['target/time_s'], summary)}"
     if (metric := Target.of(summary).metric) in summary:
         missed = f", target {summary['target/value']:.4g} missed" if "target/value" in summary else ""
         return f"{metric} {summary[metric]:.4g}{missed}"

@@ -134,9 +134,11 @@ def command(winner: Winner) -> str:
     case, (seed, *_) = winner.row.case, winner.runs
     own = winner.row.setup.settings
     run = until_target(winner.row.setup, seed, max(each.spent_epochs for each in winner.runs.values()))
-    more = as_overrides(winner.settings) + [f"seed={seed}"] * (seed != own.seed)
+    more = as_overrides(winner.settings) + ([f"seed={seed}"] if seed != own.seed else [])
     more += for_epochs(run)
-    more += [f"budget.epochs={run.epochs:g}", *["budget.until_target=true"] * run.settings.budget.until_target]
+    more.append(f"budget.epochs={run.epochs:g}")
+    if run.settings.budget.until_target:
+        more.append("budget.until_target=true")
     folders = [f"--config-dir={shown(Path(case.config_dir))}"] if case.config_dir else []
     return f"{typed('run')} {shlex.join([*folders, *overrides(case.overrides, [*more, 'baseline=tuned'])])}"
 

@@ -95,7 +95,7 @@ class Row:
         name, hardware, *varied = self.series
         if self.case.is_sequential:
             return f"the sequential baseline on {hardware}"
-        workers = f"{self.setup.num_workers} worker{'s' * (self.setup.num_workers > 1)}"
+        workers = f"{self.setup.num_workers} worker{'s' if self.setup.num_workers > 1 else ''}"
         return f"{' '.join([name, *varied])} on {workers} of {hardware}"
 
 

@@ -53,7 +53,7 @@ class Journal:
             with self._path.open("a+b") as file:
                 is_whole = not file.tell() or os.pread(file.fileno(), 1, file.tell() - 1) == b"\n"
                 line = to_json({"key": key, **asdict(trial), "result": asdict(result)})
-                file.write(("\n" * (not is_whole) + line + "\n").encode())
+                file.write((("" if is_whole else "\n") + line + "\n").encode())
         except OSError as error:
             raise UserError(unwritable(self._path, error)) from error
 

@@ -33,7 +33,7 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
     if len(best.winner.runs) == 1:
         yield "ties", "unknown: one seed does not show how much runs vary; use --seeds 5"
     elif ties := [str(row.winner.row) for row in contest.rows[1:] if contest.is_tie(row, best)]:
-        yield "ties", f"{'; '.join(ties)}: these seeds do not tell them from the fastest"
+        yield "ties", f"{'; '.join(ties)}: these seeds do not distinguish them from the fastest"
     if baseline is None:
         yield "baseline", f"none, so there is no speedup: {why_not(contest.sequential)}"
     else:
@@ -86,7 +86,7 @@ def table(contest: Contest) -> list[Cells]:
         cells |= {"workers": str(row.num_workers), "global batch": f"{row.global_batch:,}"}
         cells["learning rate"] = f"{entry['learning_rate']:g}" if row.winner.runs else ""
         cells["tuned"] = _tuned(row, False) if row.winner.runs else ""
-        cells["time to target"] = "~" * entry["rough"] + _time(contest, entry["time_to_target_s"])
+        cells["time to target"] = ("~" if entry["rough"] else "") + _time(contest, entry["time_to_target_s"])
         cells["95% interval"] = _interval(row)
         cells["speedup = throughput x stat."] = _speedup(entry)
         cells["seeds"] = "" if row.is_whole else f"{len(row.summaries)} of {len(row.winner.runs)}"

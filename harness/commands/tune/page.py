@@ -102,7 +102,7 @@ def _rates(scaling: Scaling, name: str, colour: str) -> Iterator[Line]:
     for number, row in enumerate(reversed(scaling.rows)):
         best, own = row.winner.tuned.best, pale(colour, 0.6 * number / len(scaling.rows))
         rates = [rate for rate, epochs in best.tried.items() if epochs < math.inf]
-        label = f"{name}, {row.num_workers} worker{'s' * (row.num_workers > 1)}"
+        label = f"{name}, {row.num_workers} worker{'s' if row.num_workers > 1 else ''}"
         yield Line(rates, [best.tried[rate] for rate in rates], label, own, marks="filled", group=label)
         yield Line([best.rate], [best.epochs], label, own, "", "ring", group=label)
 
@@ -126,7 +126,9 @@ def _steps(scaling: Scaling, name: str, colour: str) -> Iterator[Line]:
 
 def _table(rows: Sequence[words.Cells]) -> Iterator[str]:
     def cells(tag: str, row: words.Cells) -> str:
-        return "".join(f'<{tag} class="{"left" * (key in words.LEFT)}">{escape(row[key])}</{tag}>' for key in row)
+        return "".join(
+            f'<{tag} class="{"left" if key in words.LEFT else ""}">{escape(row[key])}</{tag}>' for key in row
+        )
 
     yield f'<div class="wide"><table><thead><tr>{cells("th", {key: key for key in rows[0]})}</tr></thead><tbody>'
     yield from (f"<tr>{cells('td', row)}</tr>" for row in rows)

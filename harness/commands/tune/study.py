@@ -50,7 +50,7 @@ def study(rows: Sequence[Row], seeds: int, folder: Path, say: Callable[[str], No
     sequential = grouped([pair for pair in found if pair[0].case.is_sequential], lambda pair: pair[0].contest)
     chosen = [min(each, key=lambda pair: pair[1].time_s) for each in sequential]
     chosen += [pair for pair in found if not pair[0].case.is_sequential]
-    say(f"running each winner with {seeds} fresh seed{'s' * (seeds > 1)}")
+    say(f"running each winner with {seeds} fresh seed{'s' if seeds > 1 else ''}")
     return (yield from together([_fresh(row, best, seeds, folder, say) for row, best in chosen]))
 
 

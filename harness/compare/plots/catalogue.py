@@ -47,7 +47,7 @@ PLOTS = (
     Plot(scaling.throughput_speedup, "On the dotted diagonal twice the workers process samples twice as fast."),
     Plot(
         scaling.time_speedup,
-        "Time to the target of sequential training / that of the run; drawn where every seed reaches the target.",
+        "Sequential time to the target / the run's time to it; drawn where every seed reaches the target.",
     ),
     Plot(scaling.parallel_efficiency, "At 1 parallelism costs nothing; below, workers lose time to each other."),
     Plot(tradeoffs.efficiency_plane, "Right is faster hardware, up is better learning; a dotted line is one speedup."),

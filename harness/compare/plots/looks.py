@@ -111,7 +111,7 @@ def _names(cell: Cell, cells: Sequence[Cell]) -> tuple[str, str, str]:
         name, kind = f"{name} on {cell.hardware}", ""
     else:
         kind = f", {cell.kind}" if len(kinds) > 1 else ""
-    return name, f"{name}{kind}", f"{name}{workers}{kind}" + " (disturbed)" * cell.is_disturbed
+    return name, f"{name}{kind}", f"{name}{workers}{kind}" + (" (disturbed)" if cell.is_disturbed else "")
 
 
 def colours(table: ranking.Table) -> dict[int, str]:
@@ -167,13 +167,13 @@ def foremost(found: Sequence[Look], most: int) -> list[Look]:
 
 def counted(num_workers: int) -> str:
     """Return a number of workers in words, such as "1 worker"."""
-    return f"{num_workers} worker{'s' * (num_workers > 1)}"
+    return f"{num_workers} worker{'s' if num_workers > 1 else ''}"
 
 
 def workers_axis(found: Sequence[Look], beyond: bool = False) -> Axis:
     """Return an axis of the numbers of workers of some cells and, to look `beyond` them, of twice as many."""
     counts = sorted({look.cell.num_workers for look in found})
-    return Axis("workers", log=True, ticks=[*counts, *[2 * counts[-1]] * beyond])
+    return Axis("workers", log=True, ticks=[*counts, *([2 * counts[-1]] if beyond else [])])
 
 
 def clock(found: Sequence[Look], unit: str) -> str:

@@ -140,7 +140,7 @@ class Axis:
             for limit, found in zip(self.limits, (min(places, default=0), max(places, default=1)), strict=True)
         )
         room = 0.05 * (high - low)
-        return [low - room * (self.limits[0] is None), high + room * (self.limits[1] is None)]
+        return [low - room if self.limits[0] is None else low, high + room if self.limits[1] is None else high]
 
     def place(self, value: float) -> float:
         """Return the position of a value in Plotly's ranges and annotations: its logarithm on a logarithmic axis."""

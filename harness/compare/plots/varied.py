@@ -139,7 +139,8 @@ def _names(groups: Sequence[Sequence[_Point]], name: str) -> list[str]:
         labels = differing([{key: each.settings[key] for key in each.settings if key in varying} for each in kin])
         label = labelled(option, labels[[id(each) for each in kin].index(id(point))])
         label += f" on {machine}" * (len(machines) > len(kinds))
-        label += f", {counted(point.settings[WORKERS])}" * has_workers
+        if has_workers:
+            label += f", {counted(point.settings[WORKERS])}"
         found.append(label + f", {kind}" * (len(kinds) > 1))
     return found
 
@@ -157,7 +158,7 @@ Measure = Callable[[ranking.Line], Sequence[float]]  # returns the mean, and the
 def _result(table: Table, found: Sequence[ranking.Line]) -> tuple[Axis, Measure, float]:
     """Return the axis of results, how to measure a cell, and the size of the axis' unit."""
     clocks = {line.cell.runs[0].clock for line in found}
-    virtual = "virtual " * (clocks == {"virtual"})
+    virtual = "virtual " if clocks == {"virtual"} else ""
     if table.unit:
         has_tokens = all(quantity(line.cell, tokens_per_s) for line in found)
         title = f"{'tokens' if has_tokens else table.unit} a {virtual}second"

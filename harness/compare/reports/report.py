@@ -161,7 +161,9 @@ def _figure(plot: Plot, figure: go.Figure, figures: list[str]) -> str:
 
 
 def _folded(heading: str, content: Iterable[str], is_open: bool = False) -> str:
-    return "\n".join([f"<details{' open' * is_open}><summary>{escape(heading)}</summary>", *content, "</details>"])
+    return "\n".join(
+        [f"<details{' open' if is_open else ''}><summary>{escape(heading)}</summary>", *content, "</details>"]
+    )
 
 
 def _grid(grid: Grid) -> Iterator[str]:

@@ -146,7 +146,7 @@ class Reader:
                 del saved
         with readable(self._folder / INDEX):
             if missing:
-                raise ValueError(f"its chunks do not make up {'.'.join(key)}")
+                raise ValueError(f"its chunks do not cover all of {'.'.join(key)}")
 
     def _tensor(self, key: Key, chunk: Chunk) -> torch.Tensor:
         with readable(path := self._path(chunk)), path.open("rb") as file:

@@ -107,7 +107,7 @@ def assign(folder: Path, num_ranks: int, left_out: Iterable[Key] = ()) -> list[d
     tasks, loads = [list[int]() for _ in notes], [[0] * num_ranks for _ in Kind]
     for offers in sorted(holders.values(), key=lambda offers: -offers[0][1]):
         _, _, rank, number, kind, size = min(
-            (kind, loads[kind][rank] * (kind != Kind.CHANGED), rank, number, kind, size)
+            (kind, 0 if kind == Kind.CHANGED else loads[kind][rank], rank, number, kind, size)
             for kind, size, rank, number in offers
         )
         tasks[rank].append(number)

@@ -86,14 +86,14 @@ class Decoder:
             aside: returns the tensor that was sent separately under a number.
 
         Raises:
-            NoData: if the bytes are no message, or name another class.
+            NoData: if the bytes are not a valid message, or name another class.
         """
         try:
             end = _LENGTH.size + _LENGTH.unpack_from(message)[0]
             tree = json.loads(message[_LENGTH.size : end])
             return _Reader(self.classes, memoryview(message)[end:], aside).value(tree)
         except (struct.error, ArithmeticError, LookupError, RuntimeError, TypeError, ValueError) as error:
-            raise NoData(f"the bytes are no message ({type(error).__name__})") from error
+            raise NoData(f"the bytes are not a valid message ({type(error).__name__})") from error
 
 
 class _Writer:
@@ -225,7 +225,7 @@ class _Reader:
 
     def _object(self, name: str, values: dict[str, Any]) -> Any:
         if (kind := self._classes.get(name)) is None or issubclass(kind, BaseException):
-            raise NoData(f"the class {name!r:.100} is not one of a message")
+            raise NoData(f"the class {name!r:.100} is not allowed in a message")
         if [*values] != ([each.name for each in fields(kind)] if is_dataclass(kind) else [*kind._fields]):
             raise NoData(f"{name} has other fields here")
         if issubclass(kind, tuple):
@@ -246,7 +246,7 @@ class _Reader:
                 error = Exception.__new__(kind, text)
                 vars(error).update({name: each for name, each in plain.items() if not hasattr(kind, name)})
                 return error
-        raise NoData(f"the error {names[0]!r:.100} is not one of a message")
+        raise NoData(f"the error {names[0]!r:.100} is not allowed in a message")
 
 
 def _constant(name: str) -> Any:

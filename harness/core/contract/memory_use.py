@@ -97,11 +97,13 @@ class MemoryUse:
         enough = [each for each in savings if each.least_bytes >= self.missing_bytes]
         unsure = [each for each in savings if each.least_bytes < self.missing_bytes <= each.most_bytes]
         few = [each for each in savings if NEGLIGIBLE * self.missing_bytes < each.most_bytes < self.missing_bytes]
-        parts = [f"to free enough memory, by estimate, set {_or(enough)}"] * bool(enough)
-        parts += [f"it may be enough{', by estimate,' * (not enough)} to set {_or(unsure)}"] * bool(unsure)
+        parts = [f"to free enough memory, by estimate, set {_or(enough)}"] if enough else []
+        if unsure:
+            parts.append(f"it may be enough{'' if enough else ', by estimate,'} to set {_or(unsure)}")
         together = sum(each.most_bytes for each in few) >= self.missing_bytes
-        alone = "not enough alone" + " (several together may be)" * together
-        parts += [f"it helps, but is {alone}, to set {_or(few)}"] * bool(few and not enough)
+        alone = "not enough alone" + (" (several together may be)" if together else "")
+        if few and not enough:
+            parts.append(f"it helps, but is {alone}, to set {_or(few)}")
         return "; ".join([*parts, f"devices of {math.ceil(self.peak_bytes / GIB)} GiB (hardware/compute) would do"])
 
 

@@ -32,6 +32,6 @@ def permute(tensor: torch.Tensor, targets: tuple[int, ...], group: dist.ProcessG
     received, rank = torch.empty_like(tensor), group.rank()
     if hasattr(group, "permute"):
         return Arrival(received, tensor, group.permute(received, tensor, targets))
-    from_each = [len(tensor) * (target == rank) for target in targets]
-    to_each = [len(tensor) * (other == targets[rank]) for other in range(len(targets))]
+    from_each = [len(tensor) if target == rank else 0 for target in targets]
+    to_each = [len(tensor) if other == targets[rank] else 0 for other in range(len(targets))]
     return Arrival(received, tensor, dist.all_to_all_single(received, tensor, from_each, to_each, group, async_op=True))

@@ -71,7 +71,9 @@ class ModelWatch:
         hashes, ended = divmod(self._place.add("paths", own) + own, _WORKERS)
         if hashes and ended == self._program.workers(self._place.num_workers):
             what = "workers have used different modules or parameters in a step, which no trial pass showed"
-            raise UserError(f"{what}, and FSDP has mixed up their shards: decide alike on all, or use algorithm=ddp")
+            raise UserError(
+                f"{what}, and FSDP has mixed up their shards: use one path on all ranks, or use algorithm=ddp"
+            )
 
     def _checked(self, batches: Iterator[Batch]) -> Iterator[Batch]:
         has_begun = False

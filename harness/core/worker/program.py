@@ -167,7 +167,7 @@ class Program:
             return "the algorithm chooses its samples itself"
         batches = self.preflight.batch_of(0, workers)[1]
         if not algorithm.synchronous and self.data.share(batches, batches, 0, [0] * batches).workers > 1:
-            fix = "" if problem.training_stream else " (with data=sharded or data=replicated each knows its own)"
+            fix = "" if problem.training_stream else " (with data=sharded or data=replicated each has its own samples)"
             return f"an asynchronous worker takes whichever batch is next when it asks{fix}"
         return ""
 

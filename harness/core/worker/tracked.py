@@ -76,7 +76,7 @@ class Tracked:
         rest, reader, contents = self._saved["model"], self._reader, self.runtime[MODELS].contents
         with self._fitting("the model"):
             if other := {*reader.index["trainable"]} ^ {plain_name(slot.name) for slot in contents.layout}:
-                raise ValueError(f"only one of them trains {min(other)}")
+                raise ValueError(f"only one of the two models trains {min(other)}")
             self._named.load_(reader, TRAINING if any(reader.under(TRAINING)) else MODEL, rest, self._is_moved)
         self._spend(reader.size_bytes)
 
@@ -235,7 +235,8 @@ class Tracked:
 
     def _spend(self, size_bytes: int, seconds: float = 0.0) -> None:
         is_virtual = self._place.clock.kind == "virtual"
-        self._place.spend(seconds + is_virtual * size_bytes / self._program.attempt.settings.bytes_per_s, idle=True)
+        transfer_s = size_bytes / self._program.attempt.settings.bytes_per_s if is_virtual else 0.0
+        self._place.spend(seconds + transfer_s, idle=True)
 
 
 def _later(state: torch.Tensor, samples: int) -> int:

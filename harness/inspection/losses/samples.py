@@ -58,7 +58,7 @@ class InspectedSamples:
             largest = int(
                 self._summed(lambda targets: targets.double().nan_to_num()).argmax()
             )  # it may be `ignore_index`
-            others = [*self._of_other_tasks(good[:1]), *[largest] * (largest in good), *good[1:3]]
+            others = [*self._of_other_tasks(good[:1]), *([largest] if largest in good else []), *good[1:3]]
             chosen = [*dict.fromkeys([*good[:1], *others])] or [worst]
             yield [self.indices[each] for each in (worst, *(chosen * 3)[:3])]
         for first in range(0, len(self.indices), 4):

@@ -63,10 +63,12 @@ class _Trial:
         """Yield readings, the likeliest first: a term may be too small to show, as one that is still warming up."""
         branches = any(each.code in seen.watcher.branching for seen in self._seen for each in seen.found.values())
         is_plain = not (terms.counted or branches or _has_free_sums(terms))
-        yield from [terms] * is_plain
+        if is_plain:
+            yield terms
         yield replace(terms, is_weighted=True)
         if not terms.counted:
-            yield from [terms] * (not is_plain)
+            if not is_plain:
+                yield terms
             yield replace(terms, terms={}, is_weighted=True, is_sum=True)
         injected = self._passes.injected(self._batches[2])
         inside = self._terms([self._passes.forward(batch, in_model=True) for batch in self._batches])

@@ -172,7 +172,9 @@ class TrialPasses:
         done, sites = self.forward(batch, in_model=True), set[Site]()
 
         def note(site: Site) -> Any:
-            return lambda grads: sites.update([site] * any(bool(each.any()) for each in tree_leaves(grads) if each))
+            return lambda grads: sites.update(
+                [site] if any(bool(each.any()) for each in tree_leaves(grads) if each) else []
+            )
 
         for site, reduction in done.found.items():
             reduction.node.register_prehook(note(site))

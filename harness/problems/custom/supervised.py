@@ -175,7 +175,9 @@ class Supervised(Layered):
         assert self._metrics is not None  # a mistake in them is reported before the run
         size = len(self._batches("test_dataset").dataset) if self.test_dataset and not self.is_fake else 0
         some = f"eval/* are measured on {self.evaluated_samples:,} of the {size:,} samples of problem.test_dataset"
-        return [f"{some}: for all of them set problem.evaluated_samples={size}"] * (size > self.evaluated_samples)
+        return (
+            [f"{some}: for all of them set problem.evaluated_samples={size}"] if size > self.evaluated_samples else []
+        )
 
     @override
     def tensor_plan(self) -> Mapping[str, str]:
@@ -242,7 +244,7 @@ class Supervised(Layered):
             with reported(f"problem.model fails on {_shapes([args, kwargs])} from {batches.field}", fix):
                 loss, outputs = own_loss(model, args, kwargs) if self.loss_ == OWN else (None, model(*args, **kwargs))
             pair = f"outputs {_shapes(outputs)} and targets {_shapes(targets)}"
-            with reported(f"problem.loss fails on {pair}", "name a loss that takes these"):
+            with reported(f"problem.loss fails on {pair}", "name a loss that accepts these shapes"):
                 loss = self.objective(outputs, targets) if loss is None else loss
         if any("due to broadcasting" in str(each.message) for each in warned):
             raise UserError(f"problem.loss would broadcast {pair}: give them one shape, such as with nn.Flatten(0)")

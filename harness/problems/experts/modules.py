@@ -80,7 +80,7 @@ def is_divided(module: Any) -> bool:
 def notes_of_even_load(model: nn.Module) -> list[str]:
     """Return what a prediction assumes of a model's experts."""
     unless = "unless algorithm.expert_skew gives the busiest worker more tokens"
-    return [f"fake tensors are not routed, so experts are evenly loaded, {unless}"] * bool(experts_in(model))
+    return [f"fake tensors are not routed, so experts are evenly loaded, {unless}"] if experts_in(model) else []
 
 
 def sizes_of_experts(model: nn.Module) -> ExpertSizes:

@@ -16,9 +16,9 @@ _CHOICES = ("num_experts_per_tok", "top_k_experts", "moe_topk", "moe_k", "num_ex
 
 def check_dense(model: nn.Module, name: str) -> None:
     """Refuse a model whose step cannot be predicted from its shapes."""
-    unpriced = {_RECURRENT: "recurrent layers, whose kernels have no price"}
+    unpriced = {_RECURRENT: "recurrent layers, whose kernels have no cost model"}
     if not experts_in(model):
-        unpriced[_ROUTED] = "experts with code of their own, which cannot be loaded evenly"
+        unpriced[_ROUTED] = "experts with code of their own, whose tokens cannot be routed evenly"
     for kind in dict.fromkeys(type(module).__name__ for module in model.modules()):
         for pattern, what in unpriced.items():
             if re.search(pattern, kind):

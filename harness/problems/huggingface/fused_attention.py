@@ -26,9 +26,9 @@ def fuse_attention_(model: Any, context: int) -> None:
 
 def notes_of_attention(model: Any) -> list[str]:
     """Return a warning if a prediction has a kernel that a real run would lack."""
-    kernel = "attention with a window, a cap or sinks is predicted as one fused kernel, as frameworks have it"
+    kernel = "attention with a window, a cap or sinks is predicted as one fused kernel, as in optimized frameworks"
     other = "a real run here keeps masks or scores, which +problem.config.attn_implementation=sdpa or eager predicts"
-    return [f"{kernel}; {other}"] * (model.config.get_text_config()._attn_implementation == FUSED)
+    return [f"{kernel}; {other}"] if model.config.get_text_config()._attn_implementation == FUSED else []
 
 
 def _attention(

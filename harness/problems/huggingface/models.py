@@ -70,7 +70,7 @@ class ModelSource:
         """Return a warning if the configuration has layers that transformers does not build."""
         count = getattr(self.config.get_text_config(), "num_nextn_predict_layers", None)
         effect = "which transformers does not build: the step and the model lack them"
-        return [f"problem.model={self._problem.model} has layers for multi-token prediction, {effect}"] * bool(count)
+        return [f"problem.model={self._problem.model} has layers for multi-token prediction, {effect}"] if count else []
 
     def version(self) -> str:
         """Return the stamp of the files in the model's folder, or its commit on the Hub."""

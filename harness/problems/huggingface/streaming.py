@@ -87,7 +87,7 @@ class _Packed:
                 is_empty = False
                 yield window
         if is_empty:
-            held_out = f" beyond the {self._start} that are held out" * (self._start > 0)
+            held_out = f" beyond the {self._start} that are held out" if self._start > 0 else ""
             raise UserError(
                 f"the split {self._split} of problem.dataset={problem.dataset} has no sample of problem.context="
                 f"{problem.context} tokens{held_out}: lower it, or take a longer text"

@@ -55,7 +55,7 @@ class Measurement:
         if self._bytes > KEPT_BYTES // 8 and all(map(_accumulates, self._metrics.values())):
             self._update()
         if self._bytes > KEPT_BYTES:
-            fix = "lower problem.evaluated_samples, or use metrics of torchmetrics, which keep none"
+            fix = "lower problem.evaluated_samples, or use metrics of torchmetrics, which keep no outputs"
             raise UserError(f"problem.metrics would need more than {KEPT_BYTES / 1e9:.1f} GB of outputs: {fix}")
 
     def values(self, prefix: str = "") -> dict[str, float]:

@@ -82,7 +82,7 @@ class View:
         """The bytes from its first element to its last."""
         reach = 1 + sum((size - 1) * step for size, step in zip(self.shape, self.stride, strict=True))
         size = self.dtype.itemsize
-        return range(self.offset * size, (self.offset + reach * all(self.shape)) * size)
+        return range(self.offset * size, (self.offset + (reach if all(self.shape) else 0)) * size)
 
     def box(self, offsets: Sequence[int], shape: Sequence[int]) -> "View":
         """Return the part of this shape that begins at these indices."""
@@ -153,7 +153,7 @@ class Call:
         target, in_place = self.target.inside(block, start), self.output is None
         args, kwargs = tree_map_only(torch.Tensor, torch.clone, (self.args[in_place:], self.kwargs))
         args, kwargs = tree_map_only(View, tensor_of, (args, kwargs))
-        result = self._called((target,) * in_place + args, kwargs)
+        result = self._called((target, *args) if in_place else args, kwargs)
         if self.output is not None:
             target.copy_(tree_leaves(result)[self.output])
 

@@ -123,7 +123,7 @@ def test_the_way_back_leads_to_a_checkpoint_before_the_loss_diverged(tmp_path):
     folder = SimpleNamespace(run=tmp_path, kept=lambda: kept)
     assert "epoch 3," in how_to_go_back(setup, folder)
     assert how_to_go_back(setup, folder, 150).endswith("algorithm.learning_rate=0.0025 checkpoint.resume_from=1")
-    assert "all later" in how_to_go_back(setup, folder, 100)
+    assert "checkpoints are later" in how_to_go_back(setup, folder, 100)
 
 
 @pytest.mark.slow

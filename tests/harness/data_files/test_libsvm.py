@@ -157,5 +157,5 @@ def test_a_file_that_memory_would_not_hold_is_refused_at_its_beginning(tmp_path,
     path = write(tmp_path, TEXT * 1000)
     monkeypatch.setattr("harness.data_files.text._BLOCK", 1000)
     monkeypatch.setattr("harness.data_files.growing.free_bytes", lambda: 20_000)
-    with pytest.raises(UserError, match=r"toy needs about \S+ GB of memory, and 2e-05 GB are free: take a part"):
+    with pytest.raises(UserError, match=r"toy needs about \S+ GB of memory, and 2e-05 GB are free: use fewer rows"):
         read([path])

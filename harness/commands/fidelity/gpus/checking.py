@@ -98,7 +98,7 @@ class Check:
             on_gpus, replay = self._stopped_and_resumed([*words, *self._gpus]), []
         else:
             on_gpus = self._run("values", "the run on GPUs", [*words, *self._gpus])
-            replay = [f"replay={on_gpus}"] * (on_gpus / DECISIONS).exists()
+            replay = [f"replay={on_gpus}"] if (on_gpus / DECISIONS).exists() else []
         on_cpu = self._run("cpu", "the run on the CPU", [*words, "hardware=sim_cpu", *replay])
         found, expected = (load_file(each / "model.safetensors") for each in (on_gpus, on_cpu))
         differences = [(found[name] - expected[name]).abs().nan_to_num(float("inf")).max() for name in expected]

@@ -261,7 +261,7 @@ def test_checkpointing_draws_the_same_dropout_again(way):
 @pytest.mark.parametrize(
     ("fault", "words"),
     [
-        ("counts", "blocks.0 numbers or mixes positions before attention"),
+        ("counts", "blocks.0 encodes or mixes positions before attention"),
         ("shifts", "blocks.0 mixes positions outside of attention"),  # by a weight that is zero at first
         slow("masks", "blocks.0 makes its own"),
         slow("between", "output of the one before it, and blocks.1 does not"),
