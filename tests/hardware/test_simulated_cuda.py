@@ -13,6 +13,7 @@ OPTIONS = {  # script -> its ranks, and settings of sim_dgx
     "values": (2, []),
     "times": (1, ["hardware.compute.memory_bytes_per_s=1e9"]),
     "names": (2, ["hardware.compute.memory_bytes=1e7"]),
+    "memory": (1, ["hardware.compute.memory_bytes=1e15"]),
     "stores": (2, []),
     "stand_ins": (1, []),
     "large_attention": (1, ["--fake"]),

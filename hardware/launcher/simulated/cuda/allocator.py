@@ -1,7 +1,9 @@
 """Implements the memory functions of `torch.cuda`. Fragmentation is not simulated: each allocation is a segment."""
 
 import ctypes
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from enum import IntEnum
 from typing import Any
 
@@ -9,9 +11,12 @@ import torch
 
 from hardware.launcher.simulated.cuda.driver import Driver, Pool, Stat, Usage
 from hardware.launcher.simulated.cuda.refusals import refused
+from hardware.simulated.costs.counts.operands import tensors
+from harness.errors import UserError
 
 _POOLS = ("all", "small_pool", "large_pool")
 _SMALL_BYTES = 2**20
+_HOST_LACKS = re.compile(r"can't allocate memory: you tried to allocate (\d+) bytes")
 _COUNTED_AS = {
     **{kind: kind for kind, *_ in Pool._fields_},
     **{"active": "allocation", "segment": "allocation", "active_bytes": "allocated_bytes"},
@@ -44,6 +49,64 @@ class Runtime:
 
     def __getattr__(self, name: str) -> Any:
         refused(f"{name} of CUDA's runtime", "use the functions of torch.cuda, and pin_memory()")()
+
+
+class FusedMemory:
+    """Lets the results of compiled functions take the GPU's memory only when a kernel writes them."""
+
+    def __init__(self, native: ctypes.CDLL) -> None:
+        self._native, self._is_deferring = native, False
+
+    @contextmanager
+    def deferring(self) -> Iterator[None]:
+        """Run a block whose allocations are not counted until they are passed to `store`."""
+        before, self._is_deferring = self._is_deferring, True
+        self._native.twinclock_fuse(1)
+        try:
+            yield
+        except RuntimeError as error:
+            if found := _HOST_LACKS.search(str(error)):  # a GPU may never hold this result
+                raise _beyond_the_host(int(found[1])) from None
+            raise
+        finally:
+            self._native.twinclock_fuse(-1)
+            self._is_deferring = before
+
+    def store(self, made: Any) -> None:
+        """Count a storage that a fused kernel writes, or the output of an operator that was not fused after all.
+
+        Raises:
+            torch.OutOfMemoryError: if the GPU has no room for it.
+        """
+        if type(made) is torch.UntypedStorage:
+            if failure := self._native.twinclock_store(made._cdata):
+                raise torch.OutOfMemoryError(failure.decode())
+        elif self._is_deferring:
+            for tensor in tensors((made,)).values():
+                self.store(tensor.untyped_storage())
+
+
+def shortage(native: ctypes.CDLL, words: str) -> Exception | None:
+    """Return the error for a tensor on the GPU that this machine cannot allocate; None if the words say otherwise.
+
+    Only the GPU's own shortage is a `RuntimeError`: a script that catches it would go on with a smaller batch.
+    """
+    if not (found := _HOST_LACKS.search(words)):
+        return None
+    size_bytes, device = int(found[1]), native.twinclock_device()
+    usage = Usage.from_address(native.twinclock_usage(device))
+    cached_bytes = usage.reserved_bytes.current - usage.all.allocated_bytes.current
+    free_bytes = torch.cuda.mem_get_info(device)[0] + cached_bytes
+    if size_bytes <= min(free_bytes, usage.limit_bytes - usage.all.allocated_bytes.current):
+        return _beyond_the_host(size_bytes)
+    return torch.OutOfMemoryError(native.twinclock_out_of_memory(size_bytes, device).decode())
+
+
+def _beyond_the_host(size_bytes: int) -> UserError:
+    return UserError(
+        f"this machine cannot allocate {size_bytes / 2**30:.3g} GiB for the values of a tensor on a simulated GPU: "
+        "predict the script with --fake, where large tensors take none of its memory"
+    )
 
 
 def memory(driver: Driver, synchronize: Callable[[], None]) -> dict[str, Any]:

@@ -25,6 +25,7 @@ _SIGNATURES: dict[str, tuple] = {  # the result and the arguments of the functio
     "adopt": (None, c_void_p),
     "pieces": (c_int64, c_void_p, c_int64),
     "out_of_memory": (c_char_p, c_int64, c_int),
+    "store": (c_char_p, c_void_p),
     "resize": (c_char_p, c_void_p, c_int64),
 }
 

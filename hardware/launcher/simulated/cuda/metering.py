@@ -7,11 +7,13 @@ from typing import Any, Protocol, cast
 
 import torch
 
+from hardware.launcher.simulated.cuda.allocator import FusedMemory
 from hardware.launcher.simulated.cuda.kernels import flash_time, flex
 from hardware.launcher.simulated.ranks.device import RankAccelerator
 from hardware.launcher.simulated.timing.compiling import Regions
 from hardware.launcher.simulated.timing.notes import note
 from hardware.simulated.costs.compute import Roofline
+from hardware.simulated.costs.gpu.fusion import is_fusible
 from hardware.simulated.costs.gpu.meter import GpuMeter
 from hardware.simulated.devices.gpu import Gpu
 from hardware.simulated.torch_backend.operators import Operators, wraps_others
@@ -52,6 +54,7 @@ class Costs(Operators):
     Attributes:
         meter: charges the operators of the GPU.
         regions: the functions that the script has compiled.
+        memory: counts what these functions write, once the rank has GPUs.
         sync_debug_mode: 1 to warn when an operator makes the host wait, 2 to raise an error, as in `torch.cuda`.
         explain: returns CUDA's exception for one that an operator on the GPU has raised.
     """
@@ -64,7 +67,8 @@ class Costs(Operators):
         self.explain: Callable[[Any, Exception], Exception] = lambda operator, error: error
         self._device, self._roofline, self._gpu = device, roofline, gpu
         self._launch_s, self._latency_s = roofline.operator_overhead_s, roofline.kernel_latency_s
-        self.meter = cast(GpuMeter, roofline.watch(device.charge, self.wait, _never))
+        self.meter = cast(GpuMeter, roofline.watch(device.charge, self.wait, _never, self._made))
+        self.memory: FusedMemory | None = None
         self.regions = Regions(self.meter)
         self._on_host: Any = host(roofline, gpu).watch(self._compute_on_host, _nothing, _never)
 
@@ -96,6 +100,9 @@ class Costs(Operators):
                 return output
             elif self.use.value and not types and func.namespace not in _TORCHS:
                 return self._custom(func, args, kwargs or {})
+            elif self.meter.is_compiled and self.memory is not None and is_fusible(func):
+                with self.memory.deferring():
+                    return self.meter.__torch_dispatch__(func, types, args, kwargs)
             return self.meter.__torch_dispatch__(func, types, args, kwargs)
         except (IndexError, RuntimeError) as error:
             if self.use.value and (cudas := self.explain(func, error)) is not error:
@@ -114,6 +121,10 @@ class Costs(Operators):
         """Charge a kernel that is none of torch's, and that reads the tensors among these arguments from memory."""
         self.meter.end_kernel(*(each for each in arguments if isinstance(each, torch.Tensor)))
         self._device.charge(self._launch_s, self._latency_s + run_s)
+
+    def _made(self, made: Any) -> None:
+        if self.memory is not None:
+            self.memory.store(made)
 
     def _higher_order(self, func: Any, args: tuple, kwargs: dict) -> Any:
         """Call an operator that takes functions, such as `torch.cond`, and charge the operators of these."""

@@ -18,6 +18,7 @@ import torch
 import torch.accelerator
 
 from hardware.launcher.simulated.cuda import functions, patches, refusals, streams
+from hardware.launcher.simulated.cuda.allocator import FusedMemory
 from hardware.launcher.simulated.cuda.driver import CUDA_VERSION, NCCL_VERSION, VISIBLE, Driver, make_counters
 from hardware.launcher.simulated.cuda.library import NoGpus, library
 from hardware.launcher.simulated.cuda.metering import Costs
@@ -140,7 +141,8 @@ class Opening:
         if in_main_thread():
             self._until_open.close()
         use = costs.use = driver.flag("is_used")
-        costs.explain = partial(patches.cudas_error, driver.native, driver.memory_bytes)
+        costs.explain = partial(patches.cudas_error, driver.native)
+        costs.memory = FusedMemory(driver.native)
         self._device.is_apart = lambda: use.value
         functions.install(streams.of_the_accelerator())
         patches.apply(driver.native, driver.capability)

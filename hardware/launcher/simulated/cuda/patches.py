@@ -11,6 +11,7 @@ import torch.backends.cuda
 import torch.distributed as dist
 from torch.nn.attention import SDPBackend
 
+from hardware.launcher.simulated.cuda.allocator import shortage
 from hardware.launcher.simulated.cuda.refusals import Refused, refused
 
 _CUDNN_FIRST = ((9, 0), (10, 0), (10, 3))  # the capabilities at which torch prefers cuDNN's attention
@@ -19,7 +20,6 @@ _ASSERTED = re.compile(
     r"out of (bounds|range)|INDICES element|should be between 0 and 1|probability tensor|invalid multinomial"
     r"|single nonzero value"
 )
-_TOO_LARGE = re.compile(r"can't allocate memory: you tried to allocate (\d+) bytes")
 _TYPES = ("BFloat16", "Bool", "Byte", "Char", "Double", "Float", "Half", "Int", "Long", "Short")
 
 
@@ -42,11 +42,11 @@ def apply(native: ctypes.CDLL, capability: tuple[int, int] = (9, 0)) -> None:
         torch._C._set_sdp_priority_order([first, *(each for each in order if each != first)])
 
 
-def cudas_error(native: ctypes.CDLL, memory_bytes: int, operator: Any, error: Exception) -> Exception:
+def cudas_error(native: ctypes.CDLL, operator: Any, error: Exception) -> Exception:
     """Return the exception that CUDA raises where the CPU's kernel has raised `error`; often it is the same one."""
     name, words = operator.overloadpacket.__name__, str(error)
-    if (found := _TOO_LARGE.search(words)) and int(found[1]) > memory_bytes - torch.cuda.memory_allocated():
-        return torch.OutOfMemoryError(native.twinclock_out_of_memory(int(found[1]), native.twinclock_device()).decode())
+    if (lack := shortage(native, words)) is not None:
+        return lack
     if "NestedTensorImpl doesn't support" in words:
         return Refused("a strided nested tensor cannot lie on a simulated GPU: pass layout=torch.jagged, or pad")
     if "from the 'SparseC" in words:
@@ -122,7 +122,7 @@ def _allocate_storages(native: ctypes.CDLL) -> None:
         if storage.device.type != "cuda":
             return resize_of_cpu(storage, size_bytes)
         if failure := native.twinclock_resize(storage._cdata, size_bytes):
-            raise torch.OutOfMemoryError(failure.decode())
+            raise shortage(native, failure.decode()) or torch.OutOfMemoryError(failure.decode())
         return storage
 
     torch.UntypedStorage.__new__, torch.UntypedStorage.resize_ = staticmethod(new), resize

@@ -1,4 +1,4 @@
-"""Time what `torch.compile` would compile as fused kernels, in the forward and in the backward pass.
+"""Charge the time and the memory of fused kernels for what `torch.compile` would compile, in both passes.
 
 Nothing is compiled: values are those of eager mode.
 """
@@ -26,7 +26,7 @@ class Regions:
     """
 
     def __init__(self, meter: GpuMeter) -> None:
-        self._meter, self._always, self._is_inside = meter, meter.is_fusing, False
+        self._meter, self._is_inside = meter, False
         self.edges = list[int]()
 
     def fused(self, function: Callable) -> Callable:
@@ -38,13 +38,14 @@ class Regions:
                 return function(*arguments, **options)
             note(
                 "torch.compile compiled nothing: successive elementwise operators and reductions of its functions are "
-                "timed as one kernel, but compiling, graph breaks, CUDA graphs and savings of memory are left out"
+                "one kernel in time and memory, but compiling, graph breaks and CUDA graphs are left out"
             )
             self._is_inside = True
             self.edges.append(torch.autograd._get_sequence_nr())
             try:
                 results = function(*arguments, **options)
-                self._meter.end_kernel(*(it for it in tree_leaves(results) if type(it) is torch.Tensor))
+                local = (getattr(it, "_local_tensor", it) for it in tree_leaves(results) if torch.is_tensor(it))
+                self._meter.end_kernel(*(it for it in local if type(it) is torch.Tensor))
                 return results
             finally:
                 self._is_inside = False
@@ -59,9 +60,7 @@ class Regions:
         """Switch the meter for the next operator."""
         node = None if self._is_inside else torch._C._current_autograd_node()
         is_compiled = self._is_inside or (node is not None and bisect_right(self.edges, node._sequence_nr()) % 2 == 1)
-        if not is_compiled and not self._always:
-            self._meter.end_kernel()
-        self._meter.is_fusing, self._meter.is_compiled = self._always or is_compiled, is_compiled
+        self._meter.switch(is_compiled)
 
 
 regions: Regions | None = None  # in a rank on a simulated GPU

@@ -11,6 +11,9 @@ each of its inputs once, and writes those of its results that are
 An activation that is kept and not written takes no memory. It keeps its sources alive instead, and a later kernel reads
 those. So a norm in float32 saves only its input for the backward pass, and a loss only its logits. The rule is a greedy
 form of the minimum cut by which `torch.compile` chooses what to save (torch/_functorch/partitioners.py).
+
+A compiler also knows which variables are never used again, though Python still holds them. So in a script's compiled
+function other results that are as cheap to recompute are postponed: they are written if they outlive the function.
 """
 
 import weakref
@@ -75,10 +78,14 @@ class Fusion:
     Args:
         run: called with the bytes that a kernel reads and writes.
         stored: called with each storage that a kernel writes for the first time.
+
+    Attributes:
+        postpones: whether cheap results that are no activations stay unwritten until `finish`, unless needed.
     """
 
     def __init__(self, run: Callable[[int], None], stored: Callable[[torch.UntypedStorage], None]) -> None:
-        self._run, self._stored = run, stored
+        self._run, self._stored, self.postpones = run, stored, False
+        self._postponed = set[int]()  # keys of `_unwritten`
         self._unwritten: dict[int, Result] = {}  # by storage, while that is alive
         self._open: list[Result] = []  # results of the open kernel, in order
         self._updates: list[Result] = []  # the same for its writes in place to tensors in memory
@@ -100,7 +107,16 @@ class Fusion:
 
     def end(self, needed: Iterable[torch.Tensor] = ()) -> None:
         """Charge the open kernel, which also writes those of the needed tensors that are not in memory."""
-        keys = {each.untyped_storage()._cdata for each in needed} & self._unwritten.keys() if self._unwritten else ()
+        self._end(self._keys(needed), self.postpones)
+
+    def finish(self, needed: Iterable[torch.Tensor] = ()) -> None:
+        """Charge the open kernel as `end` does, and let it write all results that were postponed."""
+        self._end(self._keys(needed) | self._postponed, postpones=False)
+
+    def _keys(self, needed: Iterable[torch.Tensor]) -> set[int]:
+        return {each.untyped_storage()._cdata for each in needed} & self._unwritten.keys() if self._unwritten else set()
+
+    def _end(self, keys: set[int], postpones: bool) -> None:
         if not (keys or self._open or self._updates):
             return
         results, updates, is_open = self._open, self._updates, set(self._open)
@@ -114,13 +130,15 @@ class Fusion:
                 recomputed_from |= written.get(operand, operand.sources)
             result.operands, result.sources = [], recomputed_from
             storage = result.storage() if self._unwritten.get(result.key) is result else None
-            is_cheap = result.is_activation and _nbytes(recomputed_from) <= _SLACK * result.nbytes
+            is_cheap = (result.is_activation or postpones) and _nbytes(recomputed_from) <= _SLACK * result.nbytes
             if storage is not None and (result.key in keys or not is_cheap):
                 place = result.key, 0, result.nbytes
                 read |= recomputed_from
                 written[result], moved[place] = {place: Source(storage, result.nbytes)}, result.nbytes
-                del self._unwritten[result.key]
+                self._gone(result.key)
                 self._stored(storage)
+            elif storage is not None and not result.is_activation:
+                self._postponed.add(result.key)
         for update in updates:
             read |= update.sources
         for own in written.values():
@@ -151,6 +169,7 @@ class Fusion:
 
     def _gone(self, key: int) -> None:
         self._unwritten.pop(key, None)
+        self._postponed.discard(key)
 
 
 def _place(tensor: torch.Tensor) -> Place:

@@ -85,7 +85,14 @@ class GpuMeter(Meter):
     def end_kernel(self, *needed: Tensor) -> None:
         """Charge the fused operators so far, and let them write these tensors to memory."""
         if self.is_fusing:
-            self._fusion.end(tensors(needed).values())
+            self._fusion.finish(tensors(needed).values())
+
+    def switch(self, is_compiled: bool) -> None:
+        """Begin or end the operators of a function that a script has compiled."""
+        always = bool(self._roofline.fused)
+        if not is_compiled and (self.is_compiled or not always):
+            self.end_kernel()
+        self.is_fusing, self.is_compiled, self._fusion.postpones = always or is_compiled, is_compiled, is_compiled
 
     @contextmanager
     def fusing(self) -> Iterator[None]:

@@ -92,6 +92,18 @@ void twinclock_adopt(c10::GeneratorImpl* generator) {
 
 void twinclock_fuse(int change) { twinclock::fused_depth += change; }
 
+// Count a storage that a fused kernel has computed and now writes. Return null, or why there is no room.
+const char* twinclock_store(c10::StorageImpl* storage) {
+  thread_local std::string words;
+  try {
+    if (auto* piece = storage->data_ptr().cast_context<twinclock::Piece>(&twinclock::free_piece))
+      twinclock::count(*piece);
+  } catch (const c10::Error& error) {
+    return (words = error.what_without_backtrace()).c_str();
+  }
+  return nullptr;
+}
+
 void twinclock_empty_cache(int device) {
   std::lock_guard<std::mutex> guard(twinclock::pieces_lock);
   auto& usage = twinclock::usages[device];

@@ -190,6 +190,7 @@ inline void compute(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
   TORCH_CHECK(call.device || !generator, "Expected a 'cpu' device type for generator but found 'cuda'");
   if (!call.device) call.device = Device(kCUDA, current_device);
   check_device(call.device->index());
+  twinclock_is_used = true;
   std::optional<Draw> draw;
   if (generator || op.hasTag(at::Tag::nondeterministic_seeded)) draw.emplace(generator, call.device->index());
   op.redispatchBoxed(c10::DispatchKeySet(c10::DispatchKey::CPU), stack);

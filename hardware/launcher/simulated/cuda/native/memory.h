@@ -131,20 +131,24 @@ inline void check_device(DeviceIndex device) {
         c10::str("CUDA error: invalid device ordinal (cuda:", +device, ", and this rank sees ", +num_devices, ")"));
 }
 
-// Take bytes of the host for the GPU's. Throws torch.OutOfMemoryError if it has no room for them.
+// Let a piece take the GPU's memory, unless it does already. Throws torch.OutOfMemoryError if there is no room.
+inline void count(Piece& piece) {
+  const int64_t requested_bytes = piece.host.nbytes();
+  if (piece.size_bytes > 0 || requested_bytes == 0) return;
+  const int64_t size_bytes = (requested_bytes + kBlockBytes - 1) / kBlockBytes * kBlockBytes;
+  std::lock_guard<std::mutex> guard(pieces_lock);
+  auto& usage = usages[piece.device];
+  if (!usage.reserve(size_bytes)) C10_THROW_ERROR(OutOfMemoryError, out_of_memory(size_bytes, piece.device));
+  usage.add(1, piece.size_bytes = size_bytes, requested_bytes);
+  pieces.insert(&piece);
+}
+
+// Take bytes of the host for the GPU's. They are counted at once, unless a fused kernel computes them.
 inline c10::DataPtr claimed(const c10::Storage& host, Device device) {
   check_device(device.index());
   twinclock_is_used = true;
-  const int64_t requested_bytes = fused_depth == 0 ? host.nbytes() : 0;
-  const int64_t size_bytes = (requested_bytes + kBlockBytes - 1) / kBlockBytes * kBlockBytes;
-  std::unique_ptr<Piece> piece(new Piece{host, size_bytes, device.index()});
-  if (size_bytes > 0) {
-    std::lock_guard<std::mutex> guard(pieces_lock);
-    auto& usage = usages[device.index()];
-    if (!usage.reserve(size_bytes)) C10_THROW_ERROR(OutOfMemoryError, out_of_memory(size_bytes, device.index()));
-    usage.add(1, size_bytes, requested_bytes);
-    pieces.insert(piece.get());
-  }
+  std::unique_ptr<Piece> piece(new Piece{host, 0, device.index()});
+  if (fused_depth == 0) count(*piece);
   return {const_cast<void*>(host.data()), piece.release(), &free_piece, device};
 }
 
