@@ -86,12 +86,12 @@ class ADPSGD(GradientAlgorithm):
                 known.copy_(pair.weights)
             model.zero_grad()
             worker.observe(known, samples=len(batch))
-        worker.observe(known, samples=0, updates=0)  # a worker that got no batch has observed nothing yet
+        worker.observe(known, samples=0, updates=0)  # a worker that got no batch has not reported its model yet
         pair.leave()
 
 
 class Averager:
-    """One worker's model, and its averaging with neighbours on the other side.
+    """Holds one worker's weights, and averages them with its neighbours: active workers ask, passive ones answer.
 
     Args:
         weights: this worker's weights, shape (parameters,).
@@ -118,7 +118,7 @@ class Averager:
     def ask(self, known: torch.Tensor) -> None:
         """Send the weights to a random neighbour and start receiving its weights, if this worker is active."""
         if self._asked:
-            with unset_fake_temporarily():  # the draw needs values
+            with unset_fake_temporarily():  # fake tensors cannot draw a neighbour
                 drawn = int(torch.multinomial(self._chances, 1, generator=self._worker.generator))
             peer = self._asked[drawn]
             request = announce(torch.cat([known, known.new_ones(1)]), 1)

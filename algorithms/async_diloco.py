@@ -97,7 +97,7 @@ class AsyncDiLoCo(OuterAlgorithm):
     def serve(self, worker: Worker, problem: Problem) -> None:
         model, leaders = problem.build_model(worker.device, worker.seed), self.leaders(worker.num_workers)
         common, buffers = flat_parameters(model), self.buffers_at_server(model, worker.num_workers)
-        total = widened(common)  # each of many replicas moves it by little
+        total = widened(common)  # float32 at least, since each replica's update is small
         momentum, mean, size = torch.zeros_like(total), torch.zeros_like(total), self.buffer_size or len(leaders)
         compressor, done, pulled = messages(self.compression, "async_diloco"), {"updates": 0}, dict.fromkeys(leaders, 0)
         num_bytes = HEADER_BYTES + compressor.num_bytes(common) + buffers.nbytes

@@ -49,7 +49,7 @@ Baseline = Literal["sgd", "itself", "nothing"]
 
 @dataclass(frozen=True)
 class KnownSettings:
-    """The settings that mean the same in every algorithm that has them. The defaults are for those that do not.
+    """The settings that mean the same in every algorithm that has them. An algorithm that lacks one gets its default.
 
     Args:
         optimizer, schedule: the sequential baseline takes these too.
@@ -95,9 +95,11 @@ class Algorithm(EarlierHooks, ABC):
     is_sgd: ClassVar[bool] = True  # whether one worker alone does what sequential SGD does with the same settings
     max_workers: ClassVar[int | None] = None
     tracks_state: ClassVar[bool] = False  # whether `worker.state.track` gets all its state; this is not inherited
-    reshards: ClassVar[bool] = False  # whether it takes one model's plain steps, and calls `worker.state.track_model`
-    plans_by_budget: ClassVar[bool] = False  # whether its plan follows from budget and learning rate, which then stay
-    observes_optimizer: ClassVar[bool] = False  # whether the observed weights are those that only `optimizer` changes
+    # whether it takes plain steps of one model and calls `worker.state.track_model`, so that a resume may reshard
+    reshards: ClassVar[bool] = False
+    # whether it plans the run from the budget and the learning rate, so that a resume cannot change them
+    plans_by_budget: ClassVar[bool] = False
+    observes_optimizer: ClassVar[bool] = False  # whether only `optimizer` changes the weights that are evaluated
     starts_from_zeros: ClassVar[bool] = False  # whether it ignores the initial model, so that `weights.load` is refused
     instead_on_gpus: ClassVar[str] = ""  # the nearest algorithm, if this one exists only as a native kernel
     takes: ClassVar[Takes] = "batches"
@@ -126,7 +128,7 @@ class Algorithm(EarlierHooks, ABC):
 
     @property
     def loses_writes_to(self) -> tuple[Kind, ...]:
-        """The parameters that a forward pass must not begin to change during a run, since other copies count."""
+        """The kinds of parameters that a forward pass must not begin to change, since other copies would miss it."""
         if self.splits_model:
             return "trainable", "frozen"
         return ("frozen",) if self.servers() else ()
@@ -143,7 +145,7 @@ class Algorithm(EarlierHooks, ABC):
     def check_again(
         self, problem: Problem, num_workers: int, epochs: float, buffers: Sequence[str], counters: Counters
     ) -> None:
-        """Refuse after a run of a split model what `preflight` refuses of the model as it is then; see `retrial.py`."""
+        """Repeat the checks of `preflight` on a split model as it is after the run; see `retrial.py`."""
         from algorithms.parts.split_models.retrial import as_after_run  # noqa: PLC0415 - few runs need it
 
         try:
@@ -152,7 +154,7 @@ class Algorithm(EarlierHooks, ABC):
         except UserError as error:
             raise UserError(f"the model has changed since its trial pass, and now {error}") from error
         except (TypeError, AttributeError, RuntimeError, IndexError):
-            return  # a number has said that a cache is filled, and the new model lacks that cache
+            return  # the model's counter marks a cache as filled, and the newly built model lacks that cache
 
     @abstractmethod
     def train(self, worker: Worker, problem: Problem) -> None:

@@ -119,7 +119,7 @@ class CoordinateDescent(SharedModelAlgorithm):
 
 
 def features_of(samples: torch.Tensor, num_samples: int, num_features: int) -> torch.Tensor:
-    """Return the features that samples stand for, int32. Over all samples each feature occurs once.
+    """Return the indices of the features that these sample indices stand for, int32. An epoch has each feature once.
 
     >>> features_of(torch.tensor([2, 0, 1], dtype=torch.int32), 3, 7)
     tensor([4, 5, 6, 0, 1, 2, 3], dtype=torch.int32)

@@ -49,14 +49,14 @@ class EarlierHooks(Component):
         return ()
 
     def constants(self, num_workers: int) -> dict[str, float]:
-        """Return metrics for the summary."""
+        """Return the algorithm's constant metrics for the summary."""
         return {}
 
     def check(self, problem: Problem) -> None:
-        """Refuse a problem."""
+        """Refuse a problem that the algorithm cannot train."""
 
     def check_workers(self, problem: Problem, num_workers: int) -> None:
-        """Refuse a number of workers."""
+        """Refuse a number of workers that the algorithm cannot use."""
 
     def notices(self, problem: Problem, num_workers: int, epochs: float) -> list[str]:
         """Return warnings to print before the run."""
@@ -80,7 +80,7 @@ class EarlierHooks(Component):
 
     @property
     def observes_own(self) -> bool:
-        """Whether each worker observes a model of its own, or a part of one."""
+        """Whether each worker reports a model of its own, or a shard of one, for evaluation."""
         return self.decentralised or self.splits_model  # type: ignore[attr-defined]
 
     @property

@@ -120,7 +120,7 @@ class ElasticAveraging(OuterAlgorithm):
         workers = Correspondence(
             worker, centre.new_empty(header_bytes + payload_bytes + buffers.nbytes, dtype=torch.uint8)
         )
-        total = widened(centre)  # each of many workers moves it by little
+        total = widened(centre)  # float32 at least, since each worker's update is small
         worker.state.track(center=total, buffers=buffers, **{f"known{rank}": each for rank, each in received.items()})
         for _ in worker.state.intervals():
             round_into_(centre, total)
@@ -147,5 +147,6 @@ def _message(
     payload: torch.Tensor, buffers: SentBuffers, like: torch.Tensor, samples: int, leaves: bool
 ) -> torch.Tensor:
     """Return a message whose header has the samples since the last message, and whether it is the last one."""
-    header = like.new_tensor([samples, leaves], dtype=wide(like.dtype))  # 16 bits would round the samples
+    # a 16-bit float would round the number of samples
+    header = like.new_tensor([samples, leaves], dtype=wide(like.dtype))
     return announce(buffers.attach(joined(header, payload)), samples, leaves)

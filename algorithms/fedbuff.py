@@ -113,7 +113,8 @@ class Server(Stateful):
         change = torch.empty(change_bytes, dtype=torch.uint8, device=weights.device)
         self._workers = Correspondence(worker, change)
         self._left, self._number, self._version = worker.sampler.budget, 0, 0  # samples; tasks given; steps taken
-        self._training: dict[int, tuple[Task, int]] = {}  # by rank, with the version that it was sent
+        # each busy rank's task, and the version of the model that it was sent
+        self._training: dict[int, tuple[Task, int]] = {}
 
     @override
     def state_dict(self) -> dict[str, Any]:

@@ -95,7 +95,7 @@ class Federated(WithClients):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         trainer = ClientTrainer(self, worker, problem, Clients(self, worker, problem))
-        controls: dict[int, torch.Tensor] = {}  # c_k of clients that have taken part
+        controls: dict[int, torch.Tensor] = {}  # the control variate c_k of each client that has taken part
 
         def train_client(sent: torch.Tensor, task: Task) -> torch.Tensor:
             if not self.control_variates:
@@ -103,7 +103,7 @@ class Federated(WithClients):
             common, control = sent.chunk(2)
             own = controls.get(task.client, torch.zeros_like(control))
             change, distance = trainer.train(common, task, drift=control - own)
-            # a client that had a learning rate of 0 has not moved, which says nothing about its gradients
+            # with a learning rate of 0 a client has not moved, so its gradient cannot be estimated
             correction = (common - trainer.weights) / distance - control if distance else torch.zeros_like(control)
             controls[task.client] = own + correction
             return joined(change, correction)
@@ -138,7 +138,7 @@ class Server(Stateful):
         weights, layout, self._buffers = flat_parameters(module), layout_of(module), SentBuffers(module)
         self.model = weights.new_zeros(1 + algorithm.control_variates, len(weights))
         self.model[0] = weights
-        self._means = torch.zeros_like(self.model)  # row 0 is that of the updates, row 1 of the corrections
+        self._means = torch.zeros_like(self.model)  # row 0 has the updates, row 1 the corrections
         self._sums, self._control = widened(self._means), widened(self.model[1:])
         self._flat_optimizer = FlatOptimizer(
             algorithm.server, self.model[0], self._means[0], algorithm.server_learning_rate, layout

@@ -14,7 +14,7 @@ from harness.state.parameters import Slot, flat_parameters, layout_of, trainable
 
 __all__ = ["flat_parameters", "flatten_", "layout_behind"]
 
-_layouts = WeakTensorKeyDictionary()  # by flat gradient
+_layouts = WeakTensorKeyDictionary()  # the layout of each flat gradient
 
 
 def flatten_(

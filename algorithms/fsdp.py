@@ -123,7 +123,7 @@ class FSDP(GradientAlgorithm, Float8Settings):
         return self.with_float8(Preflight(self.axes(num_workers), notes=notes, compute_dtype=self.param_dtype), problem)
 
     def axes(self, num_workers: int) -> list[Axis]:
-        """Return the mesh of the workers: groups that each hold the whole model, and the workers that shard it."""
+        """Return the mesh of the workers: an axis of replicas, and an axis along which each replica is sharded."""
         size = self.shards(num_workers)
         return [Axis(num_workers // size, alike=True, name="replicate"), Axis(size, alike=True, name="shard")]
 
@@ -152,7 +152,7 @@ class FSDP(GradientAlgorithm, Float8Settings):
     def step_in(
         self, mesh: WorkerMesh, worker: Worker, problem: Problem, footprint: Footprint | None = None
     ) -> SplitStep:
-        """Build the model, and shard it along the `axes` of a mesh, which may have further ones."""
+        """Build the model, and shard it along `axes` of a mesh that may have further axes."""
         with worker.clock.paused():
             model = (built := Unfilled(problem, worker)).model
             parameters, sharding = local_parameters(model), self._sharding(mesh, worker, paths_differ(problem))

@@ -93,7 +93,7 @@ class PlainFSDP(GradientAlgorithm):
 
 def _forward(model: "ShardedModel[Layer]", batch: Samples, outputs: list[torch.Tensor]) -> torch.Tensor:
     """Return the loss. The outputs of the last layer, at which its backward pass ends, are appended to `outputs`."""
-    if not model.layers:  # the model is not a chain, and the root has all of it
+    if not model.layers:  # the model is not a chain of layers, so the root holds all parameters
         return model.problem.loss(model.root.module, batch)
     passed, targets = (rows.to(model.gradient.device) for rows in model.problem.rows_of(batch))
     with model.problem.expecting(model.layers[-1].module, targets):
@@ -115,7 +115,7 @@ class Layer(LayerShard):
         return self.outputs
 
     def backward(self, gradient: torch.Tensor | None) -> torch.Tensor | None:
-        """Return the gradient of the inputs, and sum that of the layer over all workers."""
+        """Return the gradient of the inputs, and sum the layer's gradient over all workers."""
         self.gather(with_gradient=True)
         if gradient is not None and self.outputs.requires_grad:
             self.outputs.backward(gradient)

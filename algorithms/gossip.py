@@ -49,7 +49,7 @@ from harness.state.watched_parameters import Kind
 
 @dataclass(frozen=True)
 class Gossip(OuterAlgorithm):
-    """D-PSGD: average the model with the neighbours'.
+    """D-PSGD: each worker averages its model with those of its neighbours.
 
     Args:
         overlap: whether to average while the gradient is computed, and then step; else to step, and then average.
@@ -92,7 +92,7 @@ class Gossip(OuterAlgorithm):
 
 @dataclass(frozen=True)
 class StochasticGradientPush(GradientAlgorithm):
-    """Push-sum: average a sum and its weight with the neighbours'.
+    """Push-sum: each worker mixes a weighted model and its weight with those of its neighbours.
 
     Args:
         overlap: whether to average while the gradient is computed, and then step; else to step, and then average.

@@ -1,4 +1,4 @@
-"""Hyperparameter search: many trainings with different settings, of which the best model counts.
+"""Hyperparameter search: trains many models with different settings, and keeps the best one.
 
     worker:  loop: ask for a job;  train its trial further;  measure its validation loss;  send loss and model
     server:  loop: receive a result;  keep the best model;  give jobs to waiting workers  (`search/strategies.py`)

@@ -56,7 +56,7 @@ class Group(Inner):
         return self._algorithm(**shared, optimizer=optimizer, schedule=Constant(0.0, 1.0))
 
     def in_its_words(self, text: str) -> str:
-        """Return a message of that algorithm with the names that its settings have as an inner step."""
+        """Return an error message of the inner algorithm, with its settings renamed to `algorithm.inner.*`."""
         names = "|".join(each.name for each in fields(self))
         text = re.sub(rf"\balgorithm([./])({names})\b", r"algorithm\1inner\1\2", text)
         text = text.replace(

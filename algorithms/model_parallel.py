@@ -47,7 +47,7 @@ class ModelParallel(GradientAlgorithm):
 
     @property
     def pipeline(self) -> Pipeline:
-        """The same stages as a pipeline of one micro-batch."""
+        """The equivalent `Pipeline`: the same stages, with a single micro-batch."""
         settings = {each.name: getattr(self, each.name) for each in fields(ModelParallel)}
         return Pipeline(micro_batches=1, pipeline_schedule=GPipe(), **settings)
 

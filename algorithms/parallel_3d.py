@@ -65,7 +65,7 @@ from harness.problems.batch import Samples
 from harness.problems.layered import Layered
 from harness.rules import Count, optional
 
-# the unwrapped model, the module that contains all that is sharded, the parameters, and the passes of a batch
+# the unwrapped model, the root of all sharded modules, the parameters, and the function that runs a batch's passes
 _Held = tuple[nn.Module, nn.Module, Sequence[LocalParameter], Callable[[Samples], None]]
 
 
@@ -166,7 +166,7 @@ class Parallel3D(GradientAlgorithm, Float8Settings):
         return self.mesh.shape(num_workers).axes()
 
     def step_in(self, mesh: WorkerMesh, worker: Worker, problem: Any) -> SplitStep:
-        """Build this worker's part of the model, split along the `axes` of a mesh, which may have further ones."""
+        """Build this worker's shard of the model, split along `axes` of a mesh that may have further axes."""
         shape = self.mesh.shape(len(mesh.ranks(*AXES)))
         with worker.clock.paused():
             sequence_parallel = self.uses_sequence_parallel(problem, shape)
@@ -220,7 +220,7 @@ class Parallel3D(GradientAlgorithm, Float8Settings):
 
     @property
     def micro_batch_size(self) -> int:
-        """The samples that go through the model at once."""
+        """The number of samples in a micro-batch."""
         return -(-self.batch_size // (self.accumulate * self.micro_batches))
 
     @property

@@ -168,7 +168,7 @@ class ParameterServer(OuterAlgorithm):
                 server.run()
 
     def _shards_in_run(self, layout: Sequence[Slot], worker: Worker) -> list[slice]:
-        """Return `_shards`, or a single one for an optimizer that needs all parameters."""
+        """Return the servers' shards: those of `_shards`, or a single one if the optimizer needs all parameters."""
         is_whole = self.num_servers > 1 and takes_whole_model(self.optimizer, worker)
         return [slice(0, layout[-1].stop)] if is_whole else self._shards(layout)
 

@@ -93,7 +93,7 @@ def _pull_in_turn(rank: int, buffers: Buffers) -> None:
 
 
 def broadcast(rank: int, buffers: Buffers, blocks: bool) -> Works:
-    """Send the message of worker 0 to all."""
+    """Send the message of worker 0 to every other worker."""
     return [dist.broadcast(buffers.message, 0, async_op=not blocks)]
 
 
@@ -103,22 +103,22 @@ def reduce(rank: int, buffers: Buffers, blocks: bool) -> Works:
 
 
 def all_reduce(rank: int, buffers: Buffers, blocks: bool) -> Works:
-    """Send the sum of all messages to all."""
+    """Send the sum of all workers' messages to every worker."""
     return [dist.all_reduce(buffers.message, async_op=not blocks)]
 
 
 def all_gather(rank: int, buffers: Buffers, blocks: bool) -> Works:
-    """Send all messages to all."""
+    """Send each worker's message to every worker."""
     return [dist.all_gather_single(buffers.all, buffers.message, async_op=not blocks)]
 
 
 def reduce_scatter(rank: int, buffers: Buffers, blocks: bool) -> Works:
-    """Send each worker its part of the sum of all messages."""
+    """Send each worker its shard of the sum of all messages."""
     return [dist.reduce_scatter_single(buffers.part, buffers.whole, async_op=not blocks)]
 
 
 def barrier(rank: int, buffers: Buffers, blocks: bool) -> Works:
-    """Wait until all workers have called it."""
+    """Wait until all workers have reached the barrier."""
     return [dist.barrier(async_op=not blocks)]
 
 

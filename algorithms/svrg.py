@@ -104,7 +104,7 @@ class SVRG(SharedModelAlgorithm, GradientAlgorithm):
 
 
 class _ByTorch(Gradients):
-    """Computes SVRG's gradients with autograd. Both of an update use the same dropout masks and augmentation."""
+    """Computes SVRG's gradients with autograd. The two gradients of an update share dropout masks and augmentation."""
 
     def __init__(self, svrg: SVRG, worker: Worker, problem: Problem, replica: Replica, start: torch.Tensor) -> None:
         super().__init__(worker, problem, replica, start)

@@ -60,7 +60,7 @@ class Zero1(ShardedOptimizerState):
         parameters, learning_rate = trainable(model.module), self.scaled_learning_rate(worker)
 
         def local_optimizer(groups: list[dict[str, Any]]) -> SimpleNamespace:
-            """Return what torch's class needs of the optimizer of this worker's parameters."""
+            """Return this worker's optimizer, in the minimal form that `ZeroRedundancyOptimizer` needs."""
             own = {parameter for group in groups for parameter in group["params"]}
             bound = self.optimizer.bind({name: p for name, p in parameters.items() if p in own}, learning_rate)
             return SimpleNamespace(param_groups=[{}], step=bound.step, bound=bound)

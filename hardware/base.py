@@ -108,7 +108,7 @@ class Execution:
 
 @dataclass(frozen=True)
 class KnownSettings:
-    """The settings that mean the same in all hardware that has them. The defaults are for hardware that does not.
+    """The settings that mean the same in all hardware that has them. Hardware that lacks one gets its default.
 
     Args:
         compute: the `Compute` of simulated devices.
@@ -177,7 +177,7 @@ class Hardware(Component, ABC):
 
     @property
     def hosts(self) -> Sequence[int]:
-        """The host of each rank, for faults. On one machine each rank stands for a host."""
+        """The host of each rank, which a fault kills. On one machine each rank counts as a host."""
         return range(self.workers_offered)
 
     @property
@@ -243,11 +243,11 @@ class Hardware(Component, ABC):
         """
 
     def even(self) -> "Hardware":
-        """Return the same hardware without stragglers, jitter, deaths and other traffic, as a prediction takes it."""
+        """Return this hardware without stragglers, jitter, deaths and background traffic, as predictions assume it."""
         return self
 
     def check_timed(self, large: Program) -> None:
-        """Refuse to run another program on the clock of this one, whose tensors are fake. This predicts it.
+        """Predict the program `large`, which has fake tensors, and refuse it if it cannot time another program.
 
         Raises:
             UserError: if it has no prediction, as for lack of memory.

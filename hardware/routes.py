@@ -66,7 +66,8 @@ def hand_batches_to_groups() -> None:
     @wraps(original)
     def batch_isend_irecv(p2p_op_list: list[dist.P2POp]) -> list[dist.Work]:
         groups = {getattr(each, "group", None) for each in p2p_op_list} if isinstance(p2p_op_list, list) else set()
-        batch = getattr(groups.pop(), "batch", original) if len(groups) == 1 else original  # torch's reports mistakes
+        # torch's own function reports the mistakes
+        batch = getattr(groups.pop(), "batch", original) if len(groups) == 1 else original
         return batch(p2p_op_list)
 
     for module in list(sys.modules.values()):  # patch modules that have imported the name, too

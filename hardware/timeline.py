@@ -50,7 +50,7 @@ class Exchanged(NamedTuple):
 
 
 class Waited(NamedTuple):
-    """A time in which a worker waited, but not for an exchange, in seconds.
+    """An interval in which a worker waited for something other than a collective or a message, in seconds.
 
     Args:
         host_s: its length on the host's clock, if the run's own clock was stopped meanwhile.

@@ -1,1 +1,1 @@
-"""What several families of algorithms are made of. The files in the folder above hold the families themselves."""
+"""Building blocks that several families of algorithms share. The families themselves are in the folder above."""

@@ -34,7 +34,7 @@ class Gpus(Hardware):
     kind: ClassVar[str] = "real"
     clock_kind: ClassVar[str] = "wall"
     evaluates_on_workers: ClassVar[bool] = True
-    shares_memory: ClassVar[bool] = True  # that of the host
+    shares_memory: ClassVar[bool] = True  # workers share the host's memory
     runs_kernels: ClassVar[bool] = False
     device_per_rank: ClassVar[bool] = True
 

@@ -25,7 +25,7 @@ from harness.rules import Component, NonNegative, Positive
 
 CLONE_NEWNET = 0x40000000  # flag of unshare(2) and setns(2)
 FRAME_BYTES, WIRE_BYTES = 1514, 1538  # a full Ethernet frame, as tc counts it and with preamble, checksum and gap
-LARGEST_BYTES = 2**16  # packet that a host can send
+LARGEST_BYTES = 2**16  # the largest packet that a host can send
 QUEUE_BYTES = 2**26  # the queue of a link, long enough never to be full and lose packets
 BURST_S = 3e-4  # an idle link passes at once what it carries in this time: it catches up when the kernel is late
 FRAMES = 3  # the least that an idle link passes at once

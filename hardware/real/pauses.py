@@ -121,7 +121,7 @@ class Pauses:
         return LOOK_S
 
     def _evaluate(self) -> None:
-        """Workers go on only once the evaluation has ended: a thread among them shares its random generators."""
+        """Evaluate while the workers are stopped, since a worker that is a thread shares the random generators."""
         is_late = threading.Event()
 
         def cancel() -> None:

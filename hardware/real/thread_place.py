@@ -57,7 +57,7 @@ class ThreadPlace(Place):
         self._events_kept = run.crew.events_kept
         self._run = run
         self._num_shared = 0
-        self._kernel: Kernel | None = None  # the last one that ran
+        self._kernel: Kernel | None = None  # the last kernel that ran
         self._background = Background(run.crew.timeout_s, self._tell)
 
     @property
@@ -135,7 +135,7 @@ class ThreadPlace(Place):
         self._background.start(activity)
 
     def meet(self, num_workers: int) -> None:
-        """Wait for all workers; threads have no servers beside them."""
+        """Wait at a barrier for all workers; a run with threads has no servers."""
         self._leave_if_stopping()
         with self.waits.recorded(MEETING):
             self._run.meet(self.rank, Arrived("meet"), self._run.crew.timeout_s)
@@ -146,7 +146,7 @@ class ThreadPlace(Place):
             self._run.meet(self.rank, Arrived("checkpoint"))
 
     def spend(self, seconds: float, idle: bool) -> None:
-        """Sleep for this time."""
+        """Sleep for these seconds."""
         begin_s = time.perf_counter()
         with self.waits.recorded(IDLE) if idle else nullcontext():
             spend(seconds, self._leave_if_stopping)

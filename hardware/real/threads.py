@@ -125,7 +125,7 @@ class _Run:
             raise _Stopped
 
     def meet(self, rank: int, arrived: Arrived, timeout_s: float | None = None) -> None:
-        """Wait for all workers, which must have arrived at the same point.
+        """Wait at a barrier for all workers, which must have made the same call.
 
         Raises:
             UserError: if they have not.
@@ -149,7 +149,7 @@ class _Run:
         return self._shares(model.cold if isinstance(model, SplitModel) else model)
 
     def note(self, rank: int, kernel: Kernel, model: Model) -> None:
-        """Record for the manifest the data of a kernel that are not shared: a replica, rows as they were loaded."""
+        """Record for the manifest a kernel's data that are not shared: a replica, or rows as they were loaded."""
         own, name = (model.hot, "hot coordinates") if isinstance(model, SplitModel) else (model, kernel.model_name)
         if not self._shares(own):
             self.replicas.setdefault((rank, name), own)

@@ -65,7 +65,7 @@ class Torchrun(Hardware):
 
     @property
     def how_to_share_memory(self) -> str:
-        """The way to one host, for ranks on GPUs."""
+        """Advice for ranks on GPUs, which share memory only on one host."""
         return "start all ranks on one host" if self.backend == "nccl" else ""
 
     @property

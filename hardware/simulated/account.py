@@ -33,7 +33,7 @@ class Split:
     hidden_s: float
 
     def since(self, before: "Split") -> "Split":
-        """Return the seconds after an earlier time, up to which the split was `before`."""
+        """Return the seconds that were spent since the earlier split `before`."""
         return Split(*[getattr(self, field.name) - getattr(before, field.name) for field in fields(self)])
 
 

@@ -194,7 +194,7 @@ class Simulated(Hardware):
             raise failure
 
     def followed(self, program: Program, progress: Callable[[int], None], follower: Follower) -> Execution:
-        """Do what `execute` does, with a follower of the ranks."""
+        """Run the program as `execute` does, and let `follower` watch the ranks."""
         with switched(self.tf32):
             execution = self._replayed(program, progress, follower)
         if program.has_replicas and HINT in str(execution.failure) and self.collapse == "auto":

@@ -172,7 +172,7 @@ class SimulatedPlace(Place):
         fresh: bool = False,
         sequential: bool = False,
     ) -> Rows:
-        """Return the kernel itself, or one copy of its rows for all nodes, since only the cost depends on the place.
+        """Return the kernel itself, or one copy of its rows for all nodes, since their location changes only the cost.
 
         Rows without an explicit node lie where hardware.memory.memory_policy says.
         """
@@ -230,7 +230,8 @@ class SimulatedPlace(Place):
         if machine.models is not None and machine.models.holds(whole):
             begin_s = self.clock.now()
             machine.models.run(self.rank, kernel, model, samples, learning_rate, access, salt)
-            waited_s = machine.models.waited_s(self.rank)  # in total; the account shows it at the end of the chunk
+            # the sum of all waits, which the account shows at the end of the chunk
+            waited_s = machine.models.waited_s(self.rank)
             end_s = self.clock.now()
             self.timelines.account.computing.add(begin_s, end_s - waited_s)
             self.timelines.account.waited(LOCK, end_s - waited_s, end_s)
@@ -351,7 +352,8 @@ class SimulatedPlace(Place):
                 and len(self.steps.begins) > 1
                 and isinstance(self.timelines, StreamDevice)
             ):
-                self.timelines.block(self.steps.begins[-2])  # or a host would claim all batches, far ahead of its GPU
+                # otherwise a host would claim all batches, far ahead of its GPU
+                self.timelines.block(self.steps.begins[-2])
         if self._machine.models is not None:
             engine.sync()
         if self._helpers:

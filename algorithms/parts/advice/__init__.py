@@ -1,1 +1,1 @@
-"""Settings that help a run whose loss rises, or whose workers have too little memory."""
+"""Suggests settings for a run whose loss rises, or whose workers have too little memory."""

@@ -1,4 +1,4 @@
-"""Settings that help a run whose loss rises, or falls too slowly."""
+"""Suggests settings for a run whose loss rises, or falls too slowly."""
 
 from functools import singledispatch
 from typing import Any, cast

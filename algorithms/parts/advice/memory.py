@@ -1,4 +1,4 @@
-"""Settings with which workers need less memory, each with an estimate of how much it saves."""
+"""Suggests settings with which workers need less memory, and estimates how much each one saves."""
 
 from dataclasses import replace
 from functools import singledispatch
@@ -62,7 +62,8 @@ _of_any = savings_of.dispatch(Algorithm)
 @savings_of.register
 def _(algorithm: OuterAlgorithm, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
     inner, size = algorithm.inner, algorithm.inner.size(num_workers)
-    sizes = [each for each in range(2, num_workers // 2 + 1) if num_workers % each == 0]  # for two replicas or more
+    # sizes that leave at least two replicas
+    sizes = [each for each in range(2, num_workers // 2 + 1) if num_workers % each == 0]
     if isinstance(inner, InnerFSDP | InnerParallel3D):
         own = savings_of(inner.algorithm(algorithm), problem, size, use)
         found = [replace(each, typed=inner.in_its_words(each.typed)) for each in own if "workers" not in each.typed]

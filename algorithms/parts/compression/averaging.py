@@ -1,4 +1,4 @@
-"""Averages compressed vectors over a group of workers, in place. The result is the same on all to the last bit.
+"""Averages compressed vectors over a group of workers, in place. All workers get bitwise equal results.
 
 Linear messages are all-reduced. Others are all-gathered, and every worker decodes all of them.
 The payload of P workers is P messages either way, but with all-gather the traffic on each link grows with P.
@@ -28,7 +28,7 @@ class Averaging(ABC):
 
     @abstractmethod
     def average_(self, vector: torch.Tensor) -> None:
-        """Replace the vector by the mean over the workers. All of them call it.
+        """Replace the vector by its mean over the workers. All workers of the group must call this.
 
         Args:
             vector: shape (parameters,).

@@ -22,7 +22,7 @@ from algorithms.parts.compression.bits import joined, packed, unpacked_rows, vie
 from algorithms.parts.compression.pieces import PerTensor
 from algorithms.parts.step.sums import wide
 
-_DEVIATIONS = 6  # the standard deviations that all bins span
+_DEVIATIONS = 6  # the width of all bins together, in standard deviations
 _ROW = 4096  # values that are summed one after the other; float32 would lose the small terms of a longer sum
 
 
@@ -50,7 +50,7 @@ class Bins(PerTensor):
 
 
 def quantized_bytes(size: int, bits: int, dtype: torch.dtype) -> int:
-    """Return the size of the message of this many values."""
+    """Return the size in bytes of the message for `size` elements."""
     return 2**bits * dtype.itemsize + -(-size * bits // 8)
 
 
@@ -68,7 +68,7 @@ def quantized(values: torch.Tensor, bits: int) -> torch.Tensor:
 
 
 def dequantized(messages: torch.Tensor, size: int, bits: int, dtype: torch.dtype) -> torch.Tensor:
-    """Return the values in messages of shape (senders, bytes), shape (senders, size)."""
+    """Decode messages of shape (senders, bytes) to values of shape (senders, size)."""
     table_bytes = 2**bits * dtype.itemsize
     means, bins = viewed_rows(messages[:, :table_bytes], dtype), unpacked_rows(messages[:, table_bytes:], bits, size)
     return means.gather(1, bins.long())

@@ -35,7 +35,7 @@ def unpacked_rows(rows: torch.Tensor, bits: int, size: int) -> torch.Tensor:
 
 
 def viewed_rows(rows: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
-    """Return the values whose bytes are the rows of a matrix. It is a copy, which is aligned in memory."""
+    """Return each row of a matrix of bytes as values of a dtype. The result is a copy, aligned in memory."""
     return rows.clone(memory_format=torch.contiguous_format).view(-1).view(dtype).view(len(rows), -1)
 
 

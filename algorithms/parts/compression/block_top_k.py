@@ -141,7 +141,7 @@ class BlockTopK(PerTensor):
 
 @cache
 def _side(length: int, most: int) -> int:
-    """Return the largest divisor of a length up to a limit.
+    """Return the side of a block: the largest divisor of a length that does not exceed a limit.
 
     >>> _side(128, 64), _side(100, 64), _side(10, 64)
     (64, 50, 10)
@@ -159,7 +159,7 @@ def _dct(size: int, like: torch.Tensor) -> torch.Tensor:
 def _sums(values: torch.Tensor, indices: torch.Tensor, rows: torch.Tensor) -> torch.Tensor:
     """Return for each value the sum of those in its row that have the same index, added in a fixed order."""
     total = torch.zeros_like(rows, dtype=values.dtype)
-    if total.is_cuda:  # scatter_add_ uses atomics there, so workers would round differently
+    if total.is_cuda:  # on a GPU `scatter_add_` uses atomics, so workers would round differently
         total.index_put_((torch.arange(len(total), device=total.device)[:, None], indices), values, accumulate=True)
     else:
         total.scatter_add_(1, indices, values)

@@ -12,7 +12,7 @@ from algorithms.parts.compression.averaging import Averaging, CollectiveAveragin
 from harness.core.contract.inner_work import inner_work
 
 MAX_WHOLE = 2**31  # the most elements that are compressed as one vector; int32 indices reach no further
-PIECE = 2**27  # the elements that are compressed at once otherwise
+PIECE = 2**27  # the elements that are compressed at once if a vector is larger than that
 BUCKET = 2**29  # the elements of a bucket that is all-reduced
 
 
@@ -31,7 +31,7 @@ def cut(size: int, most: int = PIECE) -> list[torch.Size]:
 
 
 def numel(shapes: Sequence[Sequence[int]]) -> int:
-    """Return the elements of all these tensors together."""
+    """Return the total number of elements of these tensors."""
     return sum(map(prod, shapes))
 
 

@@ -108,7 +108,7 @@ class Compressor(Compression):
         """Return the vector in a message, shaped like `like`. It may be a view of the message."""
 
     def check_send_recv(self, algorithm: str) -> None:
-        """Refuse settings that only an `Averaging` can follow, for an algorithm in which one rank sends to another."""
+        """Refuse settings that work only in an all-reduce, for an algorithm that uses send/recv."""
 
     def sender(self, generator: torch.Generator) -> Sender:
         """Return an encoder for a sequence of vectors that go to the same receivers.
@@ -148,7 +148,7 @@ class Uncompressed(Compressor):
 
 @dataclass(frozen=True)
 class LossyCompressor(Compressor):
-    """A compressor that loses information.
+    """The base class of compressors whose decoded message only approximates the vector.
 
     Args:
         error_feedback: whether the compression error is added to the next vector. Algorithms that send differences
@@ -168,7 +168,7 @@ class LossyCompressor(Compressor):
 
 
 def messages(compression: Compression, algorithm: str) -> Compressor:
-    """Return the compression, for an algorithm in which one rank sends to another.
+    """Return the compression as a `Compressor`, for an algorithm that uses send/recv.
 
     Raises:
         UserError: if it can only average over all workers.

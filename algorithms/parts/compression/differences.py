@@ -37,7 +37,7 @@ class Known(Stateful, ABC):
 
     @abstractmethod
     def pulled(self, pull: torch.Tensor) -> None:
-        """Subtract a vector that sender and receivers both know, shape (n,)."""
+        """Subtract `pull`, which the sender and the receivers all know, from the estimate; shape (n,)."""
 
 
 class KnownByDifferences(Known):
@@ -100,7 +100,7 @@ def known(compressor: Compressor, vector: torch.Tensor) -> Known:
 
 
 def of_differences(compression: Compression, algorithm: str) -> Compressor:
-    """Return the compression, for an algorithm that sends differences.
+    """Return the compression as a `Compressor`, for an algorithm that sends differences.
 
     Raises:
         UserError: if it can only average over all workers, or if its errors would grow.

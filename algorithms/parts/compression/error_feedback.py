@@ -48,7 +48,7 @@ class ErrorFeedback(Stateful):
         return vector.clone() if self.residual is None else vector.add(self.residual, alpha=self._decay)
 
     def add_(self, vector: torch.Tensor) -> torch.Tensor:
-        """Do what `corrected` does in the residual itself, and return it. The caller subtracts what it sends."""
+        """Add the vector to the residual in place, and return the residual. The caller subtracts what it sends."""
         if self.residual is None:
             self.residual = vector.clone()
             return self.residual

@@ -28,7 +28,7 @@ from harness.core.worker import Worker
 from harness.rules import Count
 
 _POWERS = 7
-_BIAS = 127  # of a block's exponent, as in float32; 255 decodes to infinity, so that divergence shows
+_BIAS = 127  # the bias of a block's exponent, as in float32; 255 decodes to infinity, so that divergence shows
 
 
 @dataclass(frozen=True)
@@ -107,7 +107,7 @@ class MeanOfSlices(CollectiveAveraging):
         messages = received.view(self._num_workers, -1)
         mean = self._compressor._mean(messages, like).to(vector.dtype)
         dist.all_gather([*messages], self._mean_sender.encode(mean), group=self._group)
-        for part, message in zip(vector.split(len(like)), messages, strict=False):  # the last may be only padding
+        for part, message in zip(vector.split(len(like)), messages, strict=False):  # the last slice may be only padding
             part.copy_(self._compressor._decode(message, like)[: len(part)])
 
 

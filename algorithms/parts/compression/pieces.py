@@ -24,8 +24,8 @@ from algorithms.parts.step.sums import wide
 from harness.core.worker import Worker
 from harness.rules import UpToOne
 
-GATHERED_BYTES = 2**31  # of the messages of all workers, at which a bucket is full
-SAMPLE = 2**20  # the elements of a vector whose message shows the bytes for each element
+GATHERED_BYTES = 2**31  # a bucket is full when the messages of all workers have this size
+SAMPLE = 2**20  # the bytes per element are estimated from the message of a vector with this many elements
 
 
 @dataclass(frozen=True)
@@ -65,7 +65,7 @@ class Piecewise(LossyCompressor):
 
     @property
     def _of_pieces(self) -> Piecewise:
-        """The compressor of the pieces of a vector that is not compressed at once."""
+        """The compressor for each piece of a vector that is too large to be compressed at once."""
         return self
 
     @property
@@ -163,7 +163,7 @@ class PieceSender(Sender):
 
 
 class MeanOfPieces(CollectiveAveraging):
-    """All-gathers one message of each worker, then averages it piece by piece.
+    """Averages vectors by all-gathering one message per worker, and decoding the messages piece by piece.
 
     Args:
         pieces: the shapes of the pieces, in their order in the vector.

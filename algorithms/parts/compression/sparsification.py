@@ -26,7 +26,7 @@ SEED_BYTES = 8
 
 @dataclass(frozen=True)
 class _Sparse(Piecewise):
-    """Sends some entries of a vector.
+    """The base class of compressors that send only some entries of a vector.
 
     Args:
         fraction: the fraction of entries that is sent; at least one entry always is.
@@ -115,12 +115,13 @@ class RandomK(_Sparse):
         return self._indices(seed.view(torch.int64), like), values.view(like.dtype)
 
     def _indices(self, seed: torch.Tensor, vector: torch.Tensor) -> torch.Tensor:
-        generator = torch.Generator().manual_seed(int(seed) if type(seed) is torch.Tensor else 0)  # else it is fake
+        # a fake seed has no value
+        generator = torch.Generator().manual_seed(int(seed) if type(seed) is torch.Tensor else 0)
         return torch.randperm(len(vector), generator=generator)[: self._kept(vector)].to(vector.device)
 
 
 class _EvenlySpaced(RandomK):
-    """Sends evenly spaced entries from a random offset on. Each has the probability k / n, without a shuffle of n."""
+    """Sends evenly spaced entries from a random offset: each has the probability k / n, and no shuffle is needed."""
 
     @override
     def _indices(self, seed: torch.Tensor, vector: torch.Tensor) -> torch.Tensor:

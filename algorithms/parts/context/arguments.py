@@ -42,5 +42,5 @@ def hidden_of(output: Any) -> Any:
 
 
 def with_hidden(output: Any, hidden: Tensor) -> Any:
-    """Return the outputs of a block with other hidden states."""
+    """Return the outputs of a block with their hidden states replaced."""
     return type(output)([hidden, *output[1:]]) if type(output) in (tuple, list) else hidden

@@ -25,7 +25,7 @@ class Call(NamedTuple):
     enable_gqa: bool = False
 
     def run(self) -> Tensor:
-        """Call torch's function."""
+        """Call torch's `scaled_dot_product_attention` with these arguments."""
         return functional.scaled_dot_product_attention(*self[:6], scale=self.scale, enable_gqa=self.enable_gqa)
 
     def prepared(self) -> "Call":
@@ -42,7 +42,7 @@ Attend = Callable[[Call], Tensor]
 
 
 def with_attention(attend: Attend, forward: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Call `forward`, with `attend` in place of each call of attention."""
+    """Call `forward`, and let `attend` replace each of its calls of `scaled_dot_product_attention`."""
     with _Replaced(attend):
         return forward(*args, **kwargs)
 
@@ -55,7 +55,8 @@ class _Replaced(TorchFunctionMode):
     def __torch_function__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if func is functional.scaled_dot_product_attention:
             return self._attend(Call(*args, **(kwargs or {})))
-        if func is functional.multi_head_attention_forward:  # it calls the other, which a mode would not see
+        # it calls `scaled_dot_product_attention`, which the mode would not see
+        if func is functional.multi_head_attention_forward:
             with self:
                 return redispatch_function(func, types, args, kwargs or {})
         return func(*args, **(kwargs or {}))

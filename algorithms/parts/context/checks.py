@@ -15,18 +15,19 @@ from harness.problems.base import Problem
 from harness.problems.outline import shapes_of
 
 _FIELD = "algorithm.mesh.context"
-_LONG = 8192  # positions of a rank; the published runs with context parallelism have about as many, or more
+# the fewest positions per rank worth splitting; published runs with context parallelism have as many or more
+_LONG = 8192
 
 
 def allows_both(problem: Problem, shape: Shape) -> bool:
-    """Return whether sequence parallelism can shard the positions that context parallelism leaves a rank."""
+    """Return whether sequence parallelism can further shard a rank's positions under context parallelism."""
     if shape.context == 1:
         return True
     return context_plan(problem).cuts_tokens and (problem.tokens_per_sample or 0) % (shape.context * shape.tensor) == 0
 
 
 def is_worth_doubling(problem: Problem, shape: Shape) -> bool:
-    """Return whether twice the workers along the context axis can split the sequences, and these are long."""
+    """Return whether the sequences are long enough, and divisible, for twice the workers along the context axis."""
     length, ranks = problem.tokens_per_sample or 0, 2 * shape.context
     if length < ranks * _LONG or length % (2 * ranks * shape.tensor):
         return False
@@ -76,7 +77,7 @@ def _check_sizes(sizes: Sizes, shape: Shape, chunks: Chunks) -> None:
 
 
 def _check_trace(problem: Problem) -> None:
-    """Refuse what a comparison of the blocks' outputs cannot show."""
+    """Refuse a model whose traced pass shows faults that comparing the blocks' outputs would miss."""
     blocks, trace = context_plan(problem).blocks, trace_of(problem)
     faults = {name: "is called more than once" for name in blocks if trace.called.count(name) > 1}
     faults |= {name: "keeps a result for later, such as an auxiliary loss" for name in blocks if name in trace.leaky}
@@ -89,7 +90,8 @@ def _check_trace(problem: Problem) -> None:
     model, owner = shapes_of(problem), blocks[0].rpartition(".")[0]
     if isinstance(model.get_submodule(owner), nn.ModuleList):
         owner = owner.rpartition(".")[0]
-    is_torchs = type(model.get_submodule(owner)).__module__.startswith("torch.nn.")  # it reads only masks
+    # torch's own modules read only the values of masks
+    is_torchs = type(model.get_submodule(owner)).__module__.startswith("torch.nn.")
     if not is_torchs and any(stack[-1:] == (owner,) for stack in trace.branches):
         faults[owner or "the model's `forward`"] = "reads values or random numbers in Python, and may skip a block"
     for name, fault in faults.items():

@@ -37,7 +37,7 @@ class Chunks:
         return self.size * (2 if self.is_balanced else 1)
 
     def numbers(self, rank: int | None = None) -> tuple[int, ...]:
-        """Return the chunks of a rank, by default of this one.
+        """Return the indices of a rank's chunks, by default of this rank's.
 
         >>> Chunks(size=4, rank=1, is_balanced=True).numbers()
         (1, 6)
@@ -58,7 +58,7 @@ class Chunks:
         return self.cut(torch.arange(length * self.size, device=device), 0)
 
     def join(self, own: Tensor, group: dist.ProcessGroup) -> Tensor:
-        """Return the whole sequence along dimension 1, for ranks that go on to compute the same loss."""
+        """All-gather the sequence along dimension 1, for ranks that all compute the same loss from it."""
         return _Join.apply(own, self, group)
 
 

@@ -16,11 +16,11 @@ from algorithms.parts.context.attention import Call
 from harness.environment.torch_private import FakeTensor
 
 _aten: Any = torch.ops.aten
-_ALIGNED = 32  # the memory-efficient kernel pads its log-sum-exp to a multiple of so many queries
+_ALIGNED = 32  # the memory-efficient kernel pads its log-sum-exp to a multiple of this many queries
 
 
 class Kernel(NamedTuple):
-    """The passes of a call whose heads have one size, whose scale is given, and whose mask is added to the scores.
+    """An attention kernel's two passes. A call must have heads of one size, an explicit scale and an additive mask.
 
     Args:
         forward: returns the output, the log-sum-exp of shape (batch, heads, queries), and tensors for `backward`.
@@ -111,12 +111,12 @@ def _dropped(weights: Tensor, kept: Tensor, call: Call) -> Tensor:
 
 
 def _for_each_head(call: Call) -> tuple[Any, ...]:
-    """Return the query, and the key, value and mask of each of its heads."""
+    """Return the query, key, value and mask of a call, with keys and values repeated for each query head."""
     query, mask, groups = call.query, call.attn_mask, call.query.shape[1] // call.key.shape[1]
     key, value = (each.repeat_interleave(groups, 1) if groups > 1 else each for each in call[1:3])
     return query, key, value, None if mask is None else mask.expand(*query.shape[:3], -1)
 
 
 def _of_groups(call: Call, of_query: Tensor, *repeated: Tensor) -> Sequence[Tensor]:
-    """Return the gradients of a call, given those of `_for_each_head`."""
+    """Return the gradients of a call, with those of the repeated keys and values summed over each group of heads."""
     return of_query, *(each.unflatten(1, (call.key.shape[1], -1)).sum(2) for each in repeated)

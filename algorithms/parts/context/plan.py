@@ -69,7 +69,7 @@ def context_plan(problem: Problem) -> ContextPlan:
     names = tuple(decoder.blocks) if decoder else _blocks_around(attending, model, trace)
     for name in (
         names if problem.is_fake and hasattr(model, "base_model") else ()
-    ):  # no trial can tell what it does instead
+    ):  # fake tensors allow no trial of such a block
         if not any(name in stack for stack in trace.attends):
             needs = "algorithm.mesh.context needs scaled_dot_product_attention in every block of a prediction"
             raise UserError(f"{needs}, and {name} does not call it: {NO_SPLIT}")

@@ -78,7 +78,7 @@ class ContextSplit:
         return self._chunks.cut(output) if self._cut_layers is None or layer in self._cut_layers else output
 
     def _separate_streams_(self, model: nn.Module, inside: set[nn.Module]) -> None:
-        """Let ranks draw their own masks for their own positions. A mask for whole samples stays the same on all."""
+        """Give each rank its own dropout masks for its positions. A mask for whole samples stays equal on all ranks."""
         if draws := trace_of(self._problem).draws:
             streams, samples = ShardedRandomness(self._device, self._chunks.rank), len(first_samples(self._problem))
             for name, shapes in draws.items():
@@ -98,7 +98,7 @@ def _forward(
     *args: Any,
     **kwargs: Any,
 ) -> Any:
-    """Run a block on a rank's positions. `recorded` replaces what a decoder has computed as if they were all."""
+    """Run a block on a rank's positions. `recorded` holds the block's arguments for the full sequence, if known."""
     args, kwargs = cut_arguments(recorded or (args, kwargs), chunks, length or hidden.shape[1] * chunks.size)
     return with_attention(attend, forward, hidden, *args, **kwargs)
 

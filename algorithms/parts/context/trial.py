@@ -27,7 +27,7 @@ _POSITIONS = f"compute positions outside of the blocks, or by `{POSITIONS}` (doc
 
 
 class Sizes(NamedTuple):
-    """The positions of a sequence, and the heads of each call of attention."""
+    """The length of a sequence, and the numbers of heads in the calls of attention."""
 
     length: int
     heads: frozenset[int]
@@ -43,13 +43,14 @@ def tried(problem: Problem, chunks: Chunks) -> Sizes | None:
     names, draws = context_plan(problem).blocks, trace_of(problem).draws
     with suppress(torch.OutOfMemoryError), trial_model(problem, needs_values=True) as model, torch.no_grad():
         trial = _Trial(names, chunks)
-        for name in draws:  # their masks would differ
+        for name in draws:  # dropout masks would differ between the two passes
             model.get_submodule(name).training = False
         for name in names:
             block = model.get_submodule(name)
             block.forward = partial(trial.block, name, block, block.forward)
             for zeros in (each for each in block.parameters() if each.is_floating_point() and not each.any()):
-                zeros.data = 0.1 * torch.randn_like(zeros)  # they would hide what their layer does later
+                # weights that begin as zeros would hide what their layer does later
+                zeros.data = 0.1 * torch.randn_like(zeros)
         if problem.loss(model, first_samples(problem)).isnan():
             _refuse(f"the outputs of blocks before {names[-1]} to be used by the next block alone")
         return Sizes(trial.length, frozenset(trial.heads))
@@ -66,7 +67,8 @@ class _Trial:
     def __init__(self, names: Sequence[str], chunks: Chunks) -> None:
         self._names, self._chunks, self._name = names, chunks, ""
         self._recorded = deque[tuple[Call, Tensor]]()
-        self._passed: tuple[Tensor, Tensor] | None = None  # what the model has got from a block, and the true output
+        # the stand-in that the model has got from a block, and the block's true output
+        self._passed: tuple[Tensor, Tensor] | None = None
         self.length, self.heads = 0, set[int]()
 
     def block(self, name: str, module: nn.Module, forward: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

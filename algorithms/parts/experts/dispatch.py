@@ -26,11 +26,11 @@ from algorithms.parts.tensor_parallel.activations import TensorGroup
 from harness.problems.experts.grouped import first_of, has_values, through_experts
 from harness.problems.experts.rows import added_up, copied, sorted_choices
 
-Sizes = list[int] | None  # the rows for each worker, or from each; None if all have equally many
+Sizes = list[int] | None  # the number of rows for each worker, or from each; None if all have equally many
 
 
 class Route(NamedTuple):
-    """The way of a layer's tokens to its experts.
+    """How a layer's tokens travel to its experts.
 
     Args:
         hops: the groups in which tokens are exchanged, one after the other. Their sizes multiply to the workers.
@@ -58,7 +58,7 @@ def through_split_experts(
 
 
 class _Pass(NamedTuple):
-    """One call of a layer, with the number of this worker's tokens, and of the choices of each."""
+    """One call of an expert layer, with the number of this worker's tokens and of the experts that each one chooses."""
 
     module: Any
     route: Route
@@ -73,9 +73,9 @@ class _Pass(NamedTuple):
         chosen: torch.Tensor,
         weights: torch.Tensor,
     ) -> torch.Tensor:
-        """Return the rows' results of the experts 0 .. `experts` - 1, which lie behind the remaining hops."""
+        """Send rows over the remaining hops to the experts 0 .. `experts` - 1, and return the results."""
         load, once = self.route.load, self.route.once
-        senders_tokens = self.num_tokens * load.experts // experts  # the rows come from these
+        senders_tokens = self.num_tokens * load.experts // experts  # the number of tokens that the rows come from
         if not hops:
             expected = senders_tokens * load.choices(experts, self.per_token)
             return through_experts(self.module, rows, chosen, weights, expected)
@@ -90,7 +90,7 @@ class _Pass(NamedTuple):
             chosen, weights = chosen[sources], copied(weights, sources)
         else:
             chosen, weights = chosen.flatten()[order, None], copied(weights.flatten(), order)[:, None]
-        wide = torch.promote_types(weights.dtype, torch.float32)  # which holds the numbers of experts exactly
+        wide = torch.promote_types(weights.dtype, torch.float32)  # this dtype holds the indices of experts exactly
         routing = torch.stack([(chosen - span * peers.flatten()[order, None]).to(wide), weights.to(wide)], 1)
         if sent is None:
             (there,) = _AllToAll.apply(group, sent, received, copied(rows, sources))

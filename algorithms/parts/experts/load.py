@@ -1,4 +1,4 @@
-"""The rows that workers exchange if tensors have no values: the expectation under a router that favours no expert."""
+"""The expected numbers of rows that workers exchange under a uniform router, for runs with fake tensors."""
 
 from math import comb
 from typing import Any, NamedTuple
@@ -44,7 +44,7 @@ class Load(NamedTuple):
         """
         size = self.experts // self.groups
         here, allowed, missed = -(-span // size), max(self.chosen_groups * size, per_token), 0.0
-        for count in range(min(here, self.chosen_groups) + 1):  # of the token's groups, so many are here
+        for count in range(min(here, self.chosen_groups) + 1):  # `count` of the token's chosen groups lie in the span
             ways = comb(here, count) * comb(self.groups - here, self.chosen_groups - count)
             missed += ways * comb(allowed - count * span // here, per_token) / comb(allowed, per_token)
         return min(self.skew * (1 - missed / comb(self.groups, self.chosen_groups)), 1.0)

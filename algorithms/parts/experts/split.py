@@ -1,4 +1,4 @@
-"""Divides the experts of each layer among neighbouring workers of a stage. The router and all else stay as they are."""
+"""Divides the experts of each layer among neighbouring workers of a stage. Other modules are not changed."""
 
 from collections.abc import Collection, Hashable, Sequence
 from functools import partial
@@ -60,7 +60,7 @@ class ExpertSplit:
             self._hops = [mesh.group_of(ranks[place::in_host]), mesh.group_of(ranks[host * in_host :][:in_host])]
 
     def split_(self, model: nn.Module, parameters: Sequence[LocalParameter], held: nn.Module | None = None) -> None:
-        """Leave the modules that this rank runs only its own experts, and note these shards in `parameters`."""
+        """Drop other ranks' experts from the modules that this rank runs, and record the shards in `parameters`."""
         shards, kept = {}, {*(model if held is None else held).modules()}
         for path, module in experts_in(model).items():
             if module not in kept:

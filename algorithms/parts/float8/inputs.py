@@ -15,7 +15,7 @@ from algorithms.parts.tensor_parallel.overlap import autocasted, run_after
 
 
 class Input:
-    """An input as its layers see it.
+    """The input of one or more float8 layers, with its casts.
 
     Args:
         group: the tensor-parallel group, for column-parallel layers.
@@ -69,7 +69,7 @@ class Restorer:
         self._gathered: Operand | None = None
 
     def begin(self, saved: Sequence[Tensor]) -> None:
-        """Begin to gather the input again, unless that is needless or has begun."""
+        """Begin to all-gather the saved input again, unless it is not sharded or the all-gather has begun."""
         if self._exchange and saved and self._gathered is None:
             self._gathered = self._exchange.gathered(saved, E4M3)
 
@@ -93,7 +93,7 @@ class LastInput:
         """Return the `Input` of a tensor."""
         key = x._version, group, torch.is_grad_enabled(), torch.is_autocast_enabled(x.device.type)
         if (kept := self._kept) is None or kept[0]() is not x or kept[1] != key:
-            self._kept = kept = None  # its memory is free for the new one
+            self._kept = kept = None  # free the old input before the new one is made
             self._kept = kept = weakref.ref(x, self._forget), key, Input(recipe, x, group)
         return kept[2]
 

@@ -91,11 +91,11 @@ class Float8Layers:
         for key in ("gate_up_proj" if module.has_gate else "up_proj", "down_proj"):
             weight = self._weights[f"{name}.{key}"] = Float8Weight(module, key, module.is_transposed, recipe, last)
             module.grouped_matmuls[key] = weight.times
-        if "forward" not in vars(module):  # its own knows nothing of these
+        if "forward" not in vars(module):  # the module's own `forward` does not call `grouped_matmuls`
             load_evenly_(module)
 
     def keeping_casts(self, passes: Passes) -> Passes:
-        """Return passes before which each weight is cast once, as Transformer Engine does in the first micro-batch."""
+        """Wrap `passes`, so that each weight is cast once per batch, as in Transformer Engine."""
 
         def run(batch: Samples) -> None:
             for each in self._weights.values():
@@ -107,7 +107,7 @@ class Float8Layers:
         return run if self._weights else passes
 
     def gathering(self, root: nn.Module, passes: Passes) -> Passes:
-        """Return passes in which FSDP gathers weights in float8, if a weight has one scale and only its layer reads it.
+        """Wrap `passes`, so that FSDP all-gathers in float8 each weight that has one scale and only one reader.
 
         Args:
             root: a module that contains all sharded ones.

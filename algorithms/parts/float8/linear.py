@@ -72,7 +72,7 @@ class Float8Weight:
         return self._with_bias(_Call(self, Input(self.recipe, x, None), exchange=exchange).output())
 
     def times(self, x: Tensor, ends: Tensor | None = None) -> Tensor:
-        """Return the product with an input. For stacked weights of experts, `ends` says where the rows of each end."""
+        """Return the matmul of an input with this weight. For experts, `ends` has the end of each one's rows."""
         return _Call(self, self.last.of(self.recipe, x, None), ends).output()
 
     def _with_bias(self, y: Tensor) -> Tensor:
@@ -80,7 +80,7 @@ class Float8Weight:
 
 
 class _Call:
-    """One call of a layer. The backward pass keeps it, so after `output` it holds no activations but in autograd.
+    """One call of a float8 layer. The backward pass keeps it, so after `output` only autograd holds activations.
 
     Args:
         exchange: sums the output of a row-parallel layer with sequence parallelism.
@@ -94,7 +94,7 @@ class _Call:
         self._for_input, self._for_weight = (
             is_recorded and each.requires_grad for each in (given.tensor, weight.parameter)
         )
-        self._gradients: dict[str, Operand] = {}  # that of the output, for each of the two nodes
+        self._gradients: dict[str, Operand] = {}  # the output's gradient, for each of the two autograd nodes
 
     def output(self) -> Tensor:
         """Run the forward pass."""

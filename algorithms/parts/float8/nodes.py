@@ -24,7 +24,7 @@ def placeholder(like: Tensor, shape: Sequence[int]) -> Tensor:
 
 
 class Deferred(torch.autograd.Function):
-    """Returns a placeholder. The gradient of `source` is `compute` of the placeholder's and of the saved tensors."""
+    """Returns a placeholder. Its backward pass calls `compute` on the placeholder's gradient and the saved tensors."""
 
     @staticmethod
     @override
@@ -41,7 +41,7 @@ class Deferred(torch.autograd.Function):
 
 
 class Output(torch.autograd.Function):
-    """Returns `compute()`. Its gradient is shown to `receive`, and then passed on to two placeholders."""
+    """Returns `compute()`. Its backward pass hands the gradient to `receive`, and then to two placeholders."""
 
     @staticmethod
     @override

@@ -44,7 +44,7 @@ class Operand:
         return self._pieces[number]
 
     def times(self, multiply: Callable[[Cast], Tensor]) -> Tensor:
-        """Return the product of all rows, each range as soon as it is there."""
+        """Apply `multiply` to each range of rows as soon as it has arrived, and concatenate the results."""
         products = [multiply(self.piece(number)) for number in range(self.num_pieces)]
         return products[0] if len(products) == 1 else torch.cat(products)
 
@@ -101,7 +101,7 @@ class Exchange:
         return Operand(self._recipe, dtype, Cast(whole.view(dtype), *scale) if scale else whole, arriving)
 
     def begin_sum(self, terms: Iterator[Tensor]) -> Tensor:
-        """Begin to sum the pieces of a matrix over ranks as they come, and return the place of this rank's part."""
+        """Begin to sum the pieces of a matrix over ranks, and return the tensor that will hold this rank's shard."""
         group, first = self._group, next(terms).contiguous()
         if not group.pieces:
             return (group.scatter if group.sequence_parallel else group.sum)(first.view(*self.whole, -1))

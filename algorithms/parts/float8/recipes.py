@@ -22,7 +22,7 @@ from torch.nn.functional import pad
 from harness.errors import require
 
 E4M3 = torch.float8_e4m3fn
-MULTIPLE = 16  # of the sizes of matrices, for float8 kernels
+MULTIPLE = 16  # float8 kernels need the sizes of matrices to be multiples of this
 _LEAST = 1e-12  # the largest magnitude that is assumed of zeros, as in torchao
 
 
@@ -42,7 +42,7 @@ class Cast(NamedTuple):
         return Cast(self.data.mT.contiguous(), self.scale)
 
     def padded(self) -> "Cast":
-        """Return the same with zeros after each row, up to a length that float8 kernels take."""
+        """Return this matrix with its rows padded by zeros to a length that float8 kernels accept."""
         missing = -self.data.shape[-1] % MULTIPLE
         return Cast(pad(self.data, (0, missing)), self.scale) if missing else self
 
@@ -133,7 +133,7 @@ def recipe_of(setting: bool | str, field: str = "algorithm.float8") -> Recipe | 
 
 
 def largest_of(values: Tensor, dims: tuple[int, ...]) -> Tensor:
-    """Return the largest magnitudes along some dimensions, which are kept; zeros if there are no values."""
+    """Return the largest magnitudes along some dimensions, which are kept; zeros for an empty tensor."""
     if not values.numel():
         return values.sum(dims, keepdim=True)
     return torch.linalg.vector_norm(values, inf, dims, keepdim=True)

@@ -88,7 +88,8 @@ class ShardedParameters(LocalWeights):
                     _local(tensor.grad) + 0.0 if each.tied_ranks or not each.shape else _local(tensor.grad)
                 )
             tensor.grad = None
-            if each.expert_replicas is not None:  # FSDP has averaged over these, and not over all batches
+            # FSDP has averaged over the experts' replicas, and not over all batches
+            if each.expert_replicas is not None:
                 gradients[-1] *= each.expert_replicas.size() / prod(group.size() for group in self.data_groups)
         if self._watch is not None:
             self._watch.note_path(" ".join(["step", *marked]))
@@ -138,7 +139,7 @@ class _UsedParameters:
 
 
 def _watch_blocks(watch: ModelWatch, root: nn.Module, groups: Sequence[dist.ProcessGroup]) -> None:
-    """Let a watch see the gathered parameters, and the order of the blocks: collectives do not say whose they are."""
+    """Show a watch the gathered parameters and the order of the blocks, which collectives alone do not reveal."""
     watch.expect_one_path(not any(group.rank() for group in groups), prod(group.size() for group in groups))
     new = {name for name, module in root.named_modules() if isinstance(module, FSDPModule)}
 

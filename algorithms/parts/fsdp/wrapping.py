@@ -60,7 +60,7 @@ class Sharding:
     expert_mesh: DeviceMesh | None = None
 
     def with_experts_on(self, replicas: dist.ProcessGroup) -> "Sharding":
-        """Return the same, except that experts are sharded among these workers, which hold the same ones."""
+        """Return this sharding, with experts sharded among these workers, which hold the same experts."""
         is_same = replicas is self.mesh.get_group()
         return replace(
             self, expert_mesh=self.mesh if is_same else mesh_of(replicas, torch.device(self.mesh.device_type))
@@ -88,7 +88,10 @@ class Sharding:
         return sharded
 
     def _placements(self, experts: Sequence[nn.Module], mesh: DeviceMesh) -> dict[nn.Parameter, Any]:
-        """Return where experts are sharded. If the ranks do not divide them, each is cut instead of padding."""
+        """Return the placements of experts' parameters.
+
+        If the ranks do not divide the experts, each expert is sharded.
+        """
         found, ranks, own_mesh = dict[nn.Parameter, Any](), mesh.size(), FSDPMeshInfo(mesh, shard_mesh_dim=0)
         for each in (parameter for module in experts for parameter in module.parameters()):
             shard = Shard(int(len(each) % ranks > 0 and each.shape[1] % ranks == 0))

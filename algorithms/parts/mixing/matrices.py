@@ -46,7 +46,7 @@ class Row:
     sends: tuple[int, ...]
 
     def between(self, rank_of: Callable[[int], int]) -> "Row":
-        """Return the row with a rank in place of each node of the graph."""
+        """Return this row with each node of the graph replaced by its rank."""
         receives = {rank_of(node): weight for node, weight in self.receives.items()}
         return Row(self.own, receives, tuple(map(rank_of, self.sends)))
 
@@ -70,7 +70,7 @@ class Mixing(Component, ABC):
         return 1
 
     def notices(self, num_workers: int) -> list[str]:
-        """Return warnings about the graph of these workers, one line each."""
+        """Return warnings about the graph for this number of workers, one line each."""
         return []
 
     def matrices(self, num_workers: int) -> list[np.ndarray]:

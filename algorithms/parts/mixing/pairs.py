@@ -1,4 +1,4 @@
-"""Divides the graph of `ad_psgd` into active and passive workers, and says how fast their averages in pairs mix."""
+"""Divides the workers of `ad_psgd` into active and passive ones, and computes how fast pairwise averages mix."""
 
 import numpy as np
 

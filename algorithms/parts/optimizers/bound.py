@@ -35,7 +35,8 @@ class BoundOptimizer:
         groups = [group for optimizer in optimizers for group in optimizer.param_groups]
         self._factors = [(group, group["lr"] / learning_rate if learning_rate else 1.0) for group in groups]
         self.names: dict[Any, str] = {parameter: name for name, parameter in (parameters or {}).items()}
-        self._names = [self.names.get(next(iter(group["params"]), None), "") for group in groups]  # one of each group
+        # the name of each group's first parameter
+        self._names = [self.names.get(next(iter(group["params"]), None), "") for group in groups]
         self._with_modes: list[Any] = [each for each in optimizers if _has_modes(each)]
         self.has_modes = bool(self._with_modes)
         self.after_mode: Callable[[], None] | None = None
@@ -62,7 +63,8 @@ class BoundOptimizer:
                 for key, value in values.items() if isinstance(index, int) else ():
                     if isinstance(value, torch.Tensor) and optimizer.state[parameters[index]][key].dtype != value.dtype:
                         optimizer.state[parameters[index]][key] = value
-        groups = [group for optimizer in self.optimizers for group in optimizer.param_groups]  # new objects
+        # loading has replaced the groups
+        groups = [group for optimizer in self.optimizers for group in optimizer.param_groups]
         self._factors = [(group, factor) for group, (_, factor) in zip(groups, self._factors, strict=True)]
         if self.has_modes:
             announce(self)
@@ -112,7 +114,7 @@ class BoundOptimizer:
             self.after_mode()
 
     def _return_to_memory(self) -> None:
-        """Undo `parameter.data = new`, but for its values: the model sees only the memory that a parameter had."""
+        """Copy the values of a `parameter.data = new` into the parameter's own memory, which the model uses."""
         for parameter, memory in self._memory:
             if parameter.untyped_storage() is not memory.untyped_storage():
                 parameter.data = memory.copy_(parameter.detach())

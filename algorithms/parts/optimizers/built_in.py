@@ -83,7 +83,8 @@ class Optimizer(Component, ABC):
             shapes: their shapes in the unsharded model, if shards have another number of dimensions.
         """
         shapes = shapes or {name: parameter.shape for name, parameter in parameters.items()}
-        learning_rate = float(learning_rate) or 1.0  # a warm-up may begin at 0, from which groups have no factors
+        # a warm-up may begin at 0, by which the groups' rates cannot be divided
+        learning_rate = float(learning_rate) or 1.0
         groups = torch_groups(self.groups, parameters, shapes, learning_rate)
         return BoundOptimizer([self.over(groups, learning_rate)] if groups else [], learning_rate, parameters)
 

@@ -1,4 +1,4 @@
-"""Optimizers whose update of one parameter may depend on other parameters, as Prodigy's step size does.
+"""Detects optimizers whose update of one parameter depends on other parameters, as Prodigy's step size does.
 
 No probe can prove that an optimizer does not do this: it may begin after a warm-up, or only when a norm is large. So an
 optimizer gets a part of the model only if it `is_per_tensor`. Any other one gets all parameters, on each rank.
@@ -15,11 +15,11 @@ from harness.errors import UserError
 from harness.state.random_streams import forked_generators
 
 _TRIED_STEPS = 40
-_MARK = "whole_optimizer"  # in checkpoints; earlier versions gave every optimizer a part of the model
+_MARK = "whole_optimizer"  # a key in checkpoints; earlier versions gave every optimizer a shard of the model
 
 
 def takes_whole_model(optimizer: Optimizer, worker: Worker) -> bool:
-    """Return whether a rank that is meant to update a part of the model must give the optimizer all of it.
+    """Return whether a rank that should update a shard of the model must give the optimizer the whole model.
 
     Every rank calls it once, before its first batch.
     """
@@ -36,7 +36,7 @@ def takes_whole_model(optimizer: Optimizer, worker: Worker) -> bool:
 
 
 def notes_of_coupling(optimizer: Optimizer, num_parts: int, effect: str) -> list[str]:
-    """Return a warning if the optimizer will get the whole model, and not one of several parts.
+    """Return a warning if the optimizer will get the unsharded model in place of a shard.
 
     Raises:
         UserError: if it is declared to update each tensor by itself, and does not.
@@ -55,13 +55,13 @@ def notes_of_coupling(optimizer: Optimizer, num_parts: int, effect: str) -> list
 
 
 def is_seen_to_couple(optimizer: Optimizer) -> bool:
-    """Return whether a matrix takes other steps if the optimizer's other matrix has other gradients."""
+    """Return whether the steps of a trial matrix change when the gradients of a second matrix change."""
     with _disable_current_modes():
         return not torch.allclose(_tried(optimizer, 1e-3), _tried(optimizer, 1e3), 0, 0, equal_nan=True)
 
 
 def _tried(optimizer: Optimizer, other_scale: float) -> torch.Tensor:
-    """Return a matrix after some steps together with another one. Gradients keep their direction, as real ones do."""
+    """Return a trial matrix after some steps together with a second one. Gradients keep their direction over steps."""
     with forked_generators(0):
         one, other = nn.Parameter(torch.randn(4, 4)), nn.Parameter(torch.randn(4, 4))
         bound = optimizer.bind({"one": one, "other": other}, 0.1)

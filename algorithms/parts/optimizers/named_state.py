@@ -28,7 +28,7 @@ _COUNTS = ("step", "mu_product", "eta", "mu")  # scalars of torch's optimizers, 
 
 
 class Held(NamedTuple):
-    """A rank's tensor of a parameter.
+    """The tensor that a rank holds of a parameter: all of it, or a shard.
 
     Args:
         shape: the shape of the unsharded parameter.
@@ -63,7 +63,7 @@ def held_in(vector: torch.Tensor, layout: Sequence[Slot], start: int = 0) -> lis
 
 
 class ModelAndOptimizer(NamedState):
-    """The `NamedState` of a rank.
+    """A rank's weights and optimizer state by parameter name, as a `NamedState`.
 
     Args:
         settings: those of the optimizer.
@@ -138,7 +138,7 @@ class ModelAndOptimizer(NamedState):
             for group, options in zip(optimizer.param_groups, state["param_groups"], strict=True):
                 number = next((numbers.get(plain_name(name)) for name in self._names(group)), None)
                 for key in reader.under(*GROUPS, number) if number is not None else ():
-                    if key[3] not in ("params", "lr"):  # each step sets the rate
+                    if key[3] not in ("params", "lr"):  # each step sets the learning rate anew
                         options[key[3]] = reader.value(key, group["params"][0].device)
                 for parameter, index in zip(group["params"], options["params"], strict=True):
                     if found := self._loaded(reader, saved, parameter, fresh["state"].get(index, {})):
@@ -152,7 +152,7 @@ class ModelAndOptimizer(NamedState):
         return self._optimizer.bound if isinstance(self._optimizer, FlatOptimizer) else self._optimizer
 
     def _within(self, parameter: torch.Tensor) -> list[tuple[Held, Callable[[torch.Tensor], torch.Tensor]]]:
-        """Return the parameters in a tensor of the optimizer, each with a function that finds it in one like that."""
+        """Return the parameters inside one of the optimizer's tensors, each with a function that returns its view."""
         if isinstance(flat := self._optimizer, FlatOptimizer) and not flat.has_views:
             return [(self._updated[slot.name], slot.view) for slot in flat.layout if slot.name in self._updated]
         return [
@@ -163,7 +163,7 @@ class ModelAndOptimizer(NamedState):
         return [held.name for parameter in group["params"] for held, _ in self._within(parameter)]
 
     def _label(self, optimizer: torch.optim.Optimizer, group: Mapping[str, Any]) -> str:
-        """Return a name of a group that sorts it as an optimizer of the whole model would; "" if it is empty."""
+        """Return a key that sorts a parameter group as an optimizer of the whole model would; "" for an empty group."""
         for name in self._names(group):
             selected = [selects(each, name, self._updated[name].shape) for each in [*self._settings.groups, {}]]
             return f"{not isinstance(optimizer, torch.optim.Muon):d} {selected.index(True):6d}"

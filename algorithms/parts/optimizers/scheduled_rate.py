@@ -1,4 +1,4 @@
-"""A learning rate that brings along what a scheduler of torch sets in each parameter group.
+"""A learning rate that also carries the rates and options that a torch scheduler sets in each parameter group.
 
 Algorithms, users' too, compute `learning_rate * schedule.at(worker)` and pass the result to an optimizer. A scheduler
 may give each group another rate, and may set other options, as `OneCycleLR` sets the momentum. These reach the
@@ -24,7 +24,7 @@ class GroupRate(NamedTuple):
 
 
 class ScheduledRate(float):
-    """The number `scale` times the factor of the last group. Products and quotients keep the groups.
+    """A float, `scale` times the last group's factor, that keeps its groups when it is multiplied or divided.
 
     Args:
         numbers: the index in `groups` of each parameter, by name.
@@ -39,7 +39,7 @@ class ScheduledRate(float):
     numbers: Mapping[str, int]
 
     def __new__(cls, scale: float, groups: Sequence[GroupRate], numbers: Mapping[str, int]) -> Self:
-        """Return the rate, which is a float wherever no optimizer looks at it."""
+        """Return the learning rate, which all code but the optimizer uses as a plain float."""
         rate = super().__new__(cls, scale * groups[-1].factor)
         rate.scale, rate.groups, rate.numbers = scale, groups, numbers
         return rate

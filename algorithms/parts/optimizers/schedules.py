@@ -172,7 +172,7 @@ class WarmupStableDecay(Linear):
 
 
 def _progress(epochs: float, begin: float, end: float) -> float:
-    """Return the part of the way from `begin` to `end` that is done, in [0, 1]."""
+    """Return the fraction of the way from `begin` to `end` that is done, in [0, 1]."""
     if epochs - begin <= 1e-12 * end:  # a square root would enlarge a rounding error at the beginning
         return 0.0
     return 1.0 if epochs >= end else (epochs - begin) / (end - begin)

@@ -155,7 +155,7 @@ class Scheduler:
         self._count, self._rate = 0, self._read()
 
     def _over(self, optimizer: Any) -> Any:
-        """Return the scheduler of one optimizer, which from now on takes no steps itself."""
+        """Return the scheduler for an optimizer, whose own `step` does nothing from now on."""
         schedule = self._schedule
         optimizer.state.clear()
         optimizer.step = MethodType(lambda _: None, optimizer)
@@ -176,7 +176,7 @@ class Scheduler:
         return scheduler
 
     def _made(self, value: Any, optimizer: torch.optim.Optimizer, key: str = "") -> Any:
-        """Return an argument with its schedulers, functions and percentages made."""
+        """Return a scheduler's argument with nested schedulers built, functions imported and percentages resolved."""
         if isinstance(value, list):
             return [self._made(each, optimizer, key) for each in value]
         if isinstance(value, str) and key == "lr_lambda":

@@ -64,7 +64,7 @@ def check_chain(problem: Layered, optimizer: Optimizer, num_workers: int, autoca
         reason = "a later layer detaches its input, which a pipeline stage cannot distinguish from a zero gradient"
         raise UserError(f"the parameter {name} gets no gradient because {reason}: freeze it, or {_UNCUT}")
     if autocast:
-        outlines(problem, 2, autocast)  # cached while the data are on the CPU
+        outlines(problem, 2, autocast)  # compute the cached shapes while the data are on the CPU
 
 
 def check_cuts(problem: Layered, balance: str, samples: int, num_stages: int, no_ties: str = "") -> None:
@@ -154,7 +154,8 @@ def _chain_gives_the_loss(problem: Layered) -> bool:
             for layer in chain_of(model, outputs.shape[1:]):
                 outputs = layer(outputs)
             pairs = [(problem.objective(outputs, targets), loss), *((outputs, each) for each in of_model)]
-            pairs = [(got.nan_to_num(), want.nan_to_num()) for got, want in pairs]  # samples without labels
+            # the loss of samples without labels is nan
+            pairs = [(got.nan_to_num(), want.nan_to_num()) for got, want in pairs]
             return all((got - want).norm() <= 4 * torch.finfo(want.dtype).eps * want.norm() for got, want in pairs)
         except (TypeError, RuntimeError, AttributeError):  # the layers do not fit together without the model's code
             return False

@@ -140,7 +140,10 @@ def hold_stages(
 
 
 def _measured_costs(problem: Layered, worker: Worker, samples: int, autocast: str | None) -> list[float]:
-    """Return the seconds of each unit. Rank 0 times a temporary model, so that training is not affected."""
+    """Return the measured seconds of each unit of layers (see `units`).
+
+    Rank 0 times a temporary model, so that training is not affected.
+    """
     with worker.clock.paused(), unwatched():
         if worker.rank == 0:
             chain = chain_of(

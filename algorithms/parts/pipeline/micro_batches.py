@@ -70,9 +70,9 @@ class Passes:
         self._is_first, self._is_last = 0 in held.numbers, len(held.stages) - 1 in held.numbers
         self._read = BatchReader(problem, worker, replica if worker.num_workers > 1 else None)
         self._hides_padding = problem.runs_user_code or bool(trace_of(problem).changed_buffers)
-        self._passes: dict[tuple[int, int], StagePasses] = {}  # by the size of a micro-batch, and the stage
-        self._prepared: dict[int, tuple[Any, list[KnownStage]]] = {}  # by the size of a micro-batch
-        self._shapes: dict[int, list[torch.Tensor]] = {}  # by the size of a micro-batch
+        self._passes: dict[tuple[int, int], StagePasses] = {}  # the passes for each micro-batch size and stage
+        self._prepared: dict[int, tuple[Any, list[KnownStage]]] = {}  # the schedule for each micro-batch size
+        self._shapes: dict[int, list[torch.Tensor]] = {}  # the stages' shapes for each micro-batch size
         self._sends = Sends(), Sends()
         self._unreached: set[int] = set()  # the stages whose inputs this batch has given no gradient yet
         self._counts: Iterator[tuple[int, int]] = iter(())  # numbers and samples of micro-batches that have no loss yet
@@ -177,7 +177,8 @@ class Passes:
             stage.autocast, stage.unreached = self._autocast, self._unreached
             stage.splits_backward = inputs.requires_grad and may_split
             splits = self._schedule.delays_weights
-            varies = splits and isinstance(stage.submod, FSDPModule)  # FSDP adds up the gradients that are there
+            # FSDP adds to existing gradients, so its passes differ from each other
+            varies = splits and isinstance(stage.submod, FSDPModule)
             self._passes[self._size, number] = StagePasses() if varies else stage_passes(self._micro_batches, splits)
             stages.append(stage)
         schedule = with_static_shapes(self._schedule.over(stages, self._micro_batches, self._loss))

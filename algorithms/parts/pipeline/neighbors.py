@@ -43,7 +43,7 @@ class Neighbors:
         self._deferred: dict[int, Message] = {}  # receives that have not begun, by their source
 
     def receive(self, tensor: torch.Tensor, source: int) -> Message:
-        """Expect a tensor."""
+        """Announce that a tensor will arrive from a neighbor."""
         if not self._on_gpu:
             return Message(tensor, dist.irecv(tensor, source))
         assert source not in self._deferred

@@ -108,7 +108,7 @@ class OneFOneB(PipelineSchedule):
 
     @override
     def over(self, stages: Sequence[PipelineStage], micro_batches: int, loss: Loss) -> Any:
-        # Where the next stage too runs all its forward passes first, both must send and receive as in GPipe.
+        # If the next stage also runs all its forward passes first, both must send and receive as in GPipe.
         if stages[0].num_stages - stages[0].stage_index > micro_batches:
             return ScheduleGPipe(stages[0], micro_batches, loss, scale_grads=False)
         return _AnyNumber1F1B(stages[0], micro_batches, loss)

@@ -13,7 +13,7 @@ from typing_extensions import override
 
 from harness.environment.torch_private import _batch_p2p
 
-IN_FLIGHT = 2  # sends of a worker in one direction; with fewer, a slow link would be idle between them
+IN_FLIGHT = 2  # the most sends in flight per worker and direction; with fewer, a slow link would be idle between them
 
 
 class Sends:
@@ -39,7 +39,7 @@ class Sends:
 
 
 def without_values(output: torch.Tensor) -> torch.Tensor:
-    """Return a tensor that takes no memory, and from which a backward pass goes on as from this output."""
+    """Return a stand-in for an output that takes no memory, and from which the backward pass can start."""
     if output.grad_fn is None:  # it is frozen, or a simulation has replayed its pass
         return _hollow(output).requires_grad_(output.requires_grad)
     return _Hollow.apply(output)

@@ -1,4 +1,4 @@
-"""The stages of a pipeline: successive parts of a chain of layers, each on one worker.
+"""The stages of a pipeline: consecutive layers of a chain, each stage on one worker.
 
 A chain is cut between units. A unit is a layer with parameters and the layers without any that follow it, such as an
 activation. So every stage has parameters, and may change in place only what it has computed itself.
@@ -22,7 +22,7 @@ from harness.problems.trial_model import cached_on_problem
 
 
 def check_layered(problem: Problem) -> Layered:
-    """Return the problem, if its model is a chain of layers.
+    """Return the problem, and refuse it if its model is not a chain of layers.
 
     Raises:
         Unfit: if it is not.
@@ -107,7 +107,9 @@ def chain(parts: Iterable[nn.Sequential]) -> nn.Sequential:
 
 
 def costs_of(model: nn.Sequential, balance: str, problem: Layered, samples: int, worker: Worker) -> list[float]:
-    """Return the cost of each unit of a model, the same on all workers. Measuring is part of the run's time.
+    """Return the cost of each unit of layers (see `units`), the same on all workers.
+
+    Measuring is part of the run's time.
 
     Args:
         balance: the cost by which stages are balanced, see balance.py.
@@ -120,7 +122,7 @@ def costs_of(model: nn.Sequential, balance: str, problem: Layered, samples: int,
 
 
 def counted(parts: Sequence[nn.Sequential], balance: str, problem: Layered, samples: int) -> list[float]:
-    """Return the cost of each unit, for every `balance` except "measured"."""
+    """Return the cost of each unit of layers (see `units`), for every `balance` except "measured"."""
     if balance == "layers":
         return [1.0] * len(parts)
     if balance == "blocks":
@@ -132,7 +134,7 @@ def counted(parts: Sequence[nn.Sequential], balance: str, problem: Layered, samp
 
 
 def _measured(parts: Sequence[nn.Module], inputs: torch.Tensor, worker: Worker) -> list[float]:
-    """Return the seconds of each part, which rank 0 measures and sends to the others."""
+    """Return the seconds of each unit of layers, which rank 0 measures and sends to the other ranks."""
 
     def read_clock() -> float:
         worker.timing.synchronize()
@@ -161,7 +163,7 @@ def holders(stages: Sequence[nn.Module]) -> dict[torch.Tensor, list[int]]:
 
 
 def overwrite_inputs(problem: Layered, parts: Sequence[nn.Sequential]) -> list[bool]:
-    """Return for each part whether it needs a copy of its input, since autograd forbids in-place changes of a leaf."""
+    """Return for each sequence of layers whether it needs a copy of its input, a leaf that must not be overwritten."""
     if problem.is_fake:
         return [False] * len(parts)
     layers, ends = outlines(problem, 2), [0, *accumulate(map(len, parts))]

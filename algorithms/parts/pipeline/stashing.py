@@ -38,7 +38,7 @@ class Stashed:
         self.weights, _ = flatten_(nn.ParameterList(copies.values()), gradient=gradient, guard=False)
         for original, copy in copies.items():
             if original.grad is not None:
-                copy.grad = original.grad  # whose version counter shows that the parameter was used
+                copy.grad = original.grad  # its version counter shows whether the parameter was used
         slots = [(module._parameters, *item) for module in stage.modules() for item in module._parameters.items()]
         self._stage, self._slots = (
             stage,
@@ -60,7 +60,7 @@ class Stashed:
 
 @dataclass
 class InFlight:
-    """A batch in flight.
+    """A batch whose forward pass has run on this stage, and whose backward pass has not.
 
     Args:
         learning_rate: the learning rate of the step along its gradient.
@@ -77,7 +77,7 @@ class InFlight:
 
 
 class StashingStage:
-    """A worker's stage.
+    """A worker's stage of `pipedream`, which stashes the weights of each batch in flight.
 
     Args:
         held: what the worker holds of the model, which is one stage.
@@ -145,7 +145,7 @@ class StashingStage:
         with self._autocasting(), expecting:
             outputs = stashed.stage(inputs)
             if self._is_last:
-                # Watching makes the mean of no labels 0. A whole batch needs no weights.
+                # Under `watching`, the mean over no labels is 0. A batch that is not split needs no weighting.
                 with Reductions().watching() if self._problem.loss_terms.counted else nullcontext():
                     batch.outputs = self._problem.objective(outputs, rows[1])
                 return
@@ -186,5 +186,5 @@ class StashingStage:
     def _send(self, tensor: torch.Tensor, target: int) -> None:
         tensor = tensor.contiguous()
         self._sent.append(self._neighbors.send(tensor, target))
-        while len(self._sent) > 2 * self._worker.num_workers:  # sent by now: free their memory
+        while len(self._sent) > 2 * self._worker.num_workers:  # these messages have been sent by now: free their memory
             self._sent.popleft().wait()

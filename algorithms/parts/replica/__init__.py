@@ -1,4 +1,4 @@
-"""What a replica does in a step, apart from what replicas do with each other.
+"""The step of one replica, separate from how replicas communicate with each other.
 
 outer       the base class of algorithms over replicas, such as local SGD, gossip and parameter servers
 replica     all that such an algorithm sees of its replica, and the replica of a single worker

@@ -18,9 +18,9 @@ def check_composition(algorithm: GradientAlgorithm, problem: Problem, axes: Sequ
     Args:
         cuts_flat: whether a distributed optimizer cuts the flat weights of each worker.
     """
-    whole_layout(problem)  # is cached on the problem, which carries it to the workers
+    whole_layout(problem)  # this caches the layout on the problem, which carries it to the workers
     used = {axis.name for axis in axes if axis.size > 1}
-    if algorithm.servers():  # they get whole models, by way of each replica's leader
+    if algorithm.servers():  # servers get unsharded models from each replica's leader
         for name in trace_of(problem).changed_buffers if "pipeline" in used else ():
             fix = "set algorithm.inner.mesh.pipeline=1, or use algorithm=local_sgd"
             raise UserError(f"the buffer {name} of a pipeline stage would not reach the server's model: {fix}")

@@ -47,7 +47,7 @@ class Inner(Component, ABC):
 
 @dataclass(frozen=True)
 class SingleWorker(Inner):
-    """Every worker is a replica of its own."""
+    """The inner step in which every worker is a replica of its own."""
 
     @override
     def size(self, num_workers: int) -> int:

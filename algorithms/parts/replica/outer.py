@@ -1,4 +1,4 @@
-"""The base class of algorithms that say what replicas do with each other, and leave the step to `algorithm/inner`.
+"""The base class of algorithms that define how replicas communicate, and leave the step to `algorithm/inner`.
 
 This is all of local SGD. It runs over single workers, FSDP or 3D parallelism, with any optimizer, and is predicted:
 
@@ -45,7 +45,7 @@ from twinclock_imports.users_modules import is_ours
 
 @dataclass(frozen=True)
 class OuterAlgorithm(GradientAlgorithm, ABC):
-    """An algorithm over replicas of a model.
+    """An algorithm that synchronizes replicas of a model, each of which one or more workers train.
 
     Args:
         inner: how the workers of one replica train it.
@@ -59,7 +59,7 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
     @property
     @override
     def splits_model(self) -> bool:  # type: ignore[override]
-        """Whether workers observe shards. With servers, whole models are observed."""
+        """Whether workers report shards of the model for evaluation. Servers report the unsharded model."""
         return not (isinstance(self.inner, SingleWorker) or self.servers())
 
     @property

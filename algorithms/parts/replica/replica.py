@@ -97,11 +97,11 @@ class Replica(ABC):
         return compression.averaging_of(self.weights.shapes, self._worker, self.group)
 
     def gather(self, vector: torch.Tensor) -> torch.Tensor:
-        """Return the whole model's vector to the leader, given each worker's like `weights.read()`; others get none."""
+        """Gather each worker's vector like `weights.read()` into the whole model's. Only the leader gets the result."""
         return vector
 
     def scatter(self, whole: torch.Tensor) -> torch.Tensor:
-        """Return this worker's shard of the leader's vector of the whole model. That of other workers is not read."""
+        """Return this worker's shard of the leader's vector of the whole model. Other workers' vectors are not read."""
         return whole
 
     def peer(self, index: int) -> int:

@@ -19,7 +19,7 @@ from harness.state.parameters import Slot
 
 @dataclass(frozen=True)
 class Piece:
-    """The elements of one parameter that a worker answers for.
+    """The elements of one parameter that a worker is responsible for.
 
     Args:
         parameter: the place of `held` in the unsplit model.
@@ -33,9 +33,10 @@ class Piece:
 
     @classmethod
     def of(cls, parameter: LocalParameter, held: torch.Tensor, groups: Sequence[dist.ProcessGroup]) -> "Piece":
-        """Divide a tensor among the workers of each of these groups that does not shard it yet."""
+        """Return this worker's piece of a tensor, divided over each of these groups that does not shard it yet."""
         piece = cls(parameter, held)
-        is_flat = any(isinstance(shard, FlatShard) for shard in parameter.shards)  # its length differs among workers
+        # a flat shard's length differs among workers
+        is_flat = any(isinstance(shard, FlatShard) for shard in parameter.shards)
         if (replicas := parameter.expert_replicas) is not None:  # other workers hold other experts
             groups = [replicas] if replicas.size() > 1 else []
         for group in () if is_flat else groups:
@@ -50,9 +51,9 @@ class Piece:
         return held
 
     def with_cuts(self) -> LocalParameter:
-        """Return the place of this worker's rows in the unsplit model."""
+        """Return where this worker's rows lie in the unsplit model, as a `LocalParameter`."""
         cuts: Sequence[DimShard | FlatShard] = self.cuts
-        if cuts and not self.held.dim():  # one of the workers has a scalar
+        if cuts and not self.held.dim():  # a scalar goes to one of the workers
             cuts = [FlatShard(cuts[0].group, self.held.shape, slice(len(self.take(self.held))))]
         return replace(self.parameter, shards=[*self.parameter.shards, *cuts])
 
@@ -64,7 +65,7 @@ class Piece:
 
 
 class Weights:
-    """Some or all of a worker's weights. Workers at the same place in other replicas have the same elements.
+    """Some or all of a worker's weights. Workers at the same mesh coordinates in other replicas have the same elements.
 
     Args:
         reload: is called with the names of the parameters that a write has changed.
@@ -106,7 +107,7 @@ class Weights:
             self._reload({slot.name for slot in self.layout})
 
     def select(self, names: Collection[str]) -> "Weights":
-        """Return the weights of those of these parameters that the worker holds."""
+        """Return the worker's weights of these parameters, as far as it holds them."""
         return Weights([piece for piece in self.pieces if piece.parameter.name in names], self._empty, self._reload)
 
     def join(self, tensors: Sequence[torch.Tensor]) -> torch.Tensor:

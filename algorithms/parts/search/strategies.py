@@ -23,7 +23,7 @@ ROUNDING = 1e-9  # relative tolerance for floating-point error in the sizes of r
 
 @dataclass(frozen=True)
 class Job:
-    """A part of one trial's training.
+    """A stretch of one trial's training, which one worker runs.
 
     Args:
         trial: the number of the trial, from 0.

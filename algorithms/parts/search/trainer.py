@@ -40,7 +40,7 @@ class Trainer:
         return self._buffers.attach(self.weights)
 
     def load(self, state: torch.Tensor) -> None:
-        """Continue from a `state`."""
+        """Load the weights and buffers that `state` has returned."""
         if state is not self.weights:
             self.weights.copy_(self._buffers.load(state, self.weights.dtype))
 

@@ -1,1 +1,1 @@
-"""Parameter servers, and the messages of all servers."""
+"""Parameter servers, and the messaging that all kinds of servers use."""

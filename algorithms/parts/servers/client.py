@@ -55,7 +55,10 @@ class Client:
         return works if unused == listed else works + self._list(unused)
 
     def leave(self) -> Works:
-        """Begin the last push, which has the usual size. It bypasses the senders, so that error feedback stays."""
+        """Begin the last push, which has the usual size.
+
+        It bypasses the senders, so that error feedback is unchanged.
+        """
         return [self._send(LEAVES, self._filler(part), server) for server, part in self._weights.items()]
 
     def _send(self, code: int, payload: torch.Tensor, server: int) -> dist.Work | None:

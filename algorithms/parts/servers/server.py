@@ -56,7 +56,8 @@ class Server(Stateful):
         )
         self._names = [slot.name for slot in layout or ()]
         self._servers = range(worker.num_workers, worker.num_workers + num_shards)
-        self._unused_by = {rank: set[str]() for rank in self._ranks}  # as each worker listed them last
+        # each worker's unused parameters, as it last listed them
+        self._unused_by = {rank: set[str]() for rank in self._ranks}
         self._unused = set[str]()  # the parameters that no push of the next step has used
         size = weights.element_size() + self._compressor.num_bytes(weights)
         self._workers = Correspondence(worker, weights.new_empty(size, dtype=torch.uint8))

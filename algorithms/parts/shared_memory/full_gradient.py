@@ -31,14 +31,14 @@ class Gradients(Stateful, ABC):
         self.mean = SharedVector(self.common, worker.device, worker.memory.host)
 
     def take_snapshot(self) -> None:
-        """Take the model as it is as the snapshot, and begin a full gradient."""
+        """Take the present model as the snapshot, and begin a new full gradient."""
         self.own.zero_()
         if self.worker.rank == 0:
             self.common.zero_()
         self.worker.barrier()
 
     def share(self) -> None:
-        """Add this worker's part of the full gradient to that of the others."""
+        """Add this worker's partial sum to the shared full gradient."""
         with self.worker.lock("full gradient"):
             self.mean.add_(self.own)
         self.worker.barrier()
@@ -46,7 +46,7 @@ class Gradients(Stateful, ABC):
 
     @abstractmethod
     def gather(self, samples: torch.Tensor) -> None:
-        """Add gradients at the snapshot to this worker's part."""
+        """Add the gradients of these samples at the snapshot to this worker's partial sum."""
 
     @abstractmethod
     def descend(self, samples: torch.Tensor, step: float) -> int:

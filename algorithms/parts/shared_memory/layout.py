@@ -84,7 +84,8 @@ def hottest(kernel: Kernel, count: int) -> torch.Tensor:
 def _built(kernel: Kernel, layout: str, number_bytes: int, seed: int, num_hot: int) -> Layout:
     coordinates, block = kernel.num_coordinates, kernel.block
     if layout == "padded":
-        stride = LINE_BYTES // gcd(LINE_BYTES, block * number_bytes)  # between coordinates that begin a line
+        # the distance between coordinates that begin a cache line
+        stride = LINE_BYTES // gcd(LINE_BYTES, block * number_bytes)
         places, size = np.arange(coordinates) * stride, coordinates * stride
         rule = "must not be padded where that takes 2^31 coordinates or more"
         require(size < 2**31, "algorithm.layout", rule, layout)

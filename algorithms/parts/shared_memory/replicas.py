@@ -44,7 +44,7 @@ def as_it_is(model: torch.Tensor) -> torch.Tensor:
 
 
 class Replica(Stateful, ABC):
-    """The model that a worker works on.
+    """A worker's access to its model, which may be private, shared, or merged with others.
 
     Attributes:
         model: the weights to which updates are applied.

@@ -69,7 +69,7 @@ class AcrossStages(BoundOptimizer):
 
     @override
     def _weights_to_restore(self) -> list[torch.Tensor]:
-        for name, parameter in self._own.items():  # a resumed run has loaded only these
+        for name, parameter in self._own.items():  # a resumed run has loaded only this stage's parameters
             self._whole[name].detach().copy_(parameter.detach())
         return super()._weights_to_restore()
 

@@ -1,4 +1,4 @@
-"""Traces one of each kind of a fake decoder's blocks, and gives the others its record. Large models have a hundred."""
+"""Traces only one of each kind of a fake decoder's blocks, and copies its record to the others, to save time."""
 
 from dataclasses import fields
 from functools import partial

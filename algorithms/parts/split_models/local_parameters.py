@@ -1,4 +1,4 @@
-"""The trainable parameters that a rank holds of a split model, and where they lie in the unsplit one."""
+"""The trainable parameters that a rank holds of a split model, and where they lie in the unsplit model."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -111,7 +111,7 @@ class LocalParameter:
         return full
 
     def pieces(self, local: torch.Tensor) -> list[Piece]:
-        """Return views of a tensor such as `take` returns, with their places in the unsplit shape."""
+        """Return views of a tensor such as `take` returns, with their offsets in the unsplit shape."""
         indices, elements = [[range(size)] for size in self.shape], None
         for shard in self.shards:
             if isinstance(shard, FlatShard):

@@ -14,7 +14,8 @@ from harness.core.checkpoints.named import NamedState
 from harness.problems.batch import Samples
 from harness.state.stateful import Stateful
 
-Gradients = tuple[Sequence[torch.Tensor], Collection[str]]  # of the optimizer's tensors; the parameters marked unused
+# the gradients of the optimizer's tensors, and the names of the parameters marked as unused
+Gradients = tuple[Sequence[torch.Tensor], Collection[str]]
 
 
 class LocalWeights(Stateful, ABC):
@@ -50,7 +51,7 @@ class LocalWeights(Stateful, ABC):
         """Return the weights with which this rank computes, one tensor after the other, shape (elements,)."""
 
     def held(self) -> list[tuple[LocalParameter, torch.Tensor]]:
-        """Return the tensors that the optimizer updates, each with its place in the unsplit model."""
+        """Return the tensors that the optimizer updates, each with its location in the unsplit model."""
         return self._optimizer.held()
 
     def named(self) -> NamedState:
@@ -63,11 +64,11 @@ class LocalWeights(Stateful, ABC):
         self._publish()
 
     def _publish(self) -> None:
-        """Give the model the optimizer's weights, if it computes with others."""
+        """Copy the optimizer's weights into the model, if the model computes with separate ones."""
 
 
 class SplitStep(NamedTuple):
-    """A rank's part of a model, with the functions that train it.
+    """A rank's shard of a model, with the functions that train it.
 
     Args:
         model: the model, whose buffers keep their names; an empty module for stages of a pipeline.

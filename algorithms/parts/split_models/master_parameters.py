@@ -94,7 +94,8 @@ class MasterParameters(LocalWeights):
     def reduce(self, sum_partial: Callable[[], None]) -> Gradients:
         marked = [self._parameters[int(index)].name for index in self._unused.mark()] if self._unused else []
         sum_partial()
-        self._optimizer.sum_tied_(self._gradients)  # before stages cut them into different shards
+        # sum tied gradients before the stages cut them into different shards
+        self._optimizer.sum_tied_(self._gradients)
         for bucket in self._buckets:
             bucket.sum_gradients_()
             for group in self.data_groups:  # experts too have seen the batches of all these ranks
@@ -145,7 +146,7 @@ class _Bucket:
         ]
 
     def padded_weights(self) -> list[torch.Tensor]:
-        """Return the values of the range, in parts."""
+        """Return the flat values of the bucket's parameters, followed by its padding."""
         parts = [each.tensor.detach().flatten() for each in self._parameters]
         return [*parts, parts[0].new_zeros(self.length - self.layout[-1].stop)]
 

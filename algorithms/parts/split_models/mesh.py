@@ -35,7 +35,7 @@ class _Sizes(NamedTuple):
 
 
 class Shape(_Sizes):
-    """The number of workers along each axis. `expert` divides those of a stage, and adds none.
+    """The number of workers along each axis of the mesh. `expert` divides a stage's workers, and adds no workers.
 
     As a tuple it is (tensor, data, pipeline), which users' algorithms unpack. The other two are attributes only.
 

@@ -43,7 +43,7 @@ class Settings(Protocol):
 
     @property
     def optimizer(self) -> Optimizer:
-        """The optimizer."""
+        """The settings of the optimizer."""
 
 
 class Groups(NamedTuple):

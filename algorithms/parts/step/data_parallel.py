@@ -1,4 +1,4 @@
-"""The settings of synchronous data parallel algorithms, and a loop for subclasses that only say how to average."""
+"""The settings of synchronous data parallel algorithms, and a loop for subclasses that only define the average."""
 
 import inspect
 from abc import ABC
@@ -58,7 +58,8 @@ class ShardedOptimizerState(GradientAlgorithm, Replicated):
     @property
     @override
     def observes_optimizer(self) -> bool:  # type: ignore[override]
-        return not self.optimizer.is_per_tensor  # or each rank's optimizer has only a shard of what is observed
+        # otherwise each rank's optimizer has only a shard of the evaluated model
+        return not self.optimizer.is_per_tensor
 
     def notes_of_optimizer(self, num_workers: int) -> list[str]:
         """Return a warning if the optimizer's state cannot be sharded."""

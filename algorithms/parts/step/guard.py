@@ -30,7 +30,7 @@ _guarded = WeakTensorKeyDictionary()  # by parameter: its guard, its index there
 
 
 def new_gradient(weights: torch.Tensor) -> torch.Tensor:
-    """Return zeros for the flat gradient of a guarded model, by which no parameter has been used yet."""
+    """Return a new flat gradient for a guarded model: zeros that mark every parameter as unused."""
     return torch.full_like(weights, MARK)
 
 
@@ -62,7 +62,8 @@ class _Guard:
         self._gradients: list[Any] = [each.grad for each in parameters]
         self._storages = [each.untyped_storage() for each in parameters]
         self._flat, self._layout = flat, layout
-        self._unused = set(range(len(parameters)))  # marked, and not used by this worker since
+        # the parameters marked as unused that this worker has not used since
+        self._unused = set(range(len(parameters)))
         self._model, self._is_after_step = weakref.ref(model), False
 
     def before_accumulation(self, index: int, _: torch.Tensor) -> None:

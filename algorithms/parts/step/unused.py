@@ -58,7 +58,7 @@ def still_marked(names: Collection[str], gradient: torch.Tensor, layout: Sequenc
 
 
 def is_marked(gradient: torch.Tensor) -> bool:
-    """Return whether a gradient that this worker has marked still is, after it was summed over the workers."""
+    """Return whether a gradient is still marked as unused after it was summed over the workers."""
     if type(gradient) is not torch.Tensor:  # a fake tensor has no values, and all workers use the same parameters
         return True
     real = gradient.real if gradient.is_complex() else gradient

@@ -28,7 +28,7 @@ from harness.problems.batch import Samples, previewing
 from harness.state.buffers import kept_buffers
 from harness.state.random_streams import forked_generators
 
-Counts = Mapping[Site, Any]  # numbers, or scalars on a GPU
+Counts = Mapping[Site, Any]  # counts are Python numbers, or scalar tensors on a GPU
 Loss = Callable[[Samples], torch.Tensor]
 
 
@@ -44,7 +44,7 @@ class Weighing:
         self._ranks = len(mesh.averaging_ranks()) if mesh else 1
         self._group = mesh.averaging_group() if mesh and self._ranks > 1 and self.terms.counted else None
         self._sizes: Sequence[int] = ()
-        self._counts: Sequence[Counts] | None = None  # None if the only forward pass counts
+        self._counts: Sequence[Counts] | None = None  # None if there is one forward pass, which does the counting
         self._totals: Counts = {}
 
     def weighted(self, micro_batches: Sequence[Samples], loss_of: Loss) -> tuple[Sequence[Samples], Loss]:
@@ -76,7 +76,7 @@ class Weighing:
         return micro_batches
 
     def begin_uncounted(self, sizes: Sequence[int]) -> None:
-        """Begin a batch whose micro-batches have so many samples."""
+        """Begin a batch whose micro-batches have these numbers of samples, without counting labels."""
         self._sizes, self._counts = sizes, None
 
     def counts(self, rows: Sequence[torch.Tensor], loss: Callable[[], Any]) -> Counts:
@@ -101,7 +101,7 @@ class Weighing:
         self._counts, self._totals = counts, dict(zip(self.terms.counted, totals, strict=True))
 
     def loss(self, number: int, compute: Callable[[], torch.Tensor], is_scaled: bool = True) -> torch.Tensor:
-        """Return the loss of a micro-batch, whose gradient then needs only the factor of its share of the samples.
+        """Return the loss of a micro-batch, weighted so that its gradient needs only its fraction of the samples.
 
         Args:
             is_scaled: whether the caller multiplies the loss by that share, and not the gradient afterwards.
@@ -121,7 +121,7 @@ class Weighing:
 
     @contextmanager
     def layers(self, number: int) -> Iterator[None]:
-        """Watch the forward pass of some layers, if the model has terms of its own, and its loss is computed apart."""
+        """Watch the forward pass of some layers, and weight the loss terms that the model computes in them."""
         with Reductions().watching() as watcher:
             yield
         self._weigh_(number, watcher.found, True)
@@ -159,7 +159,7 @@ class Weighing:
         """Look at the scalars of the autograd graph, which costs less than to watch the loss."""
         nodes: list[Any] = [loss.grad_fn]
         for node in nodes:
-            if hasattr(node, "_saved_total_weight") and node._saved_reduction == 1:  # a mean
+            if hasattr(node, "_saved_total_weight") and node._saved_reduction == 1:  # the reduction is a mean
                 total = node._saved_total_weight
                 check_later(partial(self._refuse_fewer, total.dtype), total, node._saved_target.numel())
             elif node is not None and len(nodes) < 64 and not any(each.shape for each in node._input_metadata):
@@ -176,14 +176,14 @@ class Weighing:
 
 
 def weighing_of(problem: Problem, model: nn.Module, mesh: WorkerMesh | None = None) -> Weighing | None:
-    """Return the `Weighing` of a worker; None if the loss is taken for a mean over samples."""
+    """Return the `Weighing` of a worker; None if the loss is treated as a mean over samples."""
     terms = problem.loss_terms
     needs_it = (terms.is_weighted or terms.may_ignore) and problem.counting != "never"
     return Weighing(problem, model, mesh) if needs_it else None
 
 
 def _needs_weight(reduction: Reduction, samples: int) -> bool:
-    """Return whether a reduction is evidently no mean over samples."""
+    """Return whether a reduction is clearly not a mean over samples."""
     if reduction.kind == "sum":
         return reduction.is_loss
     if reduction.kind == "divisor":

@@ -35,7 +35,7 @@ class TensorGroup:
     """
 
     sequence_parallel = False  # whether activations outside of split layers are sharded along the sequence dimension
-    pieces = 0  # into how many a collective is cut that overlaps matmuls; 0 if none does
+    pieces = 0  # the chunks of a collective that overlaps matmuls; 0 if none does
 
     def __init__(self, group: dist.ProcessGroup, by_position: bool) -> None:
         self.group, self.sequence_parallel = group, by_position

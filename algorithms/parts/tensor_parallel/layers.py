@@ -58,7 +58,7 @@ from harness.problems.outline import shapes_of
 from harness.problems.tensor_styles import COLUMN_OF_LATENT, LATENT, ROW
 from harness.state.contents import SHARDS
 
-_LARGE = 2**22  # a gradient with so many elements, as those of experts have, is all-reduced by itself and not copied
+_LARGE = 2**22  # a gradient with this many elements, such as an expert's, is all-reduced by itself and not copied
 
 
 class LayerSplit:
@@ -92,7 +92,8 @@ class LayerSplit:
             self._unsplit = shapes_of(problem)
             kind: Any = partial(OverlappingGroup, pieces=pieces) if pieces else TensorGroup
             self._group: TensorGroup = kind(group, sequence_parallel)
-            self._outside: TensorGroup = kind(group, False) if sequence_parallel else self._group  # of other layers
+            # the group for layers outside of sequence parallelism
+            self._outside: TensorGroup = kind(group, False) if sequence_parallel else self._group
             self._final, self._sharded_loss = final_columns(problem, self._unsplit), shards_loss(problem)
 
     def indices(self, model: nn.Module) -> list[torch.Tensor]:
@@ -138,13 +139,14 @@ class LayerSplit:
         resize_heads_(model, self._plan, self._group.size)
         self._separate_streams_(modules)
         self._cut_and_join_(model)
-        for name in modules.keys() & self._final[:1]:  # no row follows it, which would free its input
+        # no row-parallel layer follows, which would free this layer's input
+        for name in modules.keys() & self._final[:1]:
             modules[name].register_forward_hook(lambda *_: self._forget(), always_call=True)
 
     def sum_gradients(self) -> None:
         """Sum the gradients of replicated parameters that have seen sharded activations, after a batch's passes."""
         if self._plan:
-            self._forget()  # tensors that checkpointing has computed again
+            self._forget()  # free the inputs that a recomputation has cached
         given = [getattr(module, name).grad for module, name in self._partial]
         gradients = [each.to_local() if isinstance(each, DTensor) else each for each in given if each is not None]
         for gradient in gradients:
@@ -202,7 +204,7 @@ class LayerSplit:
         self._outside.forget()
 
     def _features(self, own: int) -> Features:
-        """Return the split of the outputs, of which this rank has so many features."""
+        """Return how the output features are split, given the number that this rank has."""
         rows = getattr(self._unsplit.get_submodule(self._final[0]), "out_features", 0)
         return Features(self._group, -(-rows // self._group.size) if rows % self._group.size else own)
 
@@ -250,5 +252,5 @@ class LayerSplit:
 
 
 def _entered(group: TensorGroup, _: nn.Module, inputs: Any, output: torch.Tensor) -> torch.Tensor:
-    """Return a latent for all positions. Every rank's heads use it, so its gradient is summed."""
+    """Return the latent vectors of all positions. Every rank's heads use them, so their gradient is summed."""
     return group.enter(output)

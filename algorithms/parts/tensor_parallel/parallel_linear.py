@@ -17,7 +17,7 @@ from algorithms.parts.tensor_parallel.activations import TensorGroup
 
 def column_parallel_linear(module: nn.Linear, group: TensorGroup, transposed: bool, x: torch.Tensor) -> torch.Tensor:
     """Return this rank's output features. `transposed` says that the weight has shape (inputs, outputs)."""
-    if group.sequence_parallel and x.dim() == 2:  # tokens without their samples, as a shared expert may get them
+    if group.sequence_parallel and x.dim() == 2:  # a flat list of tokens, as a shared expert may get
         return column_parallel_linear(module, group, transposed, x[None])[0]
     return group.column(x, module.weight.T if transposed else module.weight, module.bias)
 
@@ -41,4 +41,4 @@ def vocab_parallel_embedding(module: nn.Embedding, group: TensorGroup, tokens: t
     found = group.leave(found.masked_fill(elsewhere[..., None], 0))
     if type(module).forward is nn.Embedding.forward:
         return found
-    return found * module.get_buffer("embed_scale").to(module.weight.dtype)  # as Gemma's does
+    return found * module.get_buffer("embed_scale").to(module.weight.dtype)  # Gemma scales its embeddings

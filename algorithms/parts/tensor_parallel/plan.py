@@ -137,7 +137,7 @@ def why_positions_stay_whole(problem: Layered) -> str:
     """Return what would differ between ranks under sequence parallelism; "" if nothing would."""
     trace = trace_of(problem)
     found = [(name, f"the buffer {name}") for name in trace.changed_buffers]
-    experts = experts_in(shapes_of(problem)) if trace.branches else {}  # a loop over these may differ
+    experts = experts_in(shapes_of(problem)) if trace.branches else {}  # a loop over experts may differ between ranks
     found += [
         (each[-1], f"the control flow of {each[-1]}") for each in trace.branches if each and each[-1] not in experts
     ]

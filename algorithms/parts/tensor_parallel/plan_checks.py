@@ -34,7 +34,7 @@ def check_tensor_parallel(problem: Problem, degree: int, field: str, sequence_pa
     _check_parameters(problem, model_to_look_at(problem), inside)
     if what := sequence_parallel and why_positions_stay_whole(problem):
         raise UserError(f"algorithm.sequence_parallel=true would make {what} differ between ranks: set it to false")
-    is_known = problem.is_large and not problem.runs_user_code  # the tests try it on small models
+    is_known = problem.is_large and not problem.runs_user_code  # the tests try the built-in plans on small models
     if reason := "" if is_known else why_plan_is_wrong(problem, degree):
         raise UserError(f"the problem's tensor_plan does not work with {field}={degree}: {reason}")
     mixed = [name or "the model" for name, kinds in sharded_draws(problem, degree).items() if len(kinds) > 1]

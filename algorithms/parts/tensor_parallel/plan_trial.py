@@ -84,7 +84,7 @@ def sharded_draws(problem: Layered, degree: int) -> dict[str, set[bool]]:
     """Return for each module that draws random tensors whether those are sharded: {True}, {False} or both."""
     if not trace_of(problem).draws:
         return {}
-    first = _OneRank(problem, degree, 0)  # whose shard of a vocabulary is the largest
+    first = _OneRank(problem, degree, 0)  # rank 0 has the largest shard of a vocabulary
     with trial_model(problem) as model:
         resize_heads_(model, plan_of(problem), degree)
         with _hooked(problem, model, first.take, lambda name, x: torch.cat([x] * degree, -1)):
@@ -115,7 +115,7 @@ class _OneRank:
 
     def shard(self, name: str, full: torch.Tensor) -> torch.Tensor:
         self.last, recorded = name, self._recorded[name].popleft()
-        if name in self._latents:  # it stays whole, and gets the gradient of all ranks' heads
+        if name in self._latents:  # a latent stays replicated, and gets the gradient of all ranks' heads
             if full.requires_grad:
                 full.register_hook(lambda _: recorded.grad)
             return full

@@ -16,7 +16,7 @@ from algorithms.parts.tensor_parallel.activations import TensorGroup
 from harness.problems.decoders import decoder_names
 from harness.problems.tensor_styles import is_attention
 
-_SHARD = "shard_of_positions"  # the attribute of a stand-in
+_SHARD = "shard_of_positions"  # the attribute in which a stand-in holds the real shard
 
 
 def cut_and_join_(model: nn.Module, inside: Collection[str], group: TensorGroup) -> bool:

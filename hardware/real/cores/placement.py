@@ -30,14 +30,14 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def allocate(shape: Sequence[int], dtype: torch.dtype, policy: str, nodes: Sequence[int]) -> tuple[torch.Tensor, str]:
-    """Return a tensor in anonymous memory of this process, untouched, and what `apply_policy` returns for it."""
+    """Allocate a tensor in untouched anonymous memory. Return it with the result of `apply_policy`."""
     size_bytes = max(prod(shape) * dtype.itemsize, 1)
     is_huge = size_bytes >= HUGE_BYTES // 32 and policy != "interleave"  # huge pages are too few to alternate evenly
     if is_huge:
         size_bytes = -(-size_bytes // HUGE_BYTES) * HUGE_BYTES
     pages = mmap.mmap(-1, size_bytes, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
     if is_huge and hasattr(mmap, "MADV_HUGEPAGE"):
-        with suppress(OSError):  # this system has none
+        with suppress(OSError):  # this system has no huge pages
             pages.madvise(mmap.MADV_HUGEPAGE)
     tensor = tensor_over(pages, shape, dtype)
     return tensor, apply_policy(tensor, policy, nodes)

@@ -42,7 +42,7 @@ class RowsFile:
 
 
 class _Packer(pickle.Pickler):
-    """Writes the bytes of tensors beside the pickle. They keep their strides, by which torch chooses its kernels."""
+    """Writes the bytes of tensors outside of the pickle. Tensors keep their strides, by which torch chooses kernels."""
 
     def __init__(self, stream: io.BytesIO, descriptor: int, offset: int) -> None:
         super().__init__(stream, protocol=5)
@@ -52,7 +52,7 @@ class _Packer(pickle.Pickler):
         if not isinstance(value, torch.Tensor) or value.layout != torch.strided or value.is_nested or not value.numel():
             return None
         tensor = value.detach().as_subclass(torch.Tensor).resolve_conj().resolve_neg()
-        if _span(tensor) > 4 * tensor.numel():  # a few columns of a large table
+        if _span(tensor) > 4 * tensor.numel():  # a sparse view, such as a few columns of a large table
             tensor = tensor.contiguous()
         span, offset = _span(tensor), self.offset
         _write(self._descriptor, _bytes_of(tensor.as_strided((span,), (1,))).data, offset)

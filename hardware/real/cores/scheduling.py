@@ -1,4 +1,4 @@
-"""Asks Linux's scheduler for what a worker needs beside other programs. Where it refuses, runs are only slower."""
+"""Asks Linux's scheduler to favour a worker that competes with other programs. A refusal only slows runs down."""
 
 import ctypes
 import multiprocessing
@@ -8,13 +8,13 @@ import struct
 from contextlib import suppress
 
 SCHED_SETATTR = {"x86_64": 314, "aarch64": 274}  # numbers of the system call
-SHORTEST_SLICE_NS = 100_000  # that Linux grants, from 6.12 on; earlier kernels ignore the request
+SHORTEST_SLICE_NS = 100_000  # the shortest that Linux grants, from 6.12 on; earlier kernels ignore the request
 _ATTRIBUTES = struct.Struct("IIQiIQQQ")  # size, policy, flags, niceness, priority, slice, deadline, period
 _libc = ctypes.CDLL(None)
 
 
 def hurry(thread: int, is_urgent: bool) -> None:
-    """Give a thread the shortest time slice, with which it runs sooner but not more, or the usual one.
+    """Give an urgent thread the shortest time slice, so that it runs sooner but not more; else the usual slice.
 
     Raises:
         OSError: if the thread has ended.
@@ -32,5 +32,5 @@ def claim_own_share() -> None:
     A process that the user started keeps its terminal. So does one under `nice`, which only counts within a session.
     """
     if multiprocessing.parent_process() is not None and os.nice(0) == 0:
-        with suppress(PermissionError):  # it has begun one before
+        with suppress(PermissionError):  # the process already leads a session
             os.setsid()

@@ -63,7 +63,7 @@ class Segment:
 
 
 def round_up(count: int, multiple: int) -> int:
-    """Return the next multiple.
+    """Round `count` up to a multiple of `multiple`.
 
     >>> round_up(65, 64)
     128

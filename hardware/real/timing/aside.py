@@ -14,7 +14,7 @@ PATIENCE = timedelta(days=7)  # a worker waits while another evaluates; the run 
 
 
 class AsideGroup:
-    """A gloo group of all workers beside the algorithm's. The constructor waits for all of them.
+    """A second gloo group of all workers, separate from the algorithm's. The constructor waits for all workers.
 
     Args:
         address: the address at which gloo listens.

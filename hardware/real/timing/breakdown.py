@@ -92,7 +92,7 @@ class Breakdown:
     clock: RunClock
 
     def on_its_clock(self, observations: Sequence[Observation]) -> list[Observation]:
-        """Return the observations with times on the run's clock, instead of that of the worker that made each."""
+        """Return the snapshots with their times converted from each worker's clock to the run's clock."""
         times_s = self.clock.at(np.array([each.host_s for each in observations]))
         return [replace(each, time_s=float(time_s)) for each, time_s in zip(observations, times_s, strict=True)]
 
@@ -118,7 +118,7 @@ def break_down(
 
 
 def shares_of(program: Program, num_ranks: int) -> list[float]:
-    """Return the fraction of a run that a pause of each rank delays.
+    """Return for each rank the fraction of the run that its pauses delay.
 
     If rank 0 observes for all workers in lock step, they all wait for its pauses. Otherwise each worker's pause delays
     its own part of the work: workers that pause after the same step lose that time once, even if one is ahead of the
@@ -147,7 +147,7 @@ class Recorded:
         )
 
     def report(self, rank: int, arrivals: dict[str, np.ndarray]) -> WorkerReport:
-        """Return the seconds of each kind; the rest is time in which the worker was neither busy nor blocked."""
+        """Return a rank's seconds of each activity; in the remaining time it was neither busy nor blocked."""
         idle_s, comm_s = self.split(arrivals)
         waits_s, is_for_data = self.waits[:, 1] - self.waits[:, 0], self.ledger.is_for_data
         data_s = 0.0 if is_for_data is None else float(waits_s[is_for_data].sum())

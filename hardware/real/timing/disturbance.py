@@ -99,4 +99,5 @@ def _lost_frac(usage: CoreUsage, everyone: Sequence[CoreUsage]) -> float:
 def _unused_s(cpus: Collection[int]) -> float:
     """Return the time in which CPUs ran no program. Linux measures idle time, but only samples busy time."""
     rows = dict(line.split(maxsplit=1) for line in (PROC / "stat").read_text().splitlines() if line.startswith("cpu"))
-    return TICK_S * sum(int(ticks) for cpu in cpus for ticks in rows[f"cpu{cpu}"].split()[3:8])  # idle to steal
+    # the columns from `idle` to `steal`
+    return TICK_S * sum(int(ticks) for cpu in cpus for ticks in rows[f"cpu{cpu}"].split()[3:8])

@@ -30,7 +30,7 @@ class HostClock(Clock):
         self.pauses: list[tuple[float, float]] = []
         self.paused_cpu_s = 0.0
         self._paused_s = 0.0
-        self._pausing: set[int] = set()  # threads
+        self._pausing: set[int] = set()  # the threads that are in a pause
 
     @override
     def now(self) -> float:
@@ -68,7 +68,7 @@ class HostClock(Clock):
 
 
 class RunClock:
-    """The run's own clock, one for all ranks: while some ranks pause, it continues at the fraction of the others.
+    """The run's clock, one for all ranks. While some ranks pause, it runs at the fraction of those that do not.
 
     Args:
         start_s: the host time at which the run began.

@@ -70,7 +70,7 @@ class Meter:
         self.sent_bytes = self.host_bytes = 0
 
     def start(self, log: Log, sent_bytes: int, call: Call = ()) -> int:
-        """Record the call, and return its place in the log."""
+        """Record a call, and return its offset in the log."""
         if self.before_start is not None:
             self.before_start()
         now = self.stopwatch.now()
@@ -89,7 +89,7 @@ class Meter:
             self.host_bytes += size_bytes
 
     def hear(self, place: int, source: int) -> None:
-        """Record the sender of the message at a place of `messages`, which the call may have left open."""
+        """Record the sender of the message at this offset of `messages`, since a receive may name none."""
         number, calls = place // COLUMNS, self.messages.calls
         if number < len(calls):
             *operation, _, target = calls[number]

@@ -145,17 +145,17 @@ class MeteredGroup(dist.ProcessGroup):
         return self.gather([[*output.view(-1, *input.shape)]] if self.rank() == opts.rootRank else [], [input], opts)
 
     def scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any) -> dist.Work:
-        """Copy a part of the root's tensors to each rank."""
+        """Copy one of the root's tensors to each rank."""
         sent = self._at_root(chain.from_iterable(inputs), opts)
         return self._collective("scatter", sent, opts, outputs, inputs)
 
     def reduce_scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any = None) -> dist.Work:
-        """Reduce tensors, and leave a part of the result on each rank."""
+        """Reduce tensors, and leave a shard of the result on each rank."""
         opts = opts or dist.ReduceScatterOptions()
         return self._collective("reduce_scatter", chain.from_iterable(inputs), opts, outputs, inputs)
 
     def reduce_scatter_single(self, output: Tensor, input: Tensor, opts: Any = None) -> dist.Work:
-        """Reduce tensors, and leave a part of the result on each rank, in one buffer."""
+        """Reduce tensors, and leave a shard of the result on each rank, in one buffer."""
         opts = opts or dist.ReduceScatterOptions()
         return self._collective("_reduce_scatter_base", [input], opts, output, input)
 
@@ -267,7 +267,8 @@ def init_metered_group(
     """Make a metered group this process's default group, and let later groups be metered, too; see `MeteredGroup`."""
     meter = Meter(stopwatch_of(device, name))
     routes.hand_batches_to_groups()
-    warnings.filterwarnings("ignore", r"barrier\(\): using the device under current context")  # `barrier` names it
+    # `barrier` names its device itself
+    warnings.filterwarnings("ignore", r"barrier\(\): using the device under current context")
     dist.Backend.register_backend(
         "metered",
         lambda options, _: MeteredGroup(options, meter, timeout_s, device, name, address, connections),

@@ -73,7 +73,7 @@ class DoneWork(dist.Work):
 
 
 class StagedMessage(dist.Work):
-    """The handle of a message under way; what is received is in place after `wait`."""
+    """The handle of a message in flight; a received tensor has its values after `wait`."""
 
     def __init__(self, work: dist.Work, staging: Staging, receives: bool) -> None:
         super().__init__()

@@ -20,7 +20,8 @@ MAX_PENDING = 4096  # the number of events kept, of about 100 bytes each
 ALIGN_S = 5.0  # between two comparisons of a device's clock with the host's
 POLLS = 100  # how often a comparison asks whether its event has happened, for some microseconds each
 WIDEST_S = 2.5e-4  # a comparison that takes longer is not used
-MOST_DRIFT = 1e-3  # nor is one by which the clocks would differ by more than this fraction, and a millisecond
+# a comparison is not used if the clocks would drift apart by more than this fraction plus a millisecond
+MOST_DRIFT = 1e-3
 
 
 class Stopwatch(ABC):
@@ -93,7 +94,8 @@ class StreamStopwatch(Stopwatch):
         self._pending: deque[Event] = deque()  # the events of later readings
         self._noting = Lock()
         self._base, self._base_s = self._on_idle_device()
-        self._compared_s, self._offsets_s = [self._base_s], [0.0]  # times of the device, and the host's lead at them
+        # the device's time at each comparison, and the host's lead then
+        self._compared_s, self._offsets_s = [self._base_s], [0.0]
         self._due_s = self._base_s + ALIGN_S
 
     def now(self) -> float:
@@ -170,7 +172,7 @@ def stopwatch_of(device: torch.device, backend: str) -> Stopwatch:
 
     if backend != "nccl":
         return SettledStopwatch(settle)
-    aside = torch.cuda.Stream(device, priority=-1)  # few others come from torch's pool of this priority
+    aside = torch.cuda.Stream(device, priority=-1)  # few other streams come from torch's pool of this priority
 
     def record(stream: torch.cuda.Stream | None = None) -> torch.cuda.Event:
         event = torch.cuda.Event(enable_timing=True)

@@ -9,7 +9,7 @@ from hardware.real.workers.fork_server import FOLDER_VARIABLE, SAFE_VARIABLE
 
 signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the whole terminal; the parent decides
 for number in (signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2):
-    signal.signal(number, signal.SIG_IGN)  # Slurm sends them to all; workers would die with this process
+    signal.signal(number, signal.SIG_IGN)  # Slurm signals all processes; workers would die with this one
 
 from hardware.real.workers.worker_process import import_optimizers  # noqa: E402 - takes seconds, in which it may come
 

@@ -23,10 +23,10 @@ from hardware.real.cores import scheduling
 NAMES = ("gloo_tcp_loop", "pt_gloo_runloop")  # as torch 2.13 names them
 LOOK_EVERY_S = 0.5
 FIRST_LOOK_S = 0.02  # several time slices
-FOREIGN_SHARE = 0.3  # of the time of the worker's cores, from which on other programs count as busy
+FOREIGN_SHARE = 0.3  # other programs count as busy if they take this fraction of the worker's cores
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _released = threading.Event()
-_has_paused = threading.Event()  # since the last look
+_has_paused = threading.Event()  # set if workers have paused since the last check
 _arranged: tuple[int, set[int]] | None = None  # the policy and the CPUs of this process's threads now
 _gives_way = False
 
@@ -45,7 +45,7 @@ def keep_quiet(everywhere: set[int], shared: bool = False, num_peers: int = 0) -
         _arrange(os.SCHED_BATCH, cpus, gives_way=False)
         return
     arguments = cpus, everywhere, threading.current_thread(), num_peers
-    _suit(_is_crowded_now(), cpus, everywhere)  # the worker itself stays until a longer look has confirmed it
+    _suit(_is_crowded_now(), cpus, everywhere)  # the worker itself stays pinned until a longer check has confirmed this
     threading.Thread(target=_adapt, args=arguments, name="twinclock_gloo", daemon=True).start()
 
 
@@ -56,7 +56,7 @@ def give_way() -> None:
 
 
 def note_pause() -> None:
-    """Keep the present policy at the next look: while workers pause, the run's own evaluation uses their cores."""
+    """Keep the present policy at the next check: while workers pause, the run's own evaluation uses their cores."""
     _has_paused.set()
 
 
@@ -98,7 +98,7 @@ def busy_s(cpus: set[int]) -> float:
         for line in lines:
             name, *times = line.split()
             if name.startswith("cpu") and name[3:].isdigit() and int(name[3:]) in cpus:
-                ticks += sum(map(int, times[:3]))  # of users, of niced ones, and of the system for them
+                ticks += sum(map(int, times[:3]))  # the columns `user`, `nice` and `system`
     return ticks / _TICKS_PER_S
 
 
@@ -127,7 +127,7 @@ def _adapt(cpus: set[int], everywhere: set[int], worker: threading.Thread, num_p
 
 
 def _suit(is_crowded: bool, cpus: set[int], everywhere: set[int]) -> None:
-    """Arrange gloo's threads for a core that is crowded, or the worker's own."""
+    """Set the policy and the CPUs of gloo's threads, by whether other programs crowd the worker's core."""
     if is_crowded:
         scheduling.claim_own_share()
     policy, allowed = (os.SCHED_OTHER, everywhere) if is_crowded else (os.SCHED_BATCH, cpus)

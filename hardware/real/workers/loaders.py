@@ -33,7 +33,8 @@ from harness.state.random_streams import RandomStream
 
 PR_SET_PDEATHSIG = 1  # prctl(2)
 GRACE_S = 5.0  # the time in which a killed process ends
-FOR_THE_RUN = signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2  # a worker goes on until it has saved
+# loaders ignore these signals, since their worker goes on until it has saved
+FOR_THE_RUN = signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2
 
 
 @contextmanager
@@ -109,7 +110,10 @@ class _Process:
         self._free.append(slot)
 
     def wait(self, number: int) -> None:
-        """Wait until so many requests have been answered. Getting ready may take any time, as it may for a worker."""
+        """Wait until this many requests have been answered.
+
+        The process's start has no time limit, as a worker's has none.
+        """
         while self._answered < number:
             if not self._answers.poll(self._timeout_s if self._answered >= 0 else None):
                 fix = "raise it, or set loader.num_workers=0 if the dataset does not work in a forked process"
@@ -155,7 +159,7 @@ class _Process:
 
 
 class _Request:
-    """Rows that have been asked for. With `pinning`, that thread takes them as soon as they are there."""
+    """A pending request for rows. The `pinning` thread, if there is one, takes the rows as soon as they arrive."""
 
     def __init__(self, process: _Process, number: int, slot: int, pinning: ThreadPoolExecutor | None) -> None:
         self._process, self._number, self._slot = process, number, slot
@@ -195,7 +199,7 @@ def _cpus(place: RankPlace) -> set[int]:
 
 
 def _leave(parent: int, cpus: set[int]) -> None:
-    """Make a process that has just been forked a loader."""
+    """Turn a newly forked process into a loader: set its signals, threads, CPUs and files."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
         os._exit(1)

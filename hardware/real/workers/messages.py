@@ -52,7 +52,7 @@ VERBS = {
 
 @dataclass(frozen=True)
 class Arrived:
-    """A worker has reached a point where all must meet.
+    """The message that a worker has reached a barrier.
 
     Args:
         place: "ready", "start", "shared", "filled", "meet", "checkpoint" or "end".
@@ -98,7 +98,7 @@ class Observed:
 
 @dataclass(frozen=True)
 class Spooled:
-    """A worker has left a snapshot with files, which the parent opens and unlinks before a kill can leave them."""
+    """The message that a worker has left a snapshot with files. The parent opens and unlinks them at once."""
 
 
 @dataclass(frozen=True)
@@ -110,7 +110,7 @@ class Measured:
 
 @dataclass(frozen=True)
 class Finished:
-    """A worker has left `train`.
+    """The message that a worker has returned from `train`.
 
     Args:
         ledger: the times that it recorded.
@@ -129,7 +129,7 @@ class Finished:
 
 @dataclass(frozen=True)
 class Failed:
-    """A worker cannot continue.
+    """The message that a worker cannot continue.
 
     Args:
         error: the reason.

@@ -44,7 +44,8 @@ from harness.errors import WaitedInVain, WorkerFailed
 PROGRESS_S = 0.25  # between two calls of `progress`
 LEAD_S = 0.001  # from the answer at "start" to the start of the clock
 SETTLE_S = 0.5  # the wait after a first failure, which may be only the consequence of another
-STOPPED_LOOKS = 20  # checks in a row, `PROGRESS_S` apart; Ctrl-Z also stops this process, which then does not check
+# a process counts as stopped after this many checks in a row, `PROGRESS_S` apart; Ctrl-Z also stops the checks
+STOPPED_LOOKS = 20
 GRACE_S = 2.0  # the time for a process to end by itself, and then after SIGTERM
 
 
@@ -72,7 +73,7 @@ class _Parent:
 
     def __init__(self, crew: Crew, program: Program, parcel: Parcel, monitor: Monitor) -> None:
         self._crew, self._program, self._monitor = crew, parcel, monitor
-        self._saves = program.attempt.folder is not None  # then workers ignore SIGTERM
+        self._saves = program.attempt.folder is not None  # workers that save checkpoints ignore SIGTERM
         self._shares = shares_of(program, crew.num_workers)
         self._names = [program.name_of(rank, crew.num_workers) for rank in range(crew.num_workers)]
         self._common = {name: Segment() for name in ("rendezvous", "locks", "shared")}
@@ -239,7 +240,7 @@ class _Parent:
         return f"{who} was killed by signal {-code} ({signal.Signals(-code).name})"
 
     def _let_meet(self) -> None:
-        """Answer the workers once all have arrived at the same point; a server may already be at the end."""
+        """Answer the workers once all have reached the same barrier; a server may have finished already."""
         come = min(
             (each.num_ranks for each in self._arrived.values() if each.num_ranks), default=self._crew.num_workers
         )

@@ -48,7 +48,8 @@ class SnapshotLog:
             self._offset = begin + length
             yield pickle.loads(os.pread(descriptor, length, begin))
         if length_bytes := self._offset // mmap.PAGESIZE * mmap.PAGESIZE - first:
-            with suppress(OSError, AttributeError), self._segment.map(length_bytes, first) as pages:  # only Linux can
+            # only Linux can free these pages
+            with suppress(OSError, AttributeError), self._segment.map(length_bytes, first) as pages:
                 pages.madvise(mmap.MADV_REMOVE)
 
     def close(self) -> None:

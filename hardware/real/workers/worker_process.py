@@ -125,11 +125,11 @@ def touch(program: Program, trains_on_cpu: bool = False) -> None:
 
 
 def moved(program: Program, device: torch.device) -> Program:
-    """Return the program with its data on a device, which is warm then: CUDA loads kernels by size."""
+    """Return the program with its data on a device, after a pass that lets CUDA load the kernels for these sizes."""
     if device.type == "cpu":
         return program
     torch.cuda.set_device(device)
-    torch.cuda.reset_peak_memory_stats(device)  # the warm-up counts, and trials of rank 0 do not
+    torch.cuda.reset_peak_memory_stats(device)  # the peak includes the warm-up, but not the trial passes of rank 0
     program = replace(program, problem=program.problem.without_kernel().to(device))
     sharing = math.prod(axis.size for axis in program.preflight.axes if not axis.own_batches)
     program.touch(device, samples=-(-_pass_size(program) // sharing))

@@ -77,7 +77,10 @@ class Job:
         return None if folder is None else Path(folder.run)
 
     def informed(self, problem: Problem, results: Decoder) -> Problem:
-        """Return a rank's own problem with rank 0's findings. It runs a trial itself if `results` lacks a class."""
+        """Return a rank's own problem with the results of rank 0's trial passes.
+
+        A rank repeats a trial whose result `results` cannot decode.
+        """
         found: dict[str, Any] = {"_trials": {}}
         for message in self.trials:
             with suppress(NoData):
@@ -86,7 +89,8 @@ class Job:
                     found["_trials"][key] = result
                 elif key != "loss_terms" or self._has_same_files(result.sites):
                     found[key] = result
-        return problem.with_findings(problem.with_findings(found).findings())  # which sets no other attribute
+        # the round trip sets no attributes but the findings
+        return problem.with_findings(problem.with_findings(found).findings())
 
     def program(self, rank: int, **components: Any) -> Program:
         """Return the program of a rank with its own algorithm, problem and data. This loads the data.
@@ -105,7 +109,7 @@ class Job:
         return Program(**components, **_PROGRAM.decode(self.rest))
 
     def _has_same_files(self, sites: Any) -> bool:
-        """Return whether this rank runs the files by whose paths rank 0 knows the terms of the loss."""
+        """Return whether this rank runs the same source files as rank 0, whose paths identify the terms of the loss."""
         exist = all(os.path.exists(site.file) for site in sites if os.path.isabs(site.file))
         return exist and {os.path.abspath(folder) for folder in sys.path} <= {*self.path}
 

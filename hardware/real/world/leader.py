@@ -34,7 +34,7 @@ from harness.errors import LostConnection, UserError, WorkerFailed
 
 SETTLE_S = 1.0  # the wait after a first failure, which may be only the consequence of another
 FAREWELL_S = 3.0  # the time for the others to learn how the run ended
-ARRIVAL_S = 60.0  # the same for ranks that have not reached the store yet, which ends with this process
+ARRIVAL_S = 60.0  # the time for ranks that have not reached the store yet, since the store ends with this process
 LOOPBACK_ONLY = "; for ranks on other hosts, set MASTER_ADDR to an address of this host that they reach"
 
 

@@ -21,14 +21,15 @@ def share(store: WorldStore, rank: int, name: str, tensor: torch.Tensor, barrier
             common = tensor_over(segment.map(), *kind).copy_(tensor.detach())
             store.put(key, (os.getpid(), segment.fd, _identity(segment.fd), kind))
             barrier()
-            barrier()  # the others have opened it
+            barrier()  # wait until the other ranks have opened the memory
         return common
     barrier()
     agrees = store.has(key) and store.get(key)[-1] == kind
     require(agrees, f"worker.memory.shared({name!r})", "must be given one name, shape and dtype by all workers", kind)
     pid, descriptor, identity, _ = store.get(key)
     path = f"/proc/{int(pid)}/fd/{int(descriptor)}"
-    if not os.path.exists(path) or _identity(path) != identity or os.stat(path).st_nlink:  # never a file with a name
+    # never open a file that has a name
+    if not os.path.exists(path) or _identity(path) != identity or os.stat(path).st_nlink:
         raise UserError(
             f"worker.memory.shared({name!r}) needs memory that all workers share, and rank {rank} cannot reach that "
             "of rank 0: start all ranks on one host, in one container"

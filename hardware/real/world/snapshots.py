@@ -24,8 +24,8 @@ from harness.core.contract.codec import bytes_of
 from harness.core.contract.place import Observation
 from harness.core.contract.spool import Packer, TensorFile, Unpacker
 
-CHUNK_BYTES = 2**21  # less than one value of the store
-CHUNKS_AHEAD = 8  # of a rank, that rank 0 has not taken yet
+CHUNK_BYTES = 2**21  # smaller than the largest value that the store accepts
+CHUNKS_AHEAD = 8  # the most chunks that a rank sends before rank 0 has taken them
 
 
 class SnapshotSender:

@@ -13,7 +13,7 @@ LOOK_S = 0.02
 
 
 def agreed_start(store: dist.Store, rank: int, size: int, timeout_s: float) -> int:
-    """Return a number that no earlier start has had. Rank 0 tells it to each rank that asks, until all have heard it.
+    """Return a number that no earlier start has had. Rank 0 sends it to each rank that asks, until all have it.
 
     Raises:
         dist.DistError: on other ranks, if rank 0 does not answer in time. Rank 0 later reports the ranks that it lacks.
@@ -25,7 +25,7 @@ def agreed_start(store: dist.Store, rank: int, size: int, timeout_s: float) -> i
         return start
     start, waiting, deadline_s = store.add("starts", 1), [*range(1, size)], time.monotonic() + timeout_s
     while waiting and time.monotonic() < deadline_s:
-        for other in waiting:  # its last question may be that of an earlier start, which nobody waits for
+        for other in waiting:  # a rank's last request may be from an earlier start, whose answer nobody awaits
             store.set(f"answer {other} {store.add(f'questions {other}', 0)}", str(start))
         time.sleep(LOOK_S)
         waiting = [other for other in waiting if not store.add(f"heard {start} {other}", 0)]

@@ -1,4 +1,4 @@
-"""The store through which the ranks of a world communicate beside `torch.distributed`: a TCPStore that all can reach.
+"""The TCPStore through which the ranks of a world communicate outside of `torch.distributed`.
 
 If torchrun started the ranks, it is torchrun's own; otherwise rank 0 opens it. Counters, locks, barriers and messages
 go through it. Each takes a round trip over the network, but an algorithm's collectives do not use the store.

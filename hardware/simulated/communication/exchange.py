@@ -63,7 +63,7 @@ class Exchange:
         self._begin()
 
     def ended(self, indices: np.ndarray, at_s: float) -> None:
-        """End these parts."""
+        """End the parts with these indices at `at_s`."""
         for index in indices.tolist():
             part = self.parts[index]
             assert part is not None
@@ -141,15 +141,15 @@ class Part:
         self._why, self._breaks, self.peer = why, breaks, peer
 
     def waited_for(self) -> str:
-        """Return what a rank that waits for this part waits for, and why it has not ended, in words."""
+        """Return in words what this part is, and why it has not ended, for the error of a rank that waits for it."""
         return ": ".join(filter(None, (self.description, self.why(float("inf")))))
 
     def why(self, by_s: float) -> str:
-        """Return why it has not ended by then, in words; "" if unknown."""
+        """Return in words why this part has not ended by the given time; "" if unknown."""
         return self._why(self, by_s)
 
     def breaks(self) -> list[tuple[float, int]]:
-        """Return when connections break that it may need, with the dead ranks of the run, in the order of time."""
+        """Return the times at which connections that this part may need break, each with the dead rank, in order."""
         return self._breaks(self)
 
     def needs(self, rank: int, by_s: float) -> bool:
@@ -193,7 +193,7 @@ class Part:
 
 @dataclass(eq=False)
 class Post:
-    """One side of a message.
+    """A send or a receive that a rank has posted.
 
     Args:
         rank: the rank of this side, in the group.

@@ -137,7 +137,7 @@ class Fabric:
             def begin(_: object = None) -> None:
                 (self._begin_through_host if through_host else self._begin)(plan, devices, ended)
                 if kind == "message" and self.protocol.buffers(payload_bytes):
-                    ended(np.array([0]))  # the sender
+                    ended(np.array([0]))  # a buffered send ends at once for the sender
 
             begin_s = begins(exchange)
             if self._slow_start is not None:
@@ -262,7 +262,7 @@ class Channel:
         self._simulated = [ranks[index] for index in simulated]
         self._places = {
             rank: place for place, rank in enumerate(simulated.tolist())
-        }  # among them, by rank in the group
+        }  # each rank's index among the simulated ones
         self._words, self._group = listed(ranks), frozenset(ranks)
         self._meetings: dict[int, _Meeting] = {}
         self._mailbox = Mailbox(fabric, ranks)
@@ -325,7 +325,7 @@ class Channel:
         place = self._places[rank]
         part = Part(kind, size_bytes, meeting.description, self, fabric.why, fabric.breaks, meeting.exchange)
         meeting.exchange.parts[place] = part
-        if call.operation != "monitored_barrier":  # its caller executes it
+        if call.operation != "monitored_barrier":  # the calling thread executes a monitored barrier itself
             part.threads = self.members[rank]
         if len(self.ranks) > 1:
             fabric.count_sent(self.ranks[rank], size_bytes, self._group)

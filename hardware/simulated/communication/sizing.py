@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 
-Size = tuple[float, int]  # the payload of the whole exchange, and the bytes that the calling rank hands in
+Size = tuple[float, int]  # the payload of the whole exchange, and the bytes that the calling rank contributes
 FREE: Size = (0.0, 0)  # where sizes are replaced, an exchange of this size only makes its ranks wait for each other
 
 Sizing = Callable[[str, Sequence[int], Size], Size | None]

@@ -44,7 +44,7 @@ class SlowStart:
         return total_s
 
     def _waits_s(self, source: int, target: int, size_bytes: float, round_trip_s: float, rate: float) -> float:
-        """Return how long a sender waits for acknowledgements until its window is large enough, as it then stays."""
+        """Return how long a sender waits for acknowledgements while its window grows, and keep the larger window."""
         window, left_bytes, waits_s = self._windows[source, target], size_bytes, 0.0
         while source != target and window < min(left_bytes, rate * round_trip_s):
             waits_s += round_trip_s - window / rate

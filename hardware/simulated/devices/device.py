@@ -125,7 +125,7 @@ class Device(ABC):
             raise ExchangeTimedOut(part, timeout_s, self._engine.current.local_s) from None
 
     def _is_lost(self, part: Part, break_s: float, rank: int) -> bool:
-        """Wait for the part's end, or until the connection to the rank breaks; return whether it needs the rank."""
+        """Wait until the part ends or a dead rank's connection breaks; return whether the part needed that rank."""
         engine = self._engine
         try:
             engine.wait(part.ended, part.waited_for, timeout_s=max(0.0, break_s - engine.current.now()))
@@ -208,7 +208,7 @@ class HostDevice(Processor[Part], Device):
             self._get_core(began_s + core.slice_s, offers=1 + part.is_from_anyone)
         share = core.message_share if part.is_message else core.core_share
         if lost_s := share * self.account.computing.within(part.began_s, min(began_s, part.ended.at_s)):
-            self._occupy(lost_s)  # the core now does what the exchange has kept it from
+            self._occupy(lost_s)  # the core makes up the computing time that the exchange has taken from it
 
     def _get_core(self, until_s: float, offers: int) -> None:
         """Block a background activity with a message until its worker waits, yields, or uses up its time slice.
@@ -221,7 +221,7 @@ class HostDevice(Processor[Part], Device):
             worker and not worker.finished and self._offers < enough and current.local_s < min(until_s, worker.local_s)
         ):
             current.local_s = min(until_s, worker.local_s)
-            self._engine.sync()  # the worker may now compute on
+            self._engine.sync()  # the worker may have computed further meanwhile
 
 
 class ExchangeWork(dist.Work):

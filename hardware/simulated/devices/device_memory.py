@@ -46,7 +46,7 @@ class DeviceMemory:
             if made.fake_device.type != "meta":
                 self._watch(made.untyped_storage())
         elif isinstance(made, torch.UntypedStorage):  # the result of a fused kernel
-            if made.device.type == "meta":  # as that of every fake tensor is
+            if made.device.type == "meta":  # the storage of every fake tensor is on "meta"
                 self._watch(made)
         elif isinstance(made, list | tuple):
             for each in made:

@@ -6,7 +6,7 @@ from hardware.simulated.account import Intervals
 
 
 class Queue(Protocol):
-    """A stream, as far as it has been evaluated.
+    """The state of a GPU stream, as far as its work has been simulated.
 
     Attributes:
         end_s: virtual time at which its work ends.
@@ -39,7 +39,7 @@ class Kernels:
         delay_s = min(until_s - begin_s, sum(other.computing.within(begin_s, until_s) for other in busy))
         for other in busy:
             idle_s = max(0.0, other.end_s - until_s) - other.computing.within(until_s, other.end_s)
-            if (lost_s := delay_s / len(busy) - idle_s) > 0:  # a later wait makes up for the rest
+            if (lost_s := delay_s / len(busy) - idle_s) > 0:  # the stream's idle time absorbs the rest of the delay
                 other.computing.add(other.end_s, other.end_s + lost_s)
                 other.end_s += lost_s
         return delay_s

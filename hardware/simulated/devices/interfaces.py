@@ -27,7 +27,7 @@ Taken = TypeVar("Taken", contravariant=True)
 
 
 class AnyPost(Protocol[Made]):
-    """One side of a message."""
+    """A posted send or receive."""
 
     @property
     def part(self) -> Made: ...

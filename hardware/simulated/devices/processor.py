@@ -1,4 +1,4 @@
-"""The time that a CPU takes to compute and to begin exchanges, which needs nothing but the clock of its rank."""
+"""Charges a CPU's time for computing and for starting collectives and messages, on its rank's clock alone."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -41,14 +41,15 @@ class Processor(ABC, Generic[PartT]):
 
     def __init__(self, timekeeper: Timekeeper, pace: Pace, core: SharedCore) -> None:
         self._timekeeper, self._pace, self._core = timekeeper, pace, core
-        self._since_exchange_s = self._since_collective_s = 0.0  # compute time since then
+        # the compute time since the last exchange, and since the last collective
+        self._since_exchange_s = self._since_collective_s = 0.0
 
     def charge(self, launch_s: float, run_s: float) -> None:
         """Charge a computation to the current activity."""
         activity, seconds = self._timekeeper.current, launch_s + run_s
         if activity.uncharged:
             return
-        if self._pace.is_even and activity.beside is None:  # what `_occupy` then does, with fewer calls per operator
+        if self._pace.is_even and activity.beside is None:  # a shortcut for `_occupy`, with fewer calls per operator
             begin_s = activity.local_s
             activity.local_s = end_s = begin_s + seconds
             self._record(begin_s, end_s)

@@ -106,7 +106,7 @@ class Stream(StreamCalls):
 
     def __init__(self, device: "StreamDevice", carries: bool = False) -> None:
         self.device, self.end_s, self.behind_s = device, 0.0, 0.0
-        self._made_up = 0  # the number of collectives whose share it has made up for
+        self._made_up = 0  # the number of collectives whose slowdown this stream has been charged
         self.computing = device.account.stream()
         self._waiting = None if carries else device.account.waiting
         self._tasks: deque[tuple[Signal | Task, float]] = deque()  # tasks, and when they were issued
@@ -160,7 +160,7 @@ class Stream(StreamCalls):
             begin_s, end_s = collectives[self._made_up]
             self._made_up += 1
             if beside_s := self.computing.within(begin_s, end_s):
-                # what is made up before the collective's end is slowed as well
+                # computation that is made up before the collective ends is slowed as well
                 lost_s = share * min(beside_s / (1 - share), beside_s + max(0.0, end_s - self.end_s))
                 self.computing.add(self.end_s, self.end_s + lost_s)
                 self.end_s += lost_s
@@ -220,7 +220,7 @@ class StreamDevice(Device):
     """
 
     streams = True
-    copy_bytes_per_s = 1.1e10  # that of conf/hardware/compute/a100.yaml, for a device that describes no GPU
+    copy_bytes_per_s = 1.1e10  # the rate in conf/hardware/compute/a100.yaml, for a device that describes no GPU
 
     def __init__(self, engine: Engine, pace: Pace, launch_s: float, share: float = 0.0) -> None:
         super().__init__(engine)
@@ -356,7 +356,7 @@ class StreamDevice(Device):
                 return
             except TimedOut:
                 self._engine.sync()
-            if part is not None and not part.ended.happened:  # otherwise it is still computing
+            if part is not None and not part.ended.happened:  # otherwise the device is still computing
                 raise self._aborted(part, timeout_s)
 
     def hold(self, part: Part, timeout_s: float) -> None:

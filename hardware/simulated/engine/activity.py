@@ -70,7 +70,7 @@ class Activity:
         self.finished = False
         self.dies_s = self.alarm_s = float("inf")
         self.pay: Callable[[float], None] = self.charge  # spends the deferred seconds
-        self.measure: Callable[[], float] | None = None  # seconds it has computed since last asked
+        self.measure: Callable[[], float] | None = None  # returns the seconds that it has computed since the last call
         self.where: Callable[[], object] | None = None
         self.beside: Activity | None = None
         self.wake = lambda: None

@@ -60,7 +60,8 @@ class Locks:
     def __init__(self, engine: Engine, transfer_s: Callable[[int, int], float]) -> None:
         self._engine, self._transfer_s = engine, transfer_s
         self._locks: dict[str, _Lock] = {}
-        self._takes: dict[Activity, tuple[float, int]] = {}  # time of the last acquisition, and their number then
+        # each activity's time of its last acquisition, and the number of acquisitions at that time
+        self._takes: dict[Activity, tuple[float, int]] = {}
         self._sequence = count()
 
     @contextmanager

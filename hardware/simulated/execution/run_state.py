@@ -55,7 +55,7 @@ class Machine:
     counters: dict[str, int] = field(default_factory=lambda: dict.fromkeys(COUNTERS, 0))
     tensors: dict[str, SharedTensor] = field(default_factory=dict)
     rows: dict[str, Kernel] = field(default_factory=dict)  # copies of rows, by name
-    fake: bool = False  # whether tensors have no values
+    fake: bool = False  # whether tensors are fake
     is_asynchronous: bool = False  # whether workers claim their batches from a common counter
     has_rounds: bool = False  # whether a server hands out the work, so that workers do not begin together
     placement: dict[str, dict[str, object]] = field(default_factory=dict)  # NUMA placement, for the manifest
@@ -77,7 +77,7 @@ class Machine:
         return device_of(rank, self.compute, self.compute_from_rank)
 
     def placed(self, node: int | None) -> dict[str, object]:
-        """Return the manifest's entry for data on a node; None leaves the place to the memory's policy."""
+        """Return the manifest's entry for data on a NUMA node; with None the memory's policy chooses the node."""
         home = self.memory.home if node is None and self.memory is not None else node
         return {"policy": "interleave"} if home is None else {"node": home}
 

@@ -11,7 +11,7 @@ from hardware.simulated.network.plans import Plan
 
 @dataclass(frozen=True)
 class Request:
-    """A request for a plan.
+    """The arguments from which the plan of a collective is made.
 
     Args:
         hosts: the host of each rank of the group, shape (ranks,); for a message, those of its source and its
@@ -42,7 +42,7 @@ class Request:
         return self.pipelined(rails.on_rails(ring, self.hosts))
 
     def along(self, make: Callable[[np.ndarray, float, int, int, int], Plan]) -> Plan:
-        """Return the plan of a chain along every rail, cut into segments."""
+        """Return the plan of a broadcast or reduction along a chain of ranks on every rail, cut into segments."""
         segments = self.segments_of(self.payload_bytes / len(rails.rings(self.hosts)))
         return make(self.hosts, self.payload_bytes, self.root, segments, self.in_flight)
 

@@ -29,7 +29,8 @@ TRANSFER = np.dtype(
     ]
 )
 SEND = np.dtype(
-    [(name, "f8") for name in ("wire_bytes", "payload_bytes", "latency_s", "most")]  # most: bytes/s at most
+    # "most" is the highest rate in bytes/s
+    [(name, "f8") for name in ("wire_bytes", "payload_bytes", "latency_s", "most")]
     + [(name, "i8") for name in ("destination", "route", "hops")]
 )
 RANK = np.dtype(

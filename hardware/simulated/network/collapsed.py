@@ -34,7 +34,7 @@ _NEGLIGIBLE = 1e-3  # fraction of a run's time by which taking the last rank's e
 
 @dataclass(frozen=True, eq=False)
 class _Prepared:
-    """A plan with its siblings, prepared for being carried out.
+    """A plan together with those of its sibling groups, ready to be carried out.
 
     Args:
         ends: for each class of the group and each translation, the index of the rank whose end counts, shape (classes,
@@ -275,7 +275,7 @@ class _Gathered:
 
 
 class _Quiet:
-    """An engine on whose clock nothing else happens."""
+    """A stand-in for the engine, with a clock on which only this plan runs."""
 
     def __init__(self) -> None:
         self.env = simpy.Environment(0.0)  # compiled code would be compiled once more for an integer

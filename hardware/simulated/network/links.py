@@ -76,7 +76,8 @@ class Links:
         self._slots: dict[int, list[int]] = defaultdict(list)  # free blocks of ranks by their size, a power of two
         self._ranks_used = 0
         self._alone: _Alone | None = None
-        self._last_alone: tuple[tuple[Program, int], list[Carried]] | None = None  # by the changes of links so far
+        # the traffic of the last lone program, keyed by that program and the number of link changes
+        self._last_alone: tuple[tuple[Program, int], list[Carried]] | None = None
         self._over: list[tuple[Ended, np.ndarray]] = []
         self._turn = 0
         self._due_s = 0.0
@@ -188,7 +189,7 @@ class Links:
 
     def _wake(self, turn: int, _: object) -> None:
         if turn != self._turn:
-            return  # something has begun meanwhile
+            return  # a newer transfer has made this wake-up obsolete
         if self._alone is not None:
             self._finish_alone(self._alone)
             return

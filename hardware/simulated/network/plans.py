@@ -109,7 +109,8 @@ class Plan:
         if self.hosts is not None:
             added_s[self.hosts[step.sources] == self.hosts[step.destinations]] = self.inside_overhead_s
         latency_s = self.trips * (routed_s + added_s)
-        if self.gap_s and self.trips > 1:  # no rate can hold up an empty transfer; with one trip it is only a notice
+        # no rate can delay an empty transfer; with one trip it is only a notification
+        if self.gap_s and self.trips > 1:
             latency_s = latency_s + self.gap_s * (step.payload_bytes == 0)
         if self.rings == 1 or not len(step.sources):
             return latency_s

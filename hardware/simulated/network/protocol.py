@@ -84,7 +84,7 @@ class Protocol(Component, ABC):
 
     @property
     def starts_slowly(self) -> float | None:
-        """The bytes that a new connection moves in its first round trip; None if that is no limit."""
+        """The bytes that a new connection sends in its first round trip; None if it has no slow start."""
         return None
 
     @property
@@ -367,7 +367,8 @@ class Nccl(Protocol):
         A payload of medium size in few steps uses Simple if LL128 would not shorten them enough.
         """
         if self._is_inside(hosts):
-            below = {"LL": self.ll_below_bytes, "LL128": self.ll128_below_bytes, "Simple": 1.0}  # 0: not used
+            # a limit of 0 disables a protocol
+            below = {"LL": self.ll_below_bytes, "LL128": self.ll128_below_bytes, "Simple": 1.0}
             return min((self._by(wire, plan, hosts) for wire in below if below[wire]), key=self._estimated_s)
         if payload_bytes < self.ll_below_bytes:
             return self._by("LL", plan, hosts)

@@ -1,4 +1,4 @@
-"""Reduces the plans that symmetric groups run concurrently to one transfer for each set of symmetric transfers.
+"""Shrinks the concurrent plans of symmetric groups: one transfer stands for each set of symmetric transfers.
 
 Translations (`symmetry.py`) that map a plan and its siblings to themselves, and links to links, leave a transfer and
 all its images with the same rate at all times, since max-min fair rates are unique. So one of them is solved for all,
@@ -77,7 +77,7 @@ class LinkKinds:
 
 
 def quotient(plan: Plan, siblings: np.ndarray, symmetry: Symmetry, wires: Wires, kinds: LinkKinds) -> Quotient | None:
-    """Return a plan reduced to one rank for all its images; None if these ranks do not do the same.
+    """Return the plan with one rank for each set of symmetric ranks; None if such ranks act differently.
 
     Args:
         plan: the plan of each group.

@@ -28,11 +28,11 @@ from hardware.base import PinPolicy, check_memory_policy
 from harness.errors import require
 from harness.rules import Component, Count, Fraction, Natural, NonNegative, Positive, Within
 
-MAX_WORKERS = 64  # sharers of a line are bits of one word
+MAX_WORKERS = 64  # the sharers of a cache line are the bits of one 64-bit word
 THREADS = 2  # the most hardware threads of a core
 PAGE_BYTES = 4096
 
-AtOnce = Annotated[float, Within(1)]  # a mean, so that it need not be whole
+AtOnce = Annotated[float, Within(1)]  # a mean number of concurrent misses, so it need not be an integer
 
 
 @dataclass(frozen=True)
@@ -159,7 +159,7 @@ class SharedMemory(Component):
         return len(range(rank % self.places, num_ranks, self.places))
 
     def oversubscription(self, rank: int, num_workers: int) -> float:
-        """Return the factor by which a rank's computing takes longer because there are more workers than places.
+        """Return the factor by which a rank computes longer because there are more workers than cores.
 
         Ranks from `num_workers` on are servers. They mostly wait, so they neither slow a worker nor are slowed.
         """

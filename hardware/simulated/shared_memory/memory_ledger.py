@@ -14,7 +14,8 @@ import numpy as np
 from harness.kernels.native import inlined
 
 STALENESS_BINS = 4096  # the last one also holds all greater values
-COORDINATE = np.dtype([("version", np.int64), ("additions", np.int64)])  # last update; additions
+# the last update of a coordinate, and the number of additions to it
+COORDINATE = np.dtype([("version", np.int64), ("additions", np.int64)])
 TALLY = np.dtype([(name, np.int64) for name in ("updates", "conflicts", "staleness", "stalest", "additions", "lost")])
 
 

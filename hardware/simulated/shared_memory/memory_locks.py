@@ -1,4 +1,4 @@
-"""The locks of simulated updates, in compiled code: which worker takes a lock next, and the cost of that.
+"""Simulates the locks around updates, in compiled code: which worker gets a lock next, and how long that takes.
 
 spin lock     a waiting worker polls all the time for `spin_s`, and takes the lock as soon as it is released (one of
               several waiting workers, each as likely); after that it polls every `yield_s`, since it yields its core
@@ -107,12 +107,12 @@ def may_write(worker, lines, touched, locks, costs):
         worker.taken += 1
     one, now_s = np.uint64(1), worker.next_s
     stall_s = add_atomically_s(lines, locks.first_line, worker.core, touched, one, locks.line_shift, now_s)
-    return stall_s + costs.atomic_s * len(touched)  # for taking them; a release is a plain store
+    return stall_s + costs.atomic_s * len(touched)  # the cost of acquiring the locks; a release is a plain store
 
 
 @called
 def has_ended(workers, rank, row, lines, locks, costs, update):
-    """Release what the update holds.
+    """Release the locks that a worker's update holds.
 
     Args:
         update: its number, from which the next holder of a spin lock is drawn.

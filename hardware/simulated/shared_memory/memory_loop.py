@@ -77,7 +77,7 @@ def _cold(like, row, slots, block, kept):
     count = 0
     for j in row:
         kept[count] = j
-        count += slots[np.uint64(np.uint32(j)) * block] < 0  # blocks are hot as wholes
+        count += slots[np.uint64(np.uint32(j)) * block] < 0  # a block is hot or cold as a whole
     return kept[:count]
 
 
@@ -120,7 +120,7 @@ def _read_sample(workers, worker, samples, row, touched, lines, kernel, weights,
     worker.seen = ledger.versions[worker.model]
     worker.event = WRITE
     prefetch_sample(kernel, weights, samples[min(worker.position + 1, worker.count - 1)])
-    forgets = lines.cached.shape[1] > 0  # then rows and lines compete for the cache, as in calibration
+    forgets = lines.cached.shape[1] > 0  # in a finite cache, rows and the model's lines compete, as in calibration
     stall_s = stall_s + row_s if forgets else max(stall_s, row_s)  # a prefetched row arrives during the stall
     compute_s, compute_nonzero_s = crowding * costs.sample_s, crowding * costs.nonzero_s
     worker.next_s += worker.pace * (stall_s + compute_s + compute_nonzero_s * len(row) + costs.delay_s)

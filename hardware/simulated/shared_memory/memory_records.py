@@ -32,7 +32,7 @@ WORKER = np.dtype(
         ("position", np.int64),  # index of its sample in its chunk
         ("count", np.int64),  # number of samples in its chunk
         ("row_s", np.float64),  # extra seconds for the row of a sample to arrive from where it lies
-        ("row_nonzero_s", np.float64),  # the same for each of its nonzeros
+        ("row_nonzero_s", np.float64),  # the extra seconds for each nonzero of that row
         ("event", np.int64),  # the kind of its next event
         ("core", np.int64),  # the core on which it runs
         ("sibling", np.int64),  # the worker on the other hardware thread of that core, or NOBODY

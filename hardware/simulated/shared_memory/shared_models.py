@@ -69,7 +69,8 @@ class SharedModels:
         self._workers["core"] = [memory.core(rank) for rank in range(num_ranks)]
         self._workers["sibling"] = [memory_records.NOBODY if other is None else other for other in siblings]
         self._lines = CacheLines(memory, num_ranks)
-        self._remote_s_per_byte = [memory.remote_s_per_byte(rank, None) for rank in range(num_ranks)]  # for rows
+        # the extra cost of each rank's rows in remote memory
+        self._remote_s_per_byte = [memory.remote_s_per_byte(rank, None) for rank in range(num_ranks)]
         self._sequential = [False] * num_ranks  # whether each rank visits rows in the order of storage
         self._rows = RowCaches(memory, num_ranks)
         self._samples = np.zeros((num_ranks, 0), np.int32)
@@ -303,8 +304,8 @@ class SharedModels:
         cold = model.cold if isinstance(model, SplitModel) else model
         place, worker = self._models[cold.data_ptr()], self._workers[rank]
         worker["next_s"], worker["learning_rate"] = self._engine.env.now, learning_rate
-        crowding = self._memory.crowding(rank, len(self._workers))  # the loop applies it update by update
-        crowding *= self._memory.ranks_at(rank, len(self._workers))  # `_turn` applies this one
+        crowding = self._memory.crowding(rank, len(self._workers))  # the loop applies this factor update by update
+        crowding *= self._memory.ranks_at(rank, len(self._workers))  # `_turn` applies this factor
         worker["pace"] = self._paces[rank].factor(self._engine.env.now) / crowding
         worker["weights"], worker["num_weights"] = cold.data_ptr(), cold.numel()
         if isinstance(model, SplitModel):
@@ -317,7 +318,8 @@ class SharedModels:
         kernel = self._setup.kernel
         worker["row_s"], nonzero_s = self.row_s(rank, kernel, samples, cold.nbytes)
         own_s = self._kernel_cost.of(kernel).nonzero_s
-        worker["row_nonzero_s"] = nonzero_s + (1.0 - self._memory.sequential_rows) * own_s  # beyond a row in the cache
+        # the extra cost over a row that is in the cache
+        worker["row_nonzero_s"] = nonzero_s + (1.0 - self._memory.sequential_rows) * own_s
 
     def _waits_for(self) -> str:
         locking, died = self._setup.access.locking if self._setup else "", self._died_with_lock

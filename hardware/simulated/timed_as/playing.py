@@ -21,7 +21,7 @@ from harness.errors import UserError
 
 
 class Player(Follower):
-    """Follows a run with values. A piece of work takes the large model's time, and then runs in no time.
+    """Times the small model's run: each piece of work is charged the large model's time, and its own costs nothing.
 
     Its collectives still make the ranks of a replica wait for each other, so that the slowest one sets their pace.
 
@@ -57,7 +57,7 @@ class Player(Follower):
         if activity.uncharged or self._profile.has_whole_steps:
             return FREE
         site, is_further = self._sites[activity.rank].now(kind)
-        if is_further:  # the first part has had the size of all
+        if is_further:  # the first call has been charged the size of all parts
             return FREE
         self._calls[activity.rank][site] += 1
         payload_bytes, sent_bytes = self._sizes[activity.rank].of(site, size)
@@ -107,7 +107,7 @@ class Player(Follower):
             yield
 
     def _spend(self, place: SimulatedPlace, cost: Cost) -> None:
-        """Let a piece of work pass. A slower device computes longer, and its collectives hide as much as they last."""
+        """Charge one piece of work. A slower device computes longer, and collectives hide computing while they last."""
         device, activity, pace = place.timelines, self._machine.engine.current, self._paces[place.rank]
         device.read()
         begin_s = activity.now()

@@ -20,7 +20,7 @@ from harness.core.contract.inner_work import watched_by
 from harness.core.worker.program import Program
 from harness.errors import UserError
 
-_WITH_BUBBLES = (*PASSES, "step")  # work whose waiting is its own; other work may wait for another replica
+_WITH_BUBBLES = (*PASSES, "step")  # work whose waits count as its own cost; other work may wait for another replica
 
 
 class _Call(NamedTuple):
@@ -94,12 +94,13 @@ class Recorder(Follower):
     def begin(self, simulation: Simulation) -> None:
         self._machine, fabric = simulation.machine, simulation.machine.fabric
         self._ranks = {place.rank: _Rank(place, fabric.sent_bytes) for place in simulation.places}
-        self._groups: dict[bool, set[tuple[int, ...]]] = {False: set(), True: set()}  # by whether work is marked
+        # the groups used inside (True) and outside (False) of marked work
+        self._groups: dict[bool, set[tuple[int, ...]]] = {False: set(), True: set()}
         fabric.sizing = self._note
 
     @override
     def of_rank(self, place: SimulatedPlace) -> AbstractContextManager[object]:
-        is_plain = not _is_compressed(self._algorithm)  # such an average is one collective, and is simulated
+        is_plain = not _is_compressed(self._algorithm)  # an uncompressed average is one collective, which is simulated
 
         def watcher(name: str) -> AbstractContextManager[object]:
             return nullcontext() if name == "average_" and is_plain else self._ranks[place.rank].working(name)

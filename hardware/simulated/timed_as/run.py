@@ -21,9 +21,9 @@ from harness.state.parameters import trainable
 if TYPE_CHECKING:
     from hardware.simulated.machine import Simulated
 
-_MATMULS = 3  # for each weight in a pass: one forward, two backward
+_MATMULS = 3  # matmuls per weight and pass: one forward, two backward
 _ERRORS = (*(f"predicted/step_error_frac{end}" for end in ("", "_max", "_low", "_high")), "predicted/error_basis")
-_profiles: dict[str, Profile] = {}  # of this process: trials, seeds and restarts need the same one again
+_profiles: dict[str, Profile] = {}  # this process's cache, since trials, seeds and restarts need the same profile again
 
 
 def execute(hardware: "Simulated", program: Program, progress: Callable[[int], None]) -> Execution:

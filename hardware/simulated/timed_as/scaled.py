@@ -1,4 +1,4 @@
-"""The devices on which a small model runs, so that its operators outside of pieces of work cost the large model's."""
+"""Scales a device, so that the small model's operators outside of marked work cost as much as the large model's."""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext

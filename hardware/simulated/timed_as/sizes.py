@@ -29,7 +29,7 @@ class CallSites:
         self._lines: list[Hashable] = []  # its lines that have called a collective
 
     def now(self, kind: str) -> tuple[Site, bool]:
-        """Return the site of the call that is being made, and whether it is a further part of that site's last one."""
+        """Return the site of the present call, and whether the call continues that site's last one."""
         inner = _caller(sys._getframe(1), _SIMULATOR)[1]
         outermost, frame = _caller(inner, (*_SIMULATOR, _COMPRESSION))
         if outermost is None or kind.startswith("sends"):
@@ -51,7 +51,7 @@ def _caller(frame: FrameType, modules: tuple[str, ...]) -> tuple[FrameType | Non
 
 
 class LargeSizes:
-    """The large sizes of one rank's calls.
+    """The sizes that one rank's collectives and messages have with the large model.
 
     Args:
         recorded: the sizes in the large model's prediction, which covers whole periods.
@@ -60,7 +60,8 @@ class LargeSizes:
     def __init__(self, recorded: Mapping[Site, Sequence[Size]]) -> None:
         self._recorded = recorded
         self._unmatched = {site: iter(sizes) for site, sizes in recorded.items()}
-        self._matched = defaultdict[tuple[Site, float], list[Size]](list)  # by the small payload
+        # the large sizes for each site and small payload
+        self._matched = defaultdict[tuple[Site, float], list[Size]](list)
         self._repeated: dict[tuple[Site, float], Iterator[Size]] = {}
 
     def of(self, site: Site, small: Size) -> Size:
