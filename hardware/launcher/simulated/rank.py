@@ -94,7 +94,7 @@ class Life:
         costs, reads = ScriptCosts(device, machine.compute, self.names_gpus), Reads()
         try:
             with self._faking(reads):
-                self._compute(engine, device, costs, rank)
+                self._compute(engine, device, costs, reads, rank)
         except Died:
             engine.current.dies_s = inf  # the launcher knows that the rank has died
         except BaseException as error:
@@ -122,7 +122,7 @@ class Life:
         reads.watch()
         return SkipsLargeOperators(reads)
 
-    def _compute(self, engine: RankEngine, device: RankHost, costs: ScriptCosts, rank: int) -> None:
+    def _compute(self, engine: RankEngine, device: RankHost, costs: ScriptCosts, reads: Reads, rank: int) -> None:
         """Run the script; its operators cost virtual time."""
         options, activity = self.options, engine.current
         activity.pay, activity.measure = partial(device.charge, 0.0), self.simulation.machine.compute.meter()
@@ -133,11 +133,13 @@ class Life:
         )
         wandb_calls.listen(lambda values: engine.tell("logged", engine.now_s(), values), marks)
         with costs.watch():
-            Script(options.script, options.arguments, options.is_module, advice).run(rank)
+            Script(
+                options.script, options.arguments, options.is_module, lambda error: advice(error) or reads.advice(error)
+            ).run(rank)
             device.futures.settle()
 
 
-def _end_step(engine: RankEngine, optimizer: object) -> None:
+def _end_step(engine: RankEngine, parameters: object) -> None:
     end_kernel()  # a compiled optimizer's last kernel belongs to its step
     engine.ask("step")
 

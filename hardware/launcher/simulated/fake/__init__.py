@@ -7,6 +7,7 @@ machine. Torch's own `FakeTensor` would not do: libraries such as Transformers r
     values.py      which tensors have values, and what stands in for those that do not
     shapes.py      finds the shapes of an operator's results with torch's meta kernels
     mode.py        computes small operators and skips the others
+    routing.py     spreads tokens evenly over experts, and computes what follows from that
     reads.py       reports where the script reads values that are not there, and refuses to save them
     torch_mode.py  counts memory and runs collectives for a script that uses torch's `FakeTensorMode` itself
 """

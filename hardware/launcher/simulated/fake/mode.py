@@ -6,17 +6,19 @@ from typing import Any
 
 import torch
 
-from hardware.launcher.simulated.fake import values
+from hardware.launcher.simulated.fake import routing, values
 from hardware.launcher.simulated.fake.reads import Reads
 from hardware.launcher.simulated.fake.shapes import Effect, Given, Shape, describe, effect_of
 from hardware.launcher.simulated.fake.values import STAND_IN, TRUE, UNWRITTEN
-from hardware.simulated.torch_backend.operators import Operators, effects
+from hardware.simulated.torch_backend.operators import LIKE, NEW, Operators, effects
 from harness.environment.torch_private import tree_leaves
 
 _aten = torch.ops.aten
 _CPU, _FAKE = torch.device("cpu"), torch._C._TorchDispatchModeKey.FAKE
 _COMPOSED = ("c10d", "_c10d_functional", "_c10d_functional_autograd", "_dtensor", "fsdp")  # their kernels call aten's
 _UNSEEN: Any = object()
+_FILLS = {"zeros": 0, "zeros_like": 0, "new_zeros": 0, "ones": 1, "ones_like": 1, "new_ones": 1}
+_SHAPED = {getattr(_aten, name) for name in (*LIKE, *NEW)}  # these read no values
 
 
 class SkipsLargeOperators(Operators):
@@ -47,7 +49,7 @@ class SkipsLargeOperators(Operators):
         if func.namespace in _COMPOSED:
             with self:
                 return func.redispatch(backend_of(device), *args, **kwargs)
-        worst = max(map(values.state, tensors), default=TRUE)
+        worst = TRUE if func.overloadpacket in _SHAPED else max(map(values.state, tensors), default=TRUE)
         if torch.Tag.data_dependent_output in func.tags:
             return self._read(func, args, kwargs, worst)
         if func.__name__.startswith(("_foreach", "_fused")):  # optimizers' factors change with every step, and no shape
@@ -60,10 +62,37 @@ class SkipsLargeOperators(Operators):
         if effect.is_view:
             return func(*args, **kwargs)
         if worst != UNWRITTEN and effect.is_small:
-            return _computed(func, args, kwargs, worst)
-        return self._skip(
-            func, effect, tensors, device, bool(kwargs.get("pin_memory")) or func is _aten._pin_memory.default
-        )
+            result = self._computed(func, args, kwargs, worst)
+        elif worst != TRUE and effect.most_bytes <= routing.ROUTING_BYTES and routing.prepare(func, args, tensors):
+            result = self._computed(func, args, kwargs, STAND_IN)
+        else:
+            pins = bool(kwargs.get("pin_memory")) or func is _aten._pin_memory.default
+            result = self._skip(func, effect, tensors, device, pins)
+            if type(effect.result) is Shape and (value := _constant_of(func, args)) is not None:
+                values.keep_constant(result, value)
+        if func in routing.CHOICES and routing.spread(func, args, kwargs, result):
+            self._reads.note(f"indices from {func.overloadpacket.__name__} that are evenly spread")
+        return result
+
+    def _computed(self, func: Any, args: tuple, kwargs: dict, worst: int) -> Any:
+        """Run an operator; what it makes or writes from stand-ins is a stand-in too."""
+        if worst == TRUE:
+            return func(*args, **kwargs)
+        if func.__name__.startswith("_assert"):
+            return None
+        try:
+            result = func(*args, **kwargs)
+        except torch.OutOfMemoryError:
+            raise
+        except (IndexError, RuntimeError):
+            self._reads.note(f"placeholders in {func.overloadpacket.__name__}, which failed")
+            raise
+        writes = effects(func)[0]
+        written = [value for name, value in (*enumerate(args), *kwargs.items()) if name in writes]
+        for each in tree_leaves((result, written)):
+            if isinstance(each, torch.Tensor):
+                values.mark(each, STAND_IN)
+        return result
 
     def _skip(self, func: Any, effect: Effect, tensors: list[torch.Tensor], device: torch.device, pins: bool) -> Any:
         if func is _aten._amp_foreach_non_finite_check_and_unscale_.default:
@@ -74,20 +103,11 @@ class SkipsLargeOperators(Operators):
                 tensors[position].resize_(shape.size)
             values.skipped(tensors[position])
         result = _allocated(effect.result, tensors, device, pins)
-        if func is _aten.topk.default and values.is_computed(result[1]):
-            self._spread(result[1], tensors[0])
         value = True if func.overloadpacket is _aten.all else None
         for tensor in (result,) if isinstance(result, torch.Tensor) else tree_leaves(result):
             if isinstance(tensor, torch.Tensor):
                 values.skipped(tensor, value)
         return result
-
-    def _spread(self, indices: torch.Tensor, scores: torch.Tensor) -> None:
-        """Let `topk` choose all positions equally often, so that all experts of a model get equally many tokens."""
-        self._reads.note("indices from topk that are evenly spread")
-        count = next((size for size, k in zip(scores.shape, indices.shape, strict=True) if size != k), scores.size(-1))
-        indices.copy_(torch.arange(indices.numel()).remainder_(count).view(indices.shape))
-        values.mark(indices, STAND_IN)
 
     def _read(self, func: Any, args: tuple, kwargs: dict, worst: int) -> Any:
         """Run an operator that returns a number to Python, such as `item` or `equal`."""
@@ -107,8 +127,8 @@ class SkipsLargeOperators(Operators):
         if worst == UNWRITTEN:
             for tensor in tensors:
                 if values.state(tensor) == UNWRITTEN:
-                    _written_out(tensor)
-        result = _computed(func, args, kwargs, worst)
+                    values.write_stand_in(tensor)
+        result = self._computed(func, args, kwargs, worst)
         if worst != TRUE and torch.Tag.dynamic_output_shape in func.tags:
             first = next(each for each in tree_leaves(result) if isinstance(each, torch.Tensor))
             self._reads.note(f"shape {list(first.shape)} from {func.overloadpacket.__name__}")
@@ -134,24 +154,12 @@ def _allocated(result: Any, tensors: list[torch.Tensor], device: torch.device, p
     return result
 
 
-def _computed(func: Any, args: tuple, kwargs: dict, worst: int) -> Any:
-    """Run an operator; what it makes or writes from stand-ins is a stand-in too."""
-    if worst != TRUE and func.__name__.startswith("_assert"):
-        return None
-    result = func(*args, **kwargs)
-    if worst != TRUE:
-        writes = effects(func)[0]
-        written = [value for name, value in (*enumerate(args), *kwargs.items()) if name in writes]
-        for each in tree_leaves((result, written)):
-            if isinstance(each, torch.Tensor):
-                values.mark(each, STAND_IN)
-    return result
-
-
-def _written_out(tensor: torch.Tensor) -> None:
-    """Fill a tensor with its stand-in; a mask selects everything, which gives the largest shapes."""
-    distinct = tensor.data[tuple(slice(None) if stride else slice(1) for stride in tensor.stride())]  # if expanded
-    distinct.fill_(True if tensor.dtype is torch.bool else values.stand_in(tensor.dtype))
+def _constant_of(func: Any, args: tuple) -> Any:
+    """Return the value of all elements of an operator's result; None if they may differ."""
+    name = func.overloadpacket.__name__
+    if name in ("_to_copy", "clone"):
+        return values.constant(args[0])
+    return args[-1] if name in ("full", "full_like", "new_full") else _FILLS.get(name)
 
 
 def _is_mask(index: torch.Tensor | None) -> bool:

@@ -37,12 +37,23 @@ class Reads:
 
     def __init__(self) -> None:
         self.found: dict[str, tuple[str, int]] = {}
+        self._last = self._last_shape = ""
 
     def note(self, given: str) -> None:
         """Note that the calling code was given something made up."""
         place = _place(sys._getframe())
         first, count = self.found.get(place, (given, 0))
         self.found[place] = first, count + 1
+        self._last = f"{place} was given {given}"
+        if given.startswith("shape"):
+            self._last_shape = self._last
+
+    def advice(self, error: Exception) -> str:
+        """Return words to put behind the message of an error if a placeholder may have caused it, else nothing."""
+        cause = self._last_shape if isinstance(error, torch.OutOfMemoryError) else self._last
+        if not cause or isinstance(error, ImportError | NameError | OSError | SyntaxError):
+            return ""
+        return f" (a placeholder of --fake may have caused this: {cause}; try a small model without --fake)"
 
     def watch(self) -> None:
         """Replace, for good, the functions that read the memory of tensors without an operator."""

@@ -36,12 +36,14 @@ class Effect:
         result: what it returns, with a `Shape` or a `Given` in place of each tensor.
         written: the tensors that it writes, by position, each with its layout afterwards.
         is_small: whether all that it makes and writes is small enough to be computed.
+        most_bytes: the bytes of the largest of these tensors.
         is_view: whether it only makes views, though its schema does not say so.
     """
 
     result: Any
     written: Mapping[int, Shape]
     is_small: bool
+    most_bytes: int
     is_view: bool
 
 
@@ -103,6 +105,7 @@ def effect_of(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
         described(result),
         {positions[id(each)]: _shape(each) for each in written},
         is_small=all(map(values.is_computed, (*made, *written))),
+        most_bytes=max((each.nbytes for each in (*made, *written)), default=0),
         is_view=bool(made) and not written and all(each.untyped_storage()._cdata in storages for each in made),
     )
 

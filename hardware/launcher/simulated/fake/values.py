@@ -7,7 +7,7 @@ import torch
 TRUE, STAND_IN, UNWRITTEN = range(3)  # the states of a storage: true values, made-up ones, or memory never written
 SMALL = 2**14  # elements up to which floating-point results are computed, and results get stand-ins
 INTEGER_BYTES = 2**26  # up to which integers and booleans are computed: tokens, positions, masks
-_STATE = "_twinclock_state"
+_STATE, _CONSTANT = "_twinclock_state", "_twinclock_constant"
 
 
 def state(tensor: torch.Tensor) -> int:
@@ -35,6 +35,8 @@ def stand_in(dtype: torch.dtype) -> Any:
 
 def skipped(tensor: torch.Tensor, value: Any = None) -> None:
     """Note that the values of a tensor were not computed; a small one gets a stand-in. Call it outside all modes."""
+    if tensor.layout is torch.strided:
+        vars(tensor.untyped_storage()).pop(_CONSTANT, None)
     if state(tensor) != TRUE:
         return
     if tensor.untyped_storage().nbytes() > SMALL * tensor.element_size():
@@ -42,3 +44,37 @@ def skipped(tensor: torch.Tensor, value: Any = None) -> None:
     else:
         tensor.data.fill_(stand_in(tensor.dtype) if value is None else value)
         mark(tensor, STAND_IN)
+
+
+def written(tensor: torch.Tensor) -> None:
+    """Note that all of a tensor's storage has got made-up values."""
+    setattr(tensor.untyped_storage(), _STATE, STAND_IN)
+
+
+def write_stand_in(tensor: torch.Tensor) -> None:
+    """Fill a tensor with its stand-in; a mask selects everything, which gives the largest shapes."""
+    distinct = tensor.data[tuple(slice(None) if stride else slice(1) for stride in tensor.stride())]  # if expanded
+    distinct.fill_(True if tensor.dtype is torch.bool else stand_in(tensor.dtype))
+
+
+def constant(tensor: torch.Tensor) -> Any:
+    """Return the value of all elements of a tensor that was never written, such as large zeros; None if it has none."""
+    if tensor.layout is not torch.strided:
+        return None
+    value, dtype = getattr(tensor.untyped_storage(), _CONSTANT, (None, None))
+    return value if dtype == tensor.dtype else None
+
+
+def keep_constant(tensor: torch.Tensor, value: Any) -> None:
+    """Note the value of all elements of a new tensor, and write it if the tensor is small."""
+    setattr(tensor.untyped_storage(), _CONSTANT, (value, tensor.dtype))
+    if is_computed(tensor):
+        write_constant(tensor)
+
+
+def write_constant(tensor: torch.Tensor) -> None:
+    """Fill the storage of a tensor with its constant."""
+    storage, value = tensor.untyped_storage(), torch.tensor(constant(tensor), device="cpu").to(tensor.dtype)
+    tensor.data.as_strided((storage.nbytes() // tensor.itemsize,), (1,), 0).fill_(value)
+    delattr(storage, _CONSTANT)
+    written(tensor)

@@ -102,22 +102,29 @@ class Parcel:
         given: tensors whose values the operation reads.
         got: tensors that it writes.
         shown: tensors of which it needs dtype and shape alone.
+        is_collective: whether the placeholders of `--fake` are passed on, such as the counts of experts' tokens.
 
     Attributes:
         specs: place, dtype and shape of each tensor.
+        is_made_up: whether a tensor that the operation reads has no true values.
     """
 
     def __init__(
-        self, arena: Arena, given: Sequence[torch.Tensor], got: Sequence[torch.Tensor], shown: Sequence[torch.Tensor]
+        self,
+        arena: Arena,
+        given: Sequence[torch.Tensor],
+        got: Sequence[torch.Tensor],
+        shown: Sequence[torch.Tensor],
+        is_collective: bool = False,
     ) -> None:
         self._arena = arena
         self._tensors: list[torch.Tensor] = []
         self._places: dict[int, int] = {}
         self._got = {id(tensor) for tensor in got}
         self.specs: list[Spec] = []
-        self._has_values = not arena.is_fake or not (
-            any(map(values.state, given)) or values.UNWRITTEN in map(values.state, got)
-        )
+        self.is_made_up = arena.is_fake and any(map(values.state, given))
+        is_unwritten = arena.is_fake and values.UNWRITTEN in map(values.state, (*given, *got))
+        self._has_values = not is_unwritten and (is_collective or not self.is_made_up)
         for tensors in (given, got, shown):
             for tensor in tensors:
                 if id(tensor) not in self._places:
@@ -131,17 +138,20 @@ class Parcel:
         """Return the positions of these tensors in `specs`."""
         return [self._places[id(tensor)] for tensor in tensors]
 
-    def unpack(self, sparse: dict[int, bytes] | None) -> None:
+    def unpack(self, sparse: dict[int, bytes] | None, is_made_up: bool) -> None:
         """Copy out what the operation has written, and free the memory.
 
         Args:
             sparse: pickled sparse tensors that the operation has written, by their position in `specs`; None if it has
                 written nothing, because the tensors of one of its ranks have no values.
+            is_made_up: whether one of its ranks has given placeholders.
         """
         for place, (spec, tensor) in enumerate(zip(self.specs, self._tensors, strict=True)):
             if sparse is None and self._arena.is_fake and id(tensor) in self._got:
                 with _disable_current_modes():
                     values.skipped(tensor)
+            elif is_made_up and id(tensor) in self._got:
+                values.mark(tensor, values.STAND_IN)
             if isinstance(spec, bytes):
                 if id(tensor) in self._got and sparse is not None:
                     with _disable_current_modes(), torch.no_grad():

@@ -134,10 +134,10 @@ class RankEngine:
                 if os.getppid() != self._launcher:  # its guard ends this process with all that it has started
                     time.sleep(_END_S)
                 os._exit(1)
-            for number, peer, sparse in moved:
+            for number, peer, sparse, is_made_up in moved:
                 part = self._moving.pop(number)
                 part.peer = peer
-                part.parcel.unpack(sparse)
+                part.parcel.unpack(sparse, is_made_up)
             for number, at_s in ended:
                 self._ending.pop(number).ended.happen(at_s)
         if self.current.measure is not None and in_main_thread():

@@ -1,0 +1,69 @@
+"""Route tokens evenly to experts, though their scores have no values.
+
+The operators that choose by score return each index equally often. What a script derives from these indices is then
+computed, also in floating point and beyond the usual sizes: masks, counts, offsets and permutations.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import torch
+
+from hardware.launcher.simulated.fake import values
+from hardware.launcher.simulated.fake.values import STAND_IN, TRUE, UNWRITTEN
+
+ROUTING_BYTES = 2**28  # up to which results are derived from indices; one_hot has 8 bytes for each choice and expert
+_aten = torch.ops.aten
+CHOICES = {_aten.topk.default, _aten.argmax.default, _aten.max.dim, _aten.sort.default, _aten.sort.stable}
+_SCATTER = (_aten.scatter.src, _aten.scatter_.src)
+
+
+def spread(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any], result: Any) -> bool:
+    """Spread the indices that one of `CHOICES` has returned, if its scores are made up; return whether they are."""
+    scores, indices = args[0], result if isinstance(result, torch.Tensor) else result[1]
+    names = {each.name: each.default_value for each in operator._schema.arguments}
+    dim = (names | dict(zip(names, args, strict=False)) | dict(kwargs))["dim"]
+    is_ordered = operator.overloadpacket is _aten.sort
+    if not _are_scores(scores, is_ordered) or dim is None or not indices.numel() or not values.is_computed(indices):
+        return False
+    rows = indices.movedim(dim, -1) if indices.dim() == scores.dim() else indices.unsqueeze(-1)
+    chosen = rows.size(-1)
+    firsts = torch.arange(rows.numel() // chosen, device="cpu") * (1 if is_ordered else chosen)
+    rows.copy_((firsts[:, None] + torch.arange(chosen, device="cpu")).remainder_(scores.size(dim)).view(rows.shape))
+    values.written(indices)
+    return True
+
+
+def prepare(operator: Any, args: Sequence[Any], tensors: Sequence[torch.Tensor]) -> bool:
+    """Give values to the inputs of a call that derives something from indices; return whether it is such a call."""
+    if not any(map(_is_derived, tensors)):
+        return False
+    weights = args[3] if operator in _SCATTER and args[2].is_contiguous() else None  # the scores that were chosen
+    if not all(each is weights or _is_at_hand(each) for each in tensors):
+        return False
+    for tensor in tensors:
+        if values.constant(tensor) is not None:
+            values.write_constant(tensor)
+        elif values.state(tensor) == UNWRITTEN:
+            values.write_stand_in(tensor)
+    return True
+
+
+def _are_scores(tensor: torch.Tensor, is_ordered: bool) -> bool:
+    """Return whether a tensor's order is made up. A short list that is sorted may hold indices as floats."""
+    if (state := values.state(tensor)) == STAND_IN:
+        return tensor.is_floating_point() and not _is_derived(tensor) and tensor.dim() > is_ordered
+    return state == UNWRITTEN and tensor.dim() > 0
+
+
+def _is_derived(tensor: torch.Tensor) -> bool:
+    """Return whether a tensor holds made-up indices, or floats that are too many to be computed for another reason."""
+    is_number = tensor.is_floating_point() and values.is_computed(tensor)
+    return not is_number and tensor.dim() > 0 and values.state(tensor) == STAND_IN
+
+
+def _is_at_hand(tensor: torch.Tensor) -> bool:
+    """Return whether a tensor has values or is a constant, and is not one of a model's large true weights."""
+    if (state := values.state(tensor)) == UNWRITTEN:
+        return values.constant(tensor) is not None and tensor.untyped_storage().nbytes() <= ROUTING_BYTES
+    return state != TRUE or values.is_computed(tensor)
