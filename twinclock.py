@@ -25,6 +25,7 @@ if TYPE_CHECKING:  # for editors and type checkers
     from algorithms.parts.replica.replica import Replica
     from algorithms.parts.step.flat_model import FlatModel
     from algorithms.parts.step.gradient import GradientAlgorithm
+    from hardware.launcher.common.steps import mark_step
     from harness.api.comparison import Comparison, compare
     from harness.api.result import Result, load
     from harness.api.running import run
@@ -46,6 +47,7 @@ _NAMES = {
     "algorithms.parts.step.flat_model": ("FlatModel",),
     "algorithms.parts.step.gradient": ("GradientAlgorithm",),
     "algorithms.flat": ("flatten_",),
+    "hardware.launcher.common.steps": ("mark_step",),
     "harness.api.comparison": ("Comparison", "compare"),
     "harness.api.result": ("Result", "load"),
     "harness.api.running": ("run",),

@@ -13,6 +13,7 @@ from types import ModuleType
 import numpy as np
 import torch
 
+from hardware.launcher.common import steps
 from hardware.launcher.common.steps import Stopped
 from harness.errors import TwinclockError, UserError, WorkerFailed
 from twinclock_imports import ROOT
@@ -135,6 +136,7 @@ def _details(error: Exception) -> str:
     """Return the traceback below the line that runs the script, down to where our own code begins."""
     report = traceback.TracebackException.from_exception(error)
     frames = [*dropwhile(lambda frame: "runpy" in frame.filename, report.stack[1:])]
+    frames = [frame for frame in frames if frame.filename != steps.__file__]  # it wraps the first backward passes
     ours = (i for i, frame in enumerate(frames) if frame.filename.startswith(_OURS))
     report.stack = traceback.StackSummary.from_list(frames[: next(ours, None)])
     return "".join(report.format())

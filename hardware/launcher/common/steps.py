@@ -1,57 +1,142 @@
-"""Count the steps of a script through torch's hooks for all optimizers."""
+"""Count the steps of a script: those that it marks, else those of its optimizers, else its updates of parameters."""
 
 import os
+import sys
 import threading
 from collections.abc import Callable
+from functools import wraps
 from typing import Any
 
+import torch
 from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
+
+from hardware.launcher.common.updates import Updates, has_optimizer
+
+MARK = "call twinclock.mark_step() at the end of each step"
+_PATIENCE = 64  # backward passes without a step, after which a script that is to be stopped gets a note
+_counting = list["Steps"]()
 
 
 class Stopped(BaseException):
     """Ends a script that has taken the steps that `--steps` asks for."""
 
 
+def mark_step() -> None:
+    """End a step of a script under `twinclock launch`; elsewhere do nothing.
+
+    Call it in every rank. From the first call on, the steps of optimizers do not count.
+    """
+    for steps in _counting:
+        steps.mark()
+
+
 class Steps:
-    """Counts the optimizer steps of this process's main thread from now on.
+    """Counts the steps of this process's main thread from now on.
 
     Optimizers that step in turn, such as Muon for matrices and AdamW for the other parameters, take one step together,
-    which ends with the first of them. An optimizer that calls another one counts once.
+    which ends with the first of them. An optimizer that calls another one counts once. In a script without optimizers,
+    a step ends where the first backward pass after an update begins.
 
     Args:
-        ended: is called with the optimizer at the end of each step.
+        ended: is called at the end of each step with parameters, in nested lists.
         limit: the number of steps after which `Stopped` is raised; None for no limit.
 
     Attributes:
         count: the number of steps that have ended.
     """
 
-    def __init__(self, ended: Callable[[Optimizer], None], limit: int | None = None) -> None:
+    def __init__(self, ended: Callable[[list[Any]], None], limit: int | None = None) -> None:
         self.count = 0
         self._ended, self._limit = ended, limit
         self._owner = os.getpid(), threading.get_ident()
-        self._has_begun = False
+        self._has_begun = self._is_marked = self._is_in_backward = False
         self._stepped = set[int]()  # the optimizers that have stepped since the end of the last step
         self._hooks = register_optimizer_step_pre_hook(self._before), register_optimizer_step_post_hook(self._after)
+        self._updates, self._infers, self._passes = Updates(), True, 0
+        self._backward, self._grad = torch.autograd.backward, torch.autograd.grad
+        self._watching = {"backward": self._watched(self._backward), "grad": self._watched(self._grad)}
+        vars(torch.autograd).update(self._watching)
+        _counting.append(self)
 
     def close(self) -> None:
         """Stop counting."""
+        _counting.remove(self)
+        self._stop_watching()
         for hook in self._hooks:
             hook.remove()
 
+    def mark(self) -> None:
+        """End a step, unless this is the first mark and its step has been counted."""
+        if self._is_owner():
+            is_counted, self._is_marked = not self._is_marked and bool(self._stepped), True
+            self._stop_watching()
+            if not is_counted:
+                self._end(self._updates.parameters())
+
+    def _is_owner(self) -> bool:
+        return (os.getpid(), threading.get_ident()) == self._owner
+
     def _before(self, *_: Any) -> None:
-        self._has_begun = True
+        self._has_begun = not self._is_marked
 
     def _after(self, optimizer: Optimizer, *_: Any) -> None:
-        if not self._has_begun or (os.getpid(), threading.get_ident()) != self._owner:
+        if not self._has_begun or not self._is_owner():
             return
         self._has_begun = False
-        if self._stepped and id(optimizer) not in self._stepped:
+        if not self._stepped:
+            self._stop_watching()
+        elif id(optimizer) not in self._stepped:
             self._stepped.add(id(optimizer))
             return
         self._stepped = {id(optimizer)}
+        self._end([group["params"] for group in optimizer.param_groups])
+
+    def _end(self, parameters: list[Any]) -> None:
         self.count += 1
-        self._ended(optimizer)
+        self._ended(parameters)
         if self._limit is not None and self.count >= self._limit:
             raise Stopped
+
+    def _watched(self, differentiate: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a function that runs a backward pass, and before it ends a step if parameters were updated."""
+
+        @wraps(differentiate)
+        def call(*arguments: Any, **options: Any) -> Any:
+            if self._is_in_backward or self._stepped or self._is_marked or not self._is_owner():
+                return differentiate(*arguments, **options)
+            self._before_backward()
+            if self._infers and differentiate is self._backward:
+                self._updates.watch(arguments[0] if arguments else options.get("tensors"))
+            self._is_in_backward = True
+            try:
+                return differentiate(*arguments, **options)
+            finally:
+                self._is_in_backward = False
+                self._updates.note()
+
+        return call
+
+    def _before_backward(self) -> None:
+        if self._infers and self._updates.have_happened():
+            self._infers = self.count > 0 or not has_optimizer()
+            if self._infers and self.count == 0:
+                _say(
+                    "the script has no torch.optim.Optimizer, so a step ends at the first backward pass after its "
+                    f"parameters were updated or their gradients cleared; if that is wrong, {MARK}"
+                )
+            if self._infers:
+                self._end(self._updates.parameters())
+        if self._passes == _PATIENCE and self.count == 0 and self._limit is not None:
+            _say(f"no step has ended in {_PATIENCE} backward passes, and only steps stop the script: {MARK}")
+        self._passes += 1
+
+    def _stop_watching(self) -> None:
+        """Give torch its own functions back, unless the script has replaced them."""
+        for name, own in (("backward", self._backward), ("grad", self._grad)):
+            if getattr(torch.autograd, name) is self._watching[name]:
+                setattr(torch.autograd, name, own)
+
+
+def _say(sentence: str) -> None:
+    print(f"note: {sentence}", file=sys.stderr, flush=True)

@@ -113,9 +113,9 @@ class Recorder:
 
         return keep_and_reset
 
-    def _stepped(self, optimizer: torch.optim.Optimizer) -> None:
+    def _stepped(self, parameters: list[Any]) -> None:
         if not self._ends:
-            self._stopwatch.see([group["params"] for group in optimizer.param_groups])
+            self._stopwatch.see(parameters)
             if self._job.cpus is not None:
                 gloo_threads.keep_quiet(self._job.everywhere, shared=self._job.shares_cores)
             self._cores = _Cores(os.sched_getaffinity(0))

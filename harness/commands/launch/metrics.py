@@ -8,6 +8,7 @@ from statistics import fmean
 
 from hardware.launcher.common.attempt import Attempt, Logged, measured
 from hardware.launcher.common.options import Options
+from hardware.launcher.common.steps import MARK
 from harness.commands.launch.step_time import STEP, step_time
 from harness.records.metrics import Row, Summary, baseline_entries, finite, worker_metrics
 
@@ -89,7 +90,8 @@ def _warning(attempts: Sequence[Attempt], options: Options) -> str:
             if not math.isfinite(logged.values.get(key, 0.0)):
                 return f"the script logged {key} = {logged.values[key]} after step {logged.step}"
     if last.failure is None and options.steps is not None and len(last.steps_s) < options.steps:
-        return f"the script ended after {len(last.steps_s)} of the {options.steps} optimizer steps of --steps"
+        fix = "" if last.steps_s else f": {MARK}"
+        return f"the script ended after {len(last.steps_s)} of the {options.steps} optimizer steps of --steps{fix}"
     return ""
 
 

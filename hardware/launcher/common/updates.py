@@ -1,0 +1,62 @@
+"""Find the steps of a script that updates its parameters without an optimizer of torch."""
+
+import gc
+import weakref
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+from torch.optim import Optimizer
+
+
+class Updates:
+    """Tells whether parameters were updated between two backward passes.
+
+    An update in place changes a parameter's version counter. One through `.data` does not, so until a counter has
+    changed, gradients that were cleared count as an update too. Micro-batches that accumulate gradients do neither.
+    """
+
+    def __init__(self) -> None:
+        self._leaves: list[weakref.ref[torch.Tensor]] = []
+        self._seen: list[tuple[weakref.ref[torch.Tensor], int, int]] = []  # with its version, and its gradient's
+        self._has_versions = False
+
+    def parameters(self) -> list[torch.Tensor]:
+        """Return the tensors that are watched."""
+        return [leaf for each in self._leaves if (leaf := each()) is not None]
+
+    def have_happened(self) -> bool:
+        """Return whether parameters were updated since `note`."""
+        seen = [(leaf, *versions) for each, *versions in self._seen if (leaf := each()) is not None]
+        if any(leaf._version != version for leaf, version, _ in seen):
+            self._has_versions = True
+            return True
+        return not self._has_versions and any(leaf.grad is None or leaf.grad._version != old for leaf, _, old in seen)
+
+    def watch(self, outputs: Any) -> None:
+        """Watch the tensors whose gradients a backward pass from these outputs accumulates, unless some are watched."""
+        if not any(each() is not None for each, *_ in self._seen):
+            self._leaves = [weakref.ref(leaf) for leaf in _leaves(outputs)]
+
+    def note(self) -> None:
+        """Note the state after a backward pass. FSDP's unsharded parameters have no gradients, and are left out."""
+        leaves = [leaf for leaf in self.parameters() if leaf.grad is not None]
+        self._seen = [(weakref.ref(leaf), leaf._version, leaf.grad._version) for leaf in leaves]  # type: ignore[union-attr]
+
+
+def has_optimizer() -> bool:
+    """Return whether this process has an optimizer of torch. This looks at all objects, so call it once."""
+    return any(issubclass(type(each), Optimizer) for each in gc.get_objects())
+
+
+def _leaves(outputs: Any) -> Iterator[torch.Tensor]:
+    given = outputs if isinstance(outputs, list | tuple) else [outputs]
+    nodes = [each.grad_fn for each in given if getattr(each, "grad_fn", None) is not None]
+    known = set(nodes)
+    for node in nodes:
+        if type(node).__name__ == "AccumulateGrad":
+            yield node.variable
+        for earlier, _ in node.next_functions:
+            if earlier is not None and earlier not in known:
+                known.add(earlier)
+                nodes.append(earlier)
