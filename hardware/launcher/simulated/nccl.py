@@ -20,7 +20,7 @@ class NcclRules:
     """Refuses the operations of one rank on a process group that real NCCL would refuse.
 
     Args:
-        name: torch's name of the group.
+        name: a name of the group that no other group has had.
         backend: the backend that the script has named: NCCL alone, or NCCL for GPUs and gloo for the CPU.
         rank: the global rank.
         device: the rank's device.

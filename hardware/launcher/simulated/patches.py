@@ -4,6 +4,7 @@
 import os
 import sys
 import warnings
+from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
@@ -155,6 +156,7 @@ def _saved_at_once() -> Iterator[None]:
 @contextmanager
 def _simulated_groups(num_ranks: int) -> Iterator[None]:
     new_group = c10d._new_process_group_helper
+    made = Counter[str]()  # torch gives the name of a destroyed group to a new one
 
     def check(rank: int, size: int) -> None:
         if _here.child:
@@ -185,8 +187,10 @@ def _simulated_groups(num_ranks: int) -> Iterator[None]:
         if group is not dist.GroupMember.NON_GROUP_MEMBER:
             c10d._world.pg_map[group] = backend, c10d._world.pg_map[group][1]  # `get_backend` returns it
             if group.rules is None and _here.rank is not None and _here.store is not None:
+                made[name := f"{group.getGroupName()} of {[*ranks]}"] += 1
+                device = current_world().device
                 group.rules = nccl.rules(
-                    group.getGroupName(), str(backend), _here.rank, current_world().device, _here.store, is_bound
+                    f"{name}, {made[name]}", str(backend), _here.rank, device, _here.store, is_bound
                 )
         return group, store
 

@@ -113,14 +113,14 @@ def check_message(operation: str, tensor: Tensor, library: str) -> None:
 
 
 def check_equal(operation: str, tensors: Sequence[Tensor], library: str) -> None:
-    """Refuse a list of tensors that differ in size, as gloo does.
+    """Refuse a list of tensors that differ in shape, as gloo does.
 
     Raises:
         RuntimeError: if they differ.
     """
-    if library == "gloo" and len({tensor.numel() for tensor in tensors}) > 1:
-        words = ", ".join(map(described, tensors))
-        raise RuntimeError(f"{operation}: gloo refuses parts that differ in size, got {words}: pad them to one size")
+    if library == "gloo" and len({tensor.shape for tensor in tensors}) > 1:
+        words = ", ".join(dict.fromkeys(map(described, tensors)))
+        raise RuntimeError(f"{operation}: gloo refuses parts that differ in size, got {words}: pad them to one shape")
 
 
 def check_list(operation: str, name: str, tensors: Sequence[object], length: int) -> None:

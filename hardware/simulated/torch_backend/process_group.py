@@ -112,9 +112,9 @@ class SimulatedGroup(NamedGroup):
         """Give every rank the tensors of all ranks, which may differ in size."""
         arguments.check_list("all_gather", "its list", outputs[0], self._num_ranks)
         arguments.check_fit("all_gather", inputs[0], outputs[0][self._my_rank])
-        if len({tensor.numel() for tensor in outputs[0]}) == 1:
+        arguments.check_equal("all_gather", [*inputs, *outputs[0]], self._library)
+        if len({tensor.shape for tensor in outputs[0]}) == 1:
             return self._all_gather(outputs[0], inputs)
-        arguments.check_equal("all_gather", outputs[0], self._library)
         call = Call("all_gather", outputs[0], inputs, outputs[0])
         return self._meet(call, values.all_gather, "all_gather", _nbytes(outputs[0]), unequal=True)
 
@@ -148,11 +148,10 @@ class SimulatedGroup(NamedGroup):
         return self._all_gather(self._chunks(output), [input])
 
     def reduce_scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any) -> dist.Work:
-        """Give rank i the reduction of all ranks' i-th tensors."""
+        """Give rank i the reduction of all ranks' i-th tensors, whose size may depend on i."""
         arguments.check_list("reduce_scatter", "its list", inputs[0], self._num_ranks)
-        for part in inputs[0]:
-            arguments.check_fit("reduce_scatter", part, outputs[0])
-        return self._reduce_scatter(outputs, inputs[0], opts.reduceOp)
+        arguments.check_fit("reduce_scatter", inputs[0][self._my_rank], outputs[0])
+        return self._reduce_scatter(outputs, inputs[0], opts.reduceOp, len({each.shape for each in inputs[0]}) > 1)
 
     def reduce_scatter_single_coalesced(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any) -> dist.Work:
         """Give rank i the reductions of all ranks' i-th parts, as one message."""
@@ -165,10 +164,11 @@ class SimulatedGroup(NamedGroup):
         """Do what `reduce_scatter_single_coalesced` does, under its older name."""
         return self.reduce_scatter_single_coalesced(outputs, inputs, opts)
 
-    def _reduce_scatter(self, outputs: list[Tensor], inputs: list[Tensor], op: Any) -> dist.Work:
+    def _reduce_scatter(self, outputs: list[Tensor], inputs: list[Tensor], op: Any, differ: bool = False) -> dist.Work:
         by, factor = self._reduction(op, outputs)
-        call = Call(f"reduce_scatter({by.name})", outputs, inputs, outputs, factor=factor)
-        return self._meet(call, partial(values.reduce_scatter, by=by), "reduce_scatter", _nbytes(inputs))
+        call = Call(f"reduce_scatter({by.name})", inputs if differ else outputs, inputs, outputs, factor=factor)
+        unequal = differ and self._channel.library != "gloo"  # gloo all-reduces all parts, whatever their sizes
+        return self._meet(call, partial(values.reduce_scatter, by=by), "reduce_scatter", _nbytes(inputs), 0, unequal)
 
     def reduce_scatter_single(self, output: Tensor, input: Tensor, opts: Any) -> dist.Work:
         """Give rank i the reduction of all ranks' i-th parts."""

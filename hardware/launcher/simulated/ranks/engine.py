@@ -152,7 +152,7 @@ class RankEngine:
 
     def sleep(self, seconds: float) -> None:
         """Let virtual time pass, and the other ranks catch up."""
-        self.ask("sleep", seconds)
+        self.ask("sleep", float(seconds))
 
     def place(self) -> CodePlace:
         """Return where in the user's code the calling thread is."""
