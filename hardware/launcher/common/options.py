@@ -59,6 +59,7 @@ class Options:
         steps: the number of optimizer steps after which the script is stopped; None to let it end by itself.
         fake: whether large tensors are fake tensors.
         scaling: "weak" if the work of a step grows with the number of ranks, "strong" if ranks divide it.
+        rank_flag: an argument that passes the local rank to the script, as other launchers do; "" for none.
     """
 
     hardware: str
@@ -77,6 +78,11 @@ class Options:
     fake: bool = False
     scaling: Literal["weak", "strong"] = "weak"
     agent: Agent = Agent()
+    rank_flag: str = ""
+
+    def arguments_of_rank(self) -> list[str]:
+        """Return the script's arguments in the rank that this process's environment describes."""
+        return [f"{self.rank_flag}={os.environ['LOCAL_RANK']}", *self.arguments] if self.rank_flag else self.arguments
 
     def shown(self, num_ranks: int) -> list[int]:
         """Return the ranks whose output is shown."""

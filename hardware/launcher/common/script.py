@@ -13,7 +13,7 @@ from types import ModuleType
 import numpy as np
 import torch
 
-from hardware.launcher.common import steps
+from hardware.launcher.common import launchers, steps
 from hardware.launcher.common.steps import Stopped
 from harness.errors import TwinclockError, UserError, WorkerFailed
 from twinclock_imports import ROOT
@@ -70,6 +70,7 @@ class Script:
         sys.modules["__main__"], sys.argv = main, self._arguments
         sys.path[:] = [str(self._folder), *(each for each in sys.path if os.path.abspath(each) != ROOT)]
         release("algorithms", "experiments")
+        launchers.refuse_in_script()
         try:
             refuse_clashes(self._path, "", claimed)
             if self._is_module:
@@ -79,8 +80,7 @@ class Script:
         except Stopped:
             return
         except SystemExit as request:
-            if request.code not in (None, 0):
-                status = request.code if isinstance(request.code, int) else 1
+            if status := exit_status(request):
                 words = "" if isinstance(request.code, int) else f": {request.code}"
                 raise Exited(f"rank {rank} exited with status {status}{words}", status) from None
         except WorkerFailed as error:
@@ -102,6 +102,17 @@ class Script:
         frames = traceback.extract_tb(error.__traceback__)
         own = [frame for frame in frames if Path(frame.filename).resolve().is_relative_to(self._folder)]
         return f", at {os.path.relpath(own[-1].filename)}:{own[-1].lineno}" if own else ""
+
+
+def exit_status(request: SystemExit) -> int:
+    """Return the status with which Python ends a process on this request.
+
+    >>> [exit_status(SystemExit(code)) for code in (None, True, -1, 256, 0.0, "why")]
+    [0, 1, 255, 0, 1, 1]
+    """
+    if isinstance(request.code, int):
+        return int(request.code) % 256 if abs(request.code) <= sys.maxsize else 255
+    return int(request.code is not None)
 
 
 def seed_rank(seed: int, rank: int) -> None:

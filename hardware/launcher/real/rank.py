@@ -164,7 +164,7 @@ def main() -> None:
     seed_rank(options.seed, rank)
     recorder = Recorder(job, rank, files)
     try:
-        Script(options.script, options.arguments, options.is_module).run(rank)
+        Script(options.script, options.arguments_of_rank(), options.is_module).run(rank)
     except TwinclockError as error:
         recorder.write("failed", note_of(error, rank))
         sys.exit(getattr(error, "status", 1))

@@ -133,9 +133,8 @@ class Life:
         )
         wandb_calls.listen(lambda values: engine.tell("logged", engine.now_s(), values), marks)
         with costs.watch():
-            Script(
-                options.script, options.arguments, options.is_module, lambda error: advice(error) or reads.advice(error)
-            ).run(rank)
+            arguments, explained = options.arguments_of_rank(), lambda error: advice(error) or reads.advice(error)
+            Script(options.script, arguments, options.is_module, explained).run(rank)
             device.futures.settle()
 
 

@@ -7,6 +7,7 @@ from itertools import product
 from pathlib import Path
 from typing import Literal
 
+from hardware.launcher.common import launchers
 from hardware.launcher.common.options import Options
 from harness.commands.launch import torchrun_flags
 from harness.errors import UserError, require
@@ -28,6 +29,7 @@ _SWITCHES = {
     "--fake",
     *(one for name in torchrun_flags.SWITCHES for one in torchrun_flags.spellings(name)),
 }
+_COUNTS = re.compile(r"--(num-workers|nproc[-_]per[-_]node)\b")
 
 Layout = tuple[int | None, int | None, int | Literal["auto"] | None]  # ranks, nodes, ranks of a node
 
@@ -41,6 +43,9 @@ def launches(arguments: Sequence[str]) -> list[Options]:
         UserError: naming the flag, its value and the fix.
     """
     flags, overrides, rest = _split(arguments)
+    rank_flag = ""
+    if rest and (other := launchers.translated(rest)):
+        flags, rest, rank_flag = _in_place_of(other, flags, overrides), other.script, other.rank_flag
     given = _parser().parse_args(flags)
     if not rest:
         _parser().error("name a script")
@@ -57,7 +62,7 @@ def launches(arguments: Sequence[str]) -> list[Options]:
             timeline=given.timeline,
             seed=seed,
             script=Path(rest[0]),
-            arguments=rest[1:],
+            arguments=rest[2:] if rest[1:2] == ["--"] else rest[1:],  # as torchrun drops it
             is_module=given.module and not given.run_path,
             num_nodes=num_nodes,
             ranks_per_node=ranks_per_node,
@@ -65,6 +70,7 @@ def launches(arguments: Sequence[str]) -> list[Options]:
             fake=given.fake,
             scaling=given.scaling,
             agent=agent,
+            rank_flag=rank_flag,
         )
         for seed, (num_workers, num_nodes, ranks_per_node), hardware in product(
             seeds, _layouts(given, overrides), dict.fromkeys(given.hardware.split(","))
@@ -77,6 +83,23 @@ def launches(arguments: Sequence[str]) -> list[Options]:
     if given.timeline and len(found) > 1:
         raise UserError(f"--timeline names one file for {len(found)} runs: leave it out, each run's folder has its own")
     return found
+
+
+def _in_place_of(other: launchers.Translated, flags: Sequence[str], overrides: Sequence[str]) -> list[str]:
+    """Return the flags with which another launcher's script runs. If that launcher counts the ranks, it decides.
+
+    Raises:
+        UserError: with the command to type, if the launcher would do more than start the ranks.
+    """
+    counts_ranks = any(_COUNTS.match(each) for each in other.flags)
+    own, words = list[str](), iter(flags)
+    for word in words:
+        whole = [word] if "=" in word or word in _SWITCHES else [word, next(words)]
+        if word not in ("-m", "--module") and not (counts_ranks and _COUNTS.match(word)):
+            own += whole
+    if other.unknown or other.launcher is launchers.ACCELERATE:  # which also reads a file of settings
+        raise other.refusal([*own, *overrides])
+    return [*own, *other.flags]
 
 
 def _check(given: argparse.Namespace, overrides: Sequence[str]) -> None:

@@ -1,0 +1,165 @@
+"""Recognise the launchers of torch, DeepSpeed and Accelerate, whose processes would escape the simulation."""
+
+import os
+import re
+import shlex
+import subprocess
+from collections.abc import Sequence
+from functools import wraps
+from typing import Any, NamedTuple, NoReturn
+
+from hardware.launcher.common.importing import after_import
+from harness.errors import UserError
+
+
+class Launcher(NamedTuple):
+    """What is known about the command line of a launcher.
+
+    Args:
+        name: how users call it.
+        switches: its flags that take no value, with hyphens.
+        flags: torchrun's flag for each of its own, or "" for one without an effect; None if its flags are torchrun's.
+        rank_flag: the argument through which it passes the local rank to the script, or "".
+        no_rank_flag: its switch that leaves this argument out.
+    """
+
+    name: str
+    switches: Sequence[str]
+    flags: dict[str, str] | None = None
+    rank_flag: str = ""
+    no_rank_flag: str = ""
+
+
+_OF_TORCH = ["-m", "--module", "--standalone", "--no-python", "--run-path", "--virtual-local-rank"]
+_COMMON = {"-m": "-m", "--module": "-m", "--no-python": "--no-python"}
+TORCHRUN = Launcher("torchrun", _OF_TORCH)
+_LEGACY = Launcher("torch.distributed.launch", _OF_TORCH, None, "--local-rank", "--use-env")
+_DEEPSPEED = Launcher(
+    "deepspeed",
+    [*_COMMON, "--no-ssh", "--no-ssh-check", "--force-multi", "--elastic-training", "--bind-cores-to-rank", "-q"],
+    _COMMON
+    | dict.fromkeys(("--num-gpus", "--num-accelerators"), "--nproc-per-node")
+    | {"--num-nodes": "--nnodes", "--master-addr": "--master-addr", "--master-port": "--master-port"}
+    | dict.fromkeys(("--node-rank", "--no-ssh", "--no-ssh-check", "-q"), ""),
+    "--local_rank",
+    "--no-local-rank",
+)
+ACCELERATE = Launcher(
+    "accelerate launch",
+    [*_COMMON, "--multi-gpu", "--cpu", "--tpu", "--same-network", "--debug", "--quiet", "-q", "--enable-cpu-affinity"],
+    _COMMON
+    | {"--num-processes": "--num-workers", "--max-restarts": "--max-restarts"}
+    | dict.fromkeys(("--multi-gpu", "--num-machines", "--machine-rank", "--same-network", "--quiet", "-q"), "")
+    | dict.fromkeys(("--main-process-ip", "--main-process-port", "--rdzv-backend"), ""),
+)
+_VARIABLES = {  # flags that Accelerate passes to the script in its environment
+    "--mixed-precision": "ACCELERATE_MIXED_PRECISION",
+    "--cpu": "ACCELERATE_USE_CPU",
+}
+_LAUNCHERS = {  # by module or console script
+    **dict.fromkeys(("torchrun", "torch.distributed.run"), TORCHRUN),
+    "torch.distributed.launch": _LEGACY,
+    **dict.fromkeys(("deepspeed", "deepspeed.launcher.runner"), _DEEPSPEED),
+    **dict.fromkeys(("accelerate-launch", "accelerate.commands.launch"), ACCELERATE),
+}
+_WITH_SUBCOMMAND = ("accelerate", "accelerate.commands.accelerate_cli")
+
+
+class Translated(NamedTuple):
+    """The command line of another launcher, in the words of `twinclock launch`.
+
+    Args:
+        flags: the flags before the script.
+        script: the script and its arguments.
+        variables: what the launcher would add to the environment, as NAME=value.
+        known, unknown: its flags that have a counterpart, with their values, and those that have none.
+        rank_flag: see `Launcher`.
+    """
+
+    launcher: Launcher
+    flags: list[str]
+    script: list[str]
+    variables: list[str]
+    known: list[str]
+    unknown: list[str]
+    rank_flag: str
+
+    def refusal(self, own_flags: Sequence[str] = ()) -> UserError:
+        """Return an error that says what to type, given the other flags of `twinclock launch`."""
+        flags = [self.launcher.name, *self.known] if self.rank_flag else self.flags
+        words = [*own_flags, *flags, *(self.script or ["train.py"])]
+        command = shlex.join([*self.variables, "twinclock", "launch", *words])
+        lost = f" ({', '.join(self.unknown)} cannot be passed on: set that in the script)" if self.unknown else ""
+        return UserError(
+            f"{self.launcher.name} starts processes that are neither simulated nor measured: type `{command}`{lost}"
+        )
+
+
+def translated(command: Sequence[str]) -> Translated | None:
+    """Return the translation of a command that starts with a launcher's module, name or path; None for any other.
+
+    >>> translated(["/bin/deepspeed", "--num_gpus=2", "train.py", "--lr", "1"])[1:3]
+    (['--nproc-per-node', '2'], ['train.py', '--lr', '1'])
+    """
+    name, rest = os.path.basename(command[0]), [*command[1:]]
+    if name in _WITH_SUBCOMMAND and rest[:1] == ["launch"]:
+        name, rest = "accelerate-launch", rest[1:]
+    if (launcher := _LAUNCHERS.get(name)) is None:
+        return None
+    found = Translated(launcher, [], rest, [], [], [], launcher.rank_flag)
+    while rest and rest[0].startswith("-") and (word := rest.pop(0)) != "--":
+        typed, has_value, value = word.partition("=")
+        flag = typed.replace("_", "-")
+        is_switch = flag in launcher.switches or flag.startswith("--use-") or flag == launcher.no_rank_flag
+        values = [value] if has_value else [] if is_switch or not rest else [rest.pop(0)]
+        if flag == launcher.no_rank_flag:
+            found = found._replace(rank_flag="")
+        elif launcher is ACCELERATE and flag in _VARIABLES:
+            found.variables.append(f"{_VARIABLES[flag]}={values[0] if values else 'true'}")
+        elif (ours := flag if launcher.flags is None else launcher.flags.get(flag)) is None:
+            found.unknown.append(typed)
+        elif ours:
+            found.flags.extend([ours, *values])
+            found.known.extend([typed, *values])
+    if launcher is _DEEPSPEED and "--nnodes" in found.flags and "--nproc-per-node" not in found.flags:
+        found.flags.extend(["--nproc-per-node", "gpu"])
+    return found
+
+
+def refuse_in_script() -> None:
+    """Refuse, from now on, a launcher that this process starts or calls."""
+    popen, system = subprocess.Popen.__init__, os.system
+
+    @wraps(popen)
+    def checked_popen(process: subprocess.Popen, args: Any, *others: Any, **options: Any) -> None:
+        _check(args)
+        popen(process, args, *others, **options)
+
+    def checked_system(command: Any) -> int:
+        _check(command)
+        return system(command)
+
+    def launch_agent(*_: Any, **__: Any) -> NoReturn:
+        raise UserError(
+            "the script calls torchrun's elastic_launch, whose processes are neither simulated nor measured: give "
+            "twinclock launch the script that it starts, or call torch.multiprocessing.spawn"
+        )
+
+    subprocess.Popen.__init__, os.system = checked_popen, checked_system  # type: ignore[method-assign, assignment]
+    after_import("torch.distributed.launcher.api", lambda api: setattr(api, "launch_agent", launch_agent))
+
+
+def _check(command: Any) -> None:
+    """Refuse a program with its arguments, or a line for the shell, that runs a script under a launcher."""
+    if isinstance(command, str):
+        try:
+            command = shlex.split(command)
+        except ValueError:
+            return
+    if not isinstance(command, list | tuple):
+        return
+    words = [os.fsdecode(word) if isinstance(word, bytes) else str(word) for word in command]
+    for at, before in enumerate(["&&", *words][:-1]):
+        is_program = re.fullmatch(r"&&|-m|env|exec|nohup|\w+=.*|.*;|.*python[\d.]*", before)
+        if is_program and (found := translated(words[at:])) and found.script:
+            raise found.refusal()
