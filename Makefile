@@ -1,4 +1,4 @@
-# make run [ARGS="algorithm=sgd hardware=cpu"]   make test   make test-ci   make test-slice   make test-all   make check
+# make run [ARGS="algorithm=sgd hardware=cpu"]   make test   make test-ci   make test-slice   make test-all   make check   make docs
 PYTHON ?= python3
 ARGS ?= algorithm=hogwild hardware=numa2
 # The build of torch in a new .venv: auto for the one that fits the NVIDIA driver and the GPUs, cpu, cuda, or cu126 etc.
@@ -6,7 +6,7 @@ TORCH = auto
 PIP := .venv/bin/python -m pip --disable-pip-version-check
 PACKAGING := pyproject.toml setup.py hydra_plugins/twinclock_sweeper.py
 
-.PHONY: run test test-ci test-slice test-all check
+.PHONY: run test test-ci test-slice test-all check docs
 
 run: .venv/run
 	.venv/bin/python run.py $(ARGS)
@@ -31,6 +31,11 @@ check: .venv/dev
 	.venv/bin/ruff format --check .
 	.venv/bin/mypy
 
+# The manual as a site, build/site/index.html. A broken link or anchor fails, and so does a page that docs/index.md lacks.
+docs: .venv/docs
+	rm -rf build/site
+	.venv/bin/python -m sphinx --quiet --fail-on-warning --conf-dir docs/site . build/site
+
 .venv/bin/python:
 	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Twinclock needs Python >= 3.11, this is " + sys.version.split()[0])'
 	$(PYTHON) -m venv .venv
@@ -49,9 +54,13 @@ check: .venv/dev
 	$(PIP) install --quiet -c constraints.txt -e '.[test]'
 	touch $@
 
+.venv/docs: .venv/torch $(PACKAGING)
+	$(PIP) install --quiet -c constraints.txt -e '.[docs]'
+	touch $@
+
 .venv/dev: .venv/torch $(PACKAGING)
 	$(PIP) install --quiet -c constraints.txt -e '.[dev]'
-	touch .venv/run .venv/test $@  # it has what they have
+	touch .venv/run .venv/test .venv/docs $@  # it has what they have
 
 .venv/ci: .venv/test
 	$(PIP) install --quiet -c constraints.txt -e '.[ci]'

@@ -100,7 +100,7 @@ def test_importing_imports_nothing_heavy_and_the_manual_lists_every_name():
     code = "import sys, twinclock; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     assert not {"torch", "numpy", "hydra", "harness"} & set(done.stdout.split())
-    table = (ROOT / "docs/reference/python.md").read_text().partition("| to | names |")[2]
+    table = (ROOT / "docs/reference/python.md").read_text().partition("| to | names |")[2].partition("\n\n")[0]
     assert sorted(re.findall(r"`(\w+)`", table)) == dir(twinclock)
     assert all(getattr(twinclock, name) for name in dir(twinclock))
 

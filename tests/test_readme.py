@@ -6,11 +6,9 @@ import shlex
 import pytest
 from commands import command
 from composed import options
-from pages import ROOT, page, shown
+from pages import page, shown
 
-from harness.commands.run.help_page import GROUPS, description
-
-README, OPTIONS = page("README.md"), page("docs/reference/options.md")
+README = page("README.md")
 SELDOM = "budget.observations=4"  # to evaluate a model takes longer than to train it
 LITTLE = [SELDOM, "budget.epochs=0.2", "tracking=files", "baseline=none"]  # other tests have a baseline
 
@@ -52,14 +50,6 @@ def test_commands_run(tmp_path, line):
 def test_table_names_every_algorithm():
     (table,) = re.findall(r"^\| family \| .*?\n\n", README, re.M | re.S)
     assert sorted(set(re.findall(r"`(\w+)`", table))) == options("algorithm")
-
-
-@pytest.mark.parametrize("group", GROUPS)
-def test_page_lists_every_option_with_the_line_of_its_file(group):
-    (section,) = re.findall(rf"^## `{group}`\n(.*?)(?=^## |\Z)", OPTIONS, re.M | re.S)
-    listed = dict(re.findall(r"^\| `(\w+)` \| (.*) \|$", section, re.M))
-    files = {path.stem: description(path) for path in sorted((ROOT / "conf" / group).glob("*.yaml"))}
-    assert listed == {name: text.replace("|", r"\|") for name, text in files.items()}
 
 
 def test_is_short():

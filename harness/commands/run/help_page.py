@@ -45,7 +45,7 @@ More help:
   {run} algorithm=ddp --help   the settings of ddp; likewise for any options
   {run} budget --help          steps, tokens, seconds, until the target; other metrics
   {run} checkpoint --help      saving and loading weights, checkpoints, resume=, faults
-  {run} all --help             every option of every group, as in docs/reference/options.md
+  {run} all --help             every option of every group
 --config-dir DIR adds options of your own, to these pages too."""
 WIDTH = 100  # columns
 WIDEST = 46  # columns of a setting beside which its comment stands; that of a longer one stands below

@@ -1,0 +1,64 @@
+"""The parts of the reference that the code knows. Each replaces a line `<!-- generated: NAME -->` of a page."""
+
+import html
+import inspect
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import twinclock
+from harness.commands.dispatch import COMMANDS
+from harness.commands.run.help_page import description, help_page
+from harness.settings.folders import CONF, GROUPS
+
+EXTENDED = ("hardware.base.Hardware", "algorithms.parts.compression.compressor.LossyCompressor")  # not in `twinclock`
+
+
+def commands() -> str:
+    """Return the `--help` of every command."""
+    with ThreadPoolExecutor() as pool:
+        texts = pool.map(_help, COMMANDS)
+    return "\n".join(
+        f"### twinclock {word}\n{_folded(html.escape(what), text)}"
+        for (word, (_, what)), text in zip(COMMANDS.items(), texts, strict=True)
+    )
+
+
+def options() -> str:
+    """Return the settings of every run, and every option of every group with its own settings."""
+    parts = [
+        f"### Settings of {word}\n```text\n{help_page([word, '--help'])}\n```"
+        for word in ("budget", "checkpoint", "loader")
+    ]
+    for group in GROUPS:
+        parts.append(f"### {group}")
+        for file in sorted((CONF / group).glob("*.yaml")):
+            title = f"<code>{file.stem}</code> {html.escape(description(file))}"
+            parts.append(_folded(title, help_page([f"{group}={file.stem}", "--help"])))
+    return "\n".join(parts)
+
+
+def interface() -> str:
+    """Return autodoc's directives for the public names, and for the other classes that users extend."""
+    lines = []
+    for name in twinclock.__all__:
+        value = getattr(twinclock, name)
+        if isinstance(value, type):
+            lines.append(f".. autoclass:: twinclock.{name}\n   :members:\n   :show-inheritance:")
+        elif inspect.isfunction(value):  # the other names are aliases of types, which the page explains
+            lines.append(f".. autofunction:: twinclock.{name}")
+    lines += [f".. autoclass:: {name}\n   :members:\n   :show-inheritance:" for name in EXTENDED]
+    return "```{eval-rst}\n" + "\n\n".join(lines) + "\n```"
+
+
+def _help(word: str) -> str:
+    command = [Path(sys.executable).with_name("twinclock"), word, "--help"]
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, cwd=CONF).stdout
+
+
+def _folded(title: str, text: str) -> str:
+    return f"<details><summary>{title}</summary>\n\n````text\n{text.rstrip()}\n````\n\n</details>\n"
+
+
+PARTS = {"commands": commands, "options": options, "interface": interface}
