@@ -26,7 +26,6 @@ add_module_names = False
 autodoc_member_order = "bysource"
 autodoc_typehints = "none"  # the types of settings would be spelled out with their rules
 autodoc_preserve_defaults = True
-autodoc_mock_imports = ["numba", "pandas", "plotly", "safetensors", "scipy", "sklearn", "torch", "wandb"]
 python_maximum_signature_line_length = 90
 toc_object_entries_show_parents = "hide"
 
