@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from twinclock_imports import PACKAGES
 
-LIBRARIES = (sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"), "<")  # how their files begin
+LIBRARIES = (sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"), "<")  # the prefixes of libraries' file names
 _ROOT = Path(__file__).parents[1]
 _PROJECT = tuple(f"{_ROOT / name}{os.sep}" for name in (*PACKAGES, "twinclock_imports"))
 _NOT_THE_USERS = (*_PROJECT, str(_ROOT / "run.py"), *LIBRARIES)
@@ -36,7 +36,8 @@ def shortened(error: BaseException) -> str:
     """Return an error's traceback from the first line of the user's own code on; the whole one if it has none."""
     report = traceback.TracebackException.from_exception(error)
     own = [*dropwhile(lambda frame: not _is_own(frame.filename), report.stack)]
-    if own or (isinstance(error, SyntaxError) and _is_own(error.filename or "<")):  # which names the line itself
+    # a SyntaxError names its line itself
+    if own or (isinstance(error, SyntaxError) and _is_own(error.filename or "<")):
         kept = [frame for frame in own if not frame.filename.endswith(_PASSING_ON)]
         report.stack = traceback.StackSummary.from_list(kept)
     return "".join(report.format())

@@ -79,7 +79,7 @@ class Comparison:
 
     @cached_property
     def undecided(self) -> list[str]:
-        """For each row that stopped before its leader's time, the command that decides; else only its new settings."""
+        """For each row that stopped too early to be ranked, the command (or the settings) of the run that decides."""
         races = (race for table in tables(self._runs) for kind in KINDS for race in undecided(table.on(kind)))
         return [race.command or " ".join(race.settings) for race in races]
 

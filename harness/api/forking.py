@@ -25,7 +25,7 @@ from harness.records.manifest import folder_stamps
 from twinclock_imports import ROOT
 from twinclock_imports.shared_names import BEGIN
 
-_idle: dict[str, "_Server | None"] = {}  # by the surroundings of the last finished run; a busy server is taken out
+_idle: dict[str, "_Server | None"] = {}  # the idle fork server, by the stamp of the last finished run's surroundings
 
 
 def surroundings(path: list[str]) -> str:
@@ -33,13 +33,14 @@ def surroundings(path: list[str]) -> str:
     if not is_linux():
         return ""
     inherited = [os.getpid(), os.getcwd(), path, dict(os.environ), sorted(os.sched_getaffinity(0)), os.nice(0)]
-    packages = [os.path.join(folder, name) for folder in dict.fromkeys([ROOT, *path]) for name in OWN]  # or the user's
+    # the user's packages may have our names
+    packages = [os.path.join(folder, name) for folder in dict.fromkeys([ROOT, *path]) for name in OWN]
     code = [tree_stamp(package, skipped=os.devnull) for package in packages]
     return joined([json.dumps(inherited), *code, folder_stamps(INSTALLED)])
 
 
 def note_finished(stamp: str) -> None:
-    """Let the next run in these surroundings be forked."""
+    """Record that a run has finished, so that the next one with the same `surroundings` is forked."""
     if stamp:
         _idle.setdefault(stamp, None)
 

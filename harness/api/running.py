@@ -63,7 +63,7 @@ def run(
     for each in settings:
         require(isinstance(each, str) and each[:1] != "-", "twinclock.run", 'takes settings such as "seed=1"', each)
     arguments, temporary = list(settings), None
-    if _value(settings, "tracking") == "none":  # the result is read from files, which go when it does
+    if _value(settings, "tracking") == "none":  # the result is read from temporary files, which live as long as it does
         temporary = _Temporary()
         arguments += ["tracking=files", f"runs_dir={temporary.name}"]
     given = dict(
@@ -94,7 +94,7 @@ def _value(settings: Sequence[str], key: str) -> str | None:
 
 
 def in_own_process(task: str, arguments: Sequence[str], quiet: bool) -> dict[str, Any]:
-    """Let `harness.api.process` do a "run" or a "tuning", and return its answer, or raise its error."""
+    """Let `harness.api.process` do a "run" or a "tuning" in a new process. Return its result, or raise its error."""
     with TemporaryDirectory(prefix="twinclock-") as folder:
         file, path = Path(folder, "answer.json"), [os.path.abspath(each) for each in sys.path]
         stamp = forking.surroundings(path) if task == "run" else ""
@@ -143,7 +143,7 @@ def _waited_for(process: Process, quiet: bool) -> tuple[int, str]:
 
 
 def _relayed(process: Process, quiet: bool) -> str:
-    """Print a process's output until it has ended; return the end of that."""
+    """Print a process's output until the process has ended, and return the end of that output."""
     assert process.stdout is not None
     decoder, end = codecs.getincrementaldecoder("utf-8")("replace"), ""
     while chunk := os.read(process.stdout.fileno(), 2**16):

@@ -24,7 +24,8 @@ def serve(descriptor: int) -> NoReturn:
     with Connection(descriptor) as connection, suppress(EOFError, ConnectionError):
         while connection.poll(IDLE_S):
             sys.argv[1] = connection.recv()
-            with as_socket(connection) as line, warnings.catch_warnings(action="ignore"):  # of numpy's idle threads
+            # the warning is about forking with numpy's idle threads
+            with as_socket(connection) as line, warnings.catch_warnings(action="ignore"):
                 streams, pid = socket.recv_fds(line, 1, 2)[1], os.fork()
             if pid == 0:
                 connection.close()

@@ -13,7 +13,7 @@ from harness.calibration.memory import cache_size
 
 LEVELS = {2: "second", 3: "third"}  # the names of cache levels
 AT_LEAST = 1 << 22  # elements to move for one measured time
-LARGE, PASSES = 1 << 25, 8  # elements of all cores together, and passes of each core over its own
+LARGE, PASSES = 1 << 25, 8  # the elements of all cores together, and each core's passes over its own
 
 
 def constants(cpus: Sequence[int]) -> Iterator[Constant]:
@@ -47,7 +47,7 @@ def _negative_s(length: int) -> float:
 
 
 def _together(cpus: Sequence[int]) -> Iterator[Constant]:
-    """Measure all cores at once, each on its own tensor."""
+    """Measure the memory bandwidth of all cores at once, each on its own tensor."""
     length, barrier, rates = max(AT_LEAST, LARGE // len(cpus)), Barrier(len(cpus)), list[float]()
 
     def body() -> None:

@@ -1,4 +1,4 @@
-"""A measured constant of a device file."""
+"""A measured constant of this machine, as files of `conf/hardware` have it."""
 
 import statistics
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -10,7 +10,7 @@ from harness.errors import UserError
 
 LOW = 0.25  # the quantile of trials that counts; slower ones were interrupted by the system
 NOISY = 0.3  # spread beyond which a constant is not to be trusted
-NAMED = 6  # constants in a warning, at most
+NAMED = 6  # the most constants that a warning names
 TRIES = 20  # attempts before a measurement with impossible results is given up
 UNFIT = 0.15  # error of a fit beyond which its constants are not to be trusted
 

@@ -22,7 +22,7 @@ SAMPLES, FEATURES, NONZEROS = 200_000, 47_236, 75.0  # rows of 120 MB, a model o
 FEWER = 40_000  # samples, for models that are larger than a cache
 CHUNK = 8192  # samples in a call, as in a usual run
 TRIALS, REPETITIONS = 3, 15
-SIDE = 1024  # rows and columns of the matrices whose product is timed
+SIDE = 1024  # rows and columns of the matrices whose matmul is timed
 LITTLE, LITTLES = 8, 2000  # elements of the smallest operator, and how many of them are timed
 LARGE = 1 << 25  # elements of the largest operator that is timed
 
@@ -97,7 +97,7 @@ def _passes(kernel: SparseLinearKernel, cases: dict[str, tuple[torch.Tensor, Acc
 
 
 def throughput_together(cpus: Sequence[int]) -> float:
-    """Return the work of two hardware threads of a core, relative to that of one of them alone."""
+    """Return the throughput of two hardware threads of a core, relative to that of one thread alone."""
     kernel, cases = _cases()
     order, times = cases["random"][0], np.zeros((3, TRIALS + 1))
     probes.on_cores(cpus[:1], [partial(_time_passes, kernel, order, times[0])])
@@ -148,7 +148,7 @@ def _pass_s(kernel: SparseLinearKernel, order: torch.Tensor, access: Access) -> 
 
 
 def warm_s(call: Callable[[], object]) -> float:
-    """Return the seconds of a call that has been made before."""
+    """Return the seconds that a call takes once it is warmed up."""
     call()
     begin_s = time.perf_counter()
     call()

@@ -16,17 +16,18 @@ from typing import Any
 from harness.calibration.measuring_process import MeasuringProcess, temporary_folder
 from harness.errors import UserError, WorkerFailed, require
 
-VARIABLE = "TWINCLOCK_CALIBRATION_PATIENCE"  # a factor of all deadlines
+VARIABLE = "TWINCLOCK_CALIBRATION_PATIENCE"  # its value multiplies all deadlines
 FIRST_S = 90.0  # the longest measurement takes about 10 s
 FIT_S = 600.0  # the longest fit takes about 30 s with two cores; it simulates more workers if there are more
-START_S, USUAL_START_S = 300.0, 8.0  # to import torch, which shows how slow this machine is
+# the limit and the usual time for importing torch, which shows how slow this machine is
+START_S, USUAL_START_S = 300.0, 8.0
 LEAST_S, MARGIN = 20.0, 5.0
 LOOK_S = 0.25
 MODULE = "harness.calibration.rounds"  # imports all measurements
 
 
 class Overdue(WorkerFailed):
-    """A measurement has not ended, twice."""
+    """A measurement has missed its deadline twice."""
 
 
 class Deadlines:
@@ -43,7 +44,7 @@ class Deadlines:
         self.say = say or partial(print, file=sys.stderr)
         self._patience, self._slowness = _patience(), 1.0
         self._process: MeasuringProcess | None = None
-        self._longest_s: dict[str, float] = {}  # of each measurement in the present process
+        self._longest_s: dict[str, float] = {}  # the longest time of each measurement in the present process
         self._missed: set[str] = set()
 
     def call(self, name: str, measure: Callable[[], Any], first_s: float | None = None) -> Any:
@@ -95,7 +96,7 @@ class Deadlines:
         return result
 
     def _answer(self, function: Callable[[], Any], limit_s: float) -> tuple[Any, float]:
-        """Return a function's result and the seconds that have counted. Those after Ctrl-Z do not."""
+        """Return a function's result, and its seconds that count against the deadline: time after Ctrl-Z does not."""
         assert self._process is not None
         connection, begin_s, counted_s = self._process.connection, time.monotonic(), 0.0
         try:
@@ -121,7 +122,7 @@ def _import(module: str) -> None:
 
 
 def _crowding() -> float:
-    """Return the number of threads that want each CPU, and at least 1."""
+    """Return the system's load per CPU, and at least 1."""
     return max(1.0, os.getloadavg()[0] / (os.cpu_count() or 1))
 
 

@@ -39,7 +39,7 @@ class Calibration:
         self.rounds = Rounds(machine.topology, machine.workers_offered, self._deadlines)
 
     def write(self) -> list[Constant]:
-        """Fit the constants, write them to the file that `hardware=sim_here` reads, and return them."""
+        """Fit the machine's constants, write them to the file that `hardware=sim_here` reads, and return them."""
         with closing(self._deadlines):
             found = self.rounds.constants(self._sizes)
         files.write_all(

@@ -24,12 +24,12 @@ class Exchanges:
         self._own, self._other = (self._part.repeat(num_workers) for _ in range(2))
 
     def swap(self) -> None:
-        """Compute, then send each other a message."""
+        """Compute, then let each pair of workers swap a message."""
         self._compute()
         wait(self._begin_swap())
 
     def swap_beside(self) -> None:
-        """Send each other a message while computing."""
+        """Let each pair of workers swap a message while they compute."""
         works = self._begin_swap()
         self._compute()
         wait(works)
@@ -40,7 +40,7 @@ class Exchanges:
         wait([(dist.isend if self._is_first else dist.irecv)(self._own, self._peer)])
 
     def ask(self, from_anyone: bool = False) -> None:
-        """Let one worker compute and ask, and the other one answer."""
+        """Let one worker compute and send a request, and the other one reply."""
         if self._is_first:
             self.swap()
         else:

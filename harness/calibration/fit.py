@@ -13,7 +13,7 @@ from scipy.optimize import least_squares
 
 from harness.calibration.constant import Constant, middle_half
 
-Seconds = Mapping[str, float]  # by case
+Seconds = Mapping[str, float]  # the time of each case
 Model = Callable[[Mapping[str, float]], Seconds]  # predicts the cases' seconds from constants by name
 Usual = Callable[[np.ndarray], np.ndarray]  # from times of shape (rounds, cases) to one time for each case
 
@@ -24,7 +24,7 @@ NOTHING = 1e-3  # a constant below this fraction of its usual value counts as 0
 
 @dataclass(frozen=True)
 class Fit:
-    """The result of a fit.
+    """The fitted constants of a model, with its error in each case.
 
     Args:
         constants: the fitted values, by name.

@@ -28,7 +28,7 @@ Step = Callable[[Samples], object]  # takes a step on a batch
 
 
 class Bench:
-    """The worker on which loops run, and its batches."""
+    """The worker on which benchmark loops run, and its batches."""
 
     def __init__(self, worker: Worker, problem: Problem) -> None:
         self.worker, self._batches, self._weights = worker, worker.batches(problem, BATCH), torch.zeros(1)

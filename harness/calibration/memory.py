@@ -35,14 +35,14 @@ HOT, MIXED, WARM = (
     512,
     4096,
 )  # lines that two cores share, from always to seldom contended; a core's cache holds them
-UPDATES = 128  # in a round
+UPDATES = 128  # the updates in a round
 ROUNDS = 60
 IN_A_ROW = 6  # rounds of one case before the next case, a divisor of ROUNDS; the first fills the caches
 LEAST_S = 1e-10  # the cost of a line that is too cheap to measure; less than a clock cycle
 REPETITIONS = 7  # repetitions of every measurement except that of main memory
 MEMORY_BYTES = 1 << 30  # more than a core's own caches
 HELD_NS, TURNS = 200, 200_000  # a permanently contended mutex, held about as long as by updates
-LONG_NS, QUICK = 700, 3  # releasing it takes longer if it wakes a thread; quick: below 3 medians
+LONG_NS, QUICK = 700, 3  # a release longer than LONG_NS has woken a thread; one below QUICK medians has not
 DOZE_NS, DOZE_ROUNDS = 1_000, 240  # the longest time to hold a mutex while the other core falls asleep on it
 MOST_CLAIMS = 16  # the most invalidations that a core is assumed to overlap; faster writes need none
 MOST_MISSES = 24  # the most cache misses that a core is assumed to overlap
@@ -286,7 +286,8 @@ def mutex(cpus: Pair) -> tuple[float, float, float, float]:
     asked, asleep = waited_ns > 0, left_ns > LONG_NS
     if not (asked & ~asleep).any():
         raise UserError("a core that found a mutex held slept at once, which cannot be: measure when nothing else runs")
-    doze_ns = float(np.quantile(waited_ns[asked], 1 - asleep[asked].mean()))  # as many are below as were not asleep
+    # the quantile at the fraction of waiters that did not sleep
+    doze_ns = float(np.quantile(waited_ns[asked], 1 - asleep[asked].mean()))
     awake = asked & ~asleep
     futex_ns = float(np.median([left_ns[awake], (had[:, 1] - had[:, 0])[awake]]))
     return 1e-9 * wake_ns, 1e-9 * sleep_ns, 1e-9 * doze_ns, 1e-9 * futex_ns
@@ -307,7 +308,8 @@ def woken(owner: np.ndarray, times: np.ndarray) -> tuple[float, float]:
     long = np.flatnonzero(left_ns > LONG_NS)
     quick = left_ns < QUICK * quick_ns
     same = np.r_[True, owner[1:] == owner[:-1]]
-    broken = np.cumsum(~same | ~(quick | (left_ns > LONG_NS)))  # by a turn of the other core, or by an unclear one
+    # a turn of the other core, or an unclear one, ends a streak
+    broken = np.cumsum(~same | ~(quick | (left_ns > LONG_NS)))
     again = broken[long[1:]] == broken[long[:-1]]
     if not again.any():
         raise UserError("no core slept on a mutex that two wanted all the time: measure when nothing else runs")

@@ -19,7 +19,7 @@ MANY_STEPS = 6  # steps between two collectives, in the case that measures how f
 MOST_WORKERS = 8  # a fit simulates them often, so that more would take minutes
 COMMON = ("swap", "push", "ask", "ask_server", "swap_beside", "all_reduce", "all_reduce_beside")
 OTHERS = ("all_gather", "reduce_scatter", "broadcast", "reduce", "barrier")
-STEP, BYTE = "step_s", "byte_s"  # constants of the fit alone, in which times are linear
+STEP, BYTE = "step_s", "byte_s"  # constants that only the fit uses, because times are linear in them
 BANDWIDTH = "network.bandwidth_bytes_per_s"
 SHARES = {"protocol.core_share": 0.5, "protocol.message_share": 0.5}
 GUESS = {STEP: 3e-4, BYTE: 3e-10, "network.latency_s": 2e-5, "protocol.call_s": 2e-5, "protocol.skew": 0.05}
@@ -51,7 +51,7 @@ def cases(
 
 
 def step_cases(num_workers: int, stepping: loops.Loop | None = None) -> dict[str, loops.Loop]:
-    """Return those of `cases` that only take steps."""
+    """Return the benchmark loops that only take steps, without communication."""
     return {f"steps among {num_workers}, {number}": stepping or _small_steps() for number in range(3)}
 
 
@@ -91,14 +91,14 @@ def fitted(rounds: Sequence[Seconds], crews: Sequence[int], cores: int | None = 
 
 
 def _own(kind: str) -> dict[str, float]:
-    """Return a guess of the constants that a kind of collective has for itself."""
+    """Return a first guess of the constants that are specific to one kind of collective."""
     return {f"protocol.own_setup_s.{kind}": 5e-5} | (
         {} if kind == "barrier" else {f"protocol.own_byte_s.{kind}": 1e-10}
     )
 
 
 def _twin(num_workers: int, costs: Mapping[str, float]) -> Simulated:
-    """Return a machine on which a batch takes as long as a real step, so that a fit need not compute any."""
+    """Return a simulated machine that charges a real step's time per batch, so that a fit need not compute steps."""
     own = dict(costs)
     own |= {BANDWIDTH: _rate(own.pop(BYTE)), "seconds_per_sample": own.pop(STEP) / loops.BATCH}
     return twins.changed(twins.simulated(num_workers, twins.FREE), own)

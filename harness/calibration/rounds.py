@@ -150,7 +150,7 @@ def _on_one_core() -> dict[str, float]:
     """Time the loops without communication on one worker: of two, each may or may not finish within its time slice."""
     alone, paired = steps.cases(steps.PLAIN), steps.cases(steps.OPTIMIZER) | messages.step_cases(2)
     times = loops.seconds(twins.real(1), alone | paired)
-    return times | {case: 2 * times[case] for case in paired}  # these are fitted on two workers
+    return times | {case: 2 * times[case] for case in paired}  # the fit simulates these cases on two workers
 
 
 def _roofline(found: Mapping[str, Constant]) -> Roofline:

@@ -19,9 +19,11 @@ from harness.calibration.constant import Constant
 from harness.calibration.fit import NOTHING, Seconds
 from harness.problems.base import Problem
 
-ROWS = ((1024, "uniform"), (8192, "uniform"), (16_384, "zipf"))  # their features, and how frequent these are
+# the number of features of each data set, and their distribution
+ROWS = ((1024, "uniform"), (8192, "uniform"), (16_384, "zipf"))
 SAMPLES = 60_000
-GUESS = {"outstanding_clashes": 0.4, "outstanding_atomics": 0.8}  # reciprocals, in which times are nearly linear
+# the reciprocals of the constants, in which times are nearly linear
+GUESS = {"outstanding_clashes": 0.4, "outstanding_atomics": 0.8}
 
 
 def seconds(machine: Hardware) -> dict[str, float]:
@@ -41,13 +43,13 @@ def fitted(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[Constant]:
     def simulated(parts: Mapping[str, float]) -> Seconds:
         return seconds(twins.changed(twin, {name: _at_once(part) for name, part in parts.items()}))
 
-    medians = partial(np.median, axis=0)  # like those of the latencies, which these constants divide
+    medians = partial(np.median, axis=0)  # the latencies that these constants divide are medians too
     for each in loops.fitted(rounds, simulated, GUESS, dict.fromkeys(GUESS, 1.0), medians).described():
         yield replace(each, value=_at_once(each.value))
 
 
 def _at_once(part: float) -> float:
-    """Return the lines in flight if each costs this part of its latency."""
+    """Return the number of cache lines in flight if each costs this fraction of its latency."""
     return 1 / max(part, NOTHING)
 
 

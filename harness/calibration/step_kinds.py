@@ -41,7 +41,7 @@ def whole(
     wrap: Callable[[nn.Module], nn.Module] = lambda model: model,
     optimizer: Optimizer = PlainSGD(0.0),  # noqa: B008 - it is immutable
 ) -> Step:
-    """Make a model that is trained as a whole."""
+    """Make a model that is trained without sharding or stages."""
     model = problem.build_model(worker.device, worker.seed)
     weights, gradient = flatten_(model, guard=False)
     wrapped, descent = wrap(model), FlatOptimizer(optimizer, weights, gradient, RATE)

@@ -69,7 +69,7 @@ def measured(machine: Hardware, algorithm: Algorithm, problem: Problem, samples:
 
 
 def executed(machine: Hardware, algorithm: Algorithm, problem: Problem, samples: int) -> Execution:
-    """Run an algorithm on so many samples.
+    """Run an algorithm on this many samples.
 
     Raises:
         TwinclockError: if the run failed.

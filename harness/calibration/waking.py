@@ -78,7 +78,7 @@ class Answers(Algorithm):
 
 
 def found(machine: Hardware) -> Iterator[Constant]:
-    """Yield the mean times of a machine's workers."""
+    """Yield the mean times that a machine's workers take to start, to leave a barrier and to warm up."""
     measured = twins.measured(machine, Beginning(1.0, 1), twins.small_network(1, steps.UNITS), loops.ENDLESS)
     yield Constant("start_s", measured["start_s_mean"], "mean, of processes asleep when the clock starts")
     yield Constant("meeting_s", measured["meeting_s_mean"], "mean, of processes that arrive at once")

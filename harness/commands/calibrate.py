@@ -78,7 +78,7 @@ def _memory(output: Path, name: str) -> int:
         print(f"\n{notice}", file=sys.stderr)
     print(f"\nwrote {' and '.join(str(path) for path in paths)}; to use them:")
     sockets = next(constant.value for constant in found if constant.name == "sockets")
-    machine = "sim_cpu" if sockets == 1 else "sim_numa2"  # the former is one socket, whatever the file says
+    machine = "sim_cpu" if sockets == 1 else "sim_numa2"  # sim_cpu has one socket, whatever the file says
     chosen = f"hardware={machine} hardware.num_workers=2 hardware/memory={name} hardware/compute={name}"
     print(f"  {typed('run')} --config-dir {output} algorithm=hogwild {chosen}")
     return 0

@@ -130,7 +130,7 @@ def compare(arguments: Namespace) -> int:
     for option, write in outputs.items():
         if runs and (path := getattr(arguments, option)) is not None:
             _write(write, runs, path)
-            if option != "timeline":  # which says more
+            if option != "timeline":  # `write_timeline` prints a longer line itself
                 print(f"wrote {path}")
     if runs and arguments.wandb:
         from harness.compare.reports.upload import upload  # noqa: PLC0415 - imports Plotly and wandb, as above

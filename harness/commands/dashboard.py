@@ -67,7 +67,8 @@ def dashboard(paths: Sequence[str]) -> Iterator[str]:
 
 def _newest_pair(runs: Sequence[Run]) -> list[Run]:
     """Return the real runs of the newest pair, then the simulated ones."""
-    tracked = [run for run in runs if "project" in run.manifest["config"].get("tracking", {})]  # with W&B
+    # the runs that were tracked on W&B
+    tracked = [run for run in runs if "project" in run.manifest["config"].get("tracking", {})]
     pairs = twins(cells(tracked))
     found = [[*pair.real.runs, *pair.simulated.runs] for pair in pairs if pair.real and pair.simulated]
     if not found:

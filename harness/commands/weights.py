@@ -24,7 +24,7 @@ def main() -> int:
 
 
 def written(source: Path, file: Path, config_dir: str | None = None) -> tuple[Path, Path]:
-    """Write the file, and return the checkpoint's folder and the file.
+    """Write a checkpoint's model as safetensors, and return the checkpoint's folder and the written file.
 
     Raises:
         UserError: if there is no checkpoint, or the file exists.

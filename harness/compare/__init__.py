@@ -1,1 +1,1 @@
-"""Runs side by side: who won, why, and whether the simulator was right."""
+"""Compares runs: which was fastest, why, and whether the simulator was right."""

@@ -1,4 +1,4 @@
-"""The first lines of a comparison: who won, by how much, and whether the simulator was right."""
+"""The first lines of a comparison: which run was fastest, by how much, and whether the simulator was right."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -10,7 +10,8 @@ from harness.compare.records import Record
 from harness.compare.runs import Run
 
 TIMED = ("time/", "perf/")  # keys that depend on the clock
-RESULTS = ("progress/", "train/", "eval/", "ensemble/", "comm/", "stat/epochs_to_target")  # and some that do not
+# keys that do not depend on the clock
+RESULTS = ("progress/", "train/", "eval/", "ensemble/", "comm/", "stat/epochs_to_target")
 IDENTITY = ("problem", "algorithm", "num_workers", "real_hardware", "simulated_hardware")  # identifies a table's row
 NUMBERS = ("_s", "_speedup", "statistical_efficiency", "_bytes", "_memory", "_error")  # ends of keys that are asserted
 

@@ -70,12 +70,12 @@ def against(run: Run, baseline: Run | None) -> Run:
     if baseline is None or not _is_comparable(run, baseline):
         return run
     if "run/changes" in run.summary or (LIMIT in run.summary and baseline.id == own_id(run)):
-        return run  # no more is known than it has recorded
+        return run  # the recorded speedups are all that is known
     summary = {key: each for key, each in run.summary.items() if key not in (LIMIT, "speedup/baseline_extent")}
     found = compare(summary, dict(baseline.summary))
     if summary.get(ID, baseline.id) != baseline.id:
         summary[OWN_ID] = own_id(run)
-        # The same baseline on another network changes no number, so that what was said of it still holds.
+        # The same baseline on another network changes no number, so the summary's remarks on it still hold.
         if any(summary.get(key) != found.get(key) for key in _RESULT):
             summary = {key: each for key, each in summary.items() if not depends_on_baseline(key)}
     return run.changed(summary=summary | found, baseline=baseline)

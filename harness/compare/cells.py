@@ -11,7 +11,7 @@ from harness.compare.runs import Run
 
 @dataclass(frozen=True)
 class Cell:
-    """Runs that are equal in everything but seed and repetition; at least one.
+    """One or more runs that are equal in everything but seed and repetition.
 
     Args:
         replaced: disturbed runs that do not count, because their seeds were repeated with less disturbance.

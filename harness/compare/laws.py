@@ -16,7 +16,7 @@ import numpy as np
 
 @dataclass(frozen=True)
 class Law:
-    """A fitted law.
+    """A scaling law, fitted to measured speedups, that gives the speedup for any number of workers.
 
     Args:
         rate: the speedup of one worker; not 1 if the baseline runs other code.
@@ -29,7 +29,7 @@ class Law:
     crosstalk: float
 
     def speedup(self, num_workers: float) -> float:
-        """Return the speedup of a number of workers."""
+        """Return the speedup that the law predicts for a number of workers."""
         others = num_workers - 1
         return self.rate * num_workers / (1 + self.contention * others + self.crosstalk * num_workers * others)
 
@@ -57,7 +57,8 @@ def _fit(num_workers: Sequence[float], speedups: Sequence[float], parameters: in
     terms = np.stack([np.ones_like(workers), workers - 1, workers * (workers - 1)], axis=1)[:, :parameters]
     terms *= (measured / workers)[:, None]
     fits = []
-    for used in product((True, False), repeat=parameters - 1):  # the best fit is the best on one of these faces
+    # try each subset of the parameters, with the others at 0
+    for used in product((True, False), repeat=parameters - 1):
         found = np.zeros(3)
         columns = np.flatnonzero((True, *used))
         found[columns], *_ = np.linalg.lstsq(terms[:, columns], np.ones_like(workers), rcond=None)

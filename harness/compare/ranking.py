@@ -26,7 +26,7 @@ TARGET, EPOCH, STEP = "target/time_s", "perf/time_per_epoch_s", "predicted/step_
 SCRIPT_STEP, RUN = "perf/step_s", "time/run_s"  # of scripts with and without optimizer steps
 RANKED_BY = {TARGET: "time to target", EPOCH: "time per epoch", STEP: "time per step", "": "time"}
 RANKED_BY |= {SCRIPT_STEP: "time per step", RUN: "run time"}
-SPEEDUPS = {  # the first is the product of the others
+SPEEDUPS = {  # the first speedup is the product of the other two
     "time_to_target": "speedup/time_to_target",
     "throughput": "speedup/throughput",
     "statistical_efficiency": "stat/efficiency_ratio",
@@ -56,7 +56,7 @@ class Line:
 
     @property
     def rate(self) -> float | None:
-        """The work a second; None without a time."""
+        """The work per second; None without a time."""
         return self.work / self.time.value if self.time and self.time.value else None
 
     @property
@@ -239,7 +239,7 @@ def _table(problem: str, key: str, runs: Sequence[Run]) -> Table:
 
 
 def _unit(runs: Sequence[Run]) -> str:
-    """Return in what the work of all these runs' steps is known: "samples", "batches" or "".
+    """Return the unit in which the work of all these runs' steps is known: "samples", "batches" or "".
 
     One script with `--scaling weak` takes a batch for each rank, however many samples that is.
     """

@@ -12,7 +12,7 @@ from harness.records.index import RunIndex
 from harness.records.metrics import compare
 
 ID = "speedup/baseline_id"
-OWN_ID = "speedup/own_baseline_id"  # of a run whose baseline was replaced: the one that it had when it ended
+OWN_ID = "speedup/own_baseline_id"  # the key of a run's original baseline, if another one has replaced it
 
 
 def own_id(run: Run) -> str | None:

@@ -40,7 +40,10 @@ def lead_phrase(won: Winner) -> str:
 
 
 def deciding_sentence(race: Undecided) -> str:
-    """Return how to find out whether a cell that stopped early beats the leader. A command comes last, for copying."""
+    """Return a sentence on how to find out whether a cell that stopped early beats the leader.
+
+    It ends with a command, for copying.
+    """
     if command := race.command:
         return f"run this, and compare its folder too: {command}"
     return f"repeat {described(race.line.cell)} with {' '.join(race.settings)}"

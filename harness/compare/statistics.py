@@ -16,7 +16,7 @@ from itertools import combinations
 from statistics import fmean, stdev
 
 CONFIDENCE = 0.95
-WIDEST = 4.0  # ratio of the ends of an interval above which it is not shown
+WIDEST = 4.0  # an interval is not shown if the ratio of its ends is above this
 MANY = 100  # the most missing runs that are counted
 
 

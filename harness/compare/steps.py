@@ -16,7 +16,7 @@ from hardware.timeline import COMMUNICATION, COMPUTE, STEP, WAIT, Event, exposed
 STEADY = 1.5  # a steady step takes at most this many times the median
 
 Kind = tuple[str, int]  # name and bytes of an activity
-WHOLE: Kind = ("", 0)  # the step
+WHOLE: Kind = ("", 0)  # the kind that stands for the whole step
 
 
 @dataclass(frozen=True)
@@ -29,7 +29,7 @@ class Difference:
 
     @property
     def seconds(self) -> float:
-        """The first run's time less the second's."""
+        """The first run's time minus the second's."""
         return self.first_s - self.second_s
 
 

@@ -37,7 +37,8 @@ SPARE = {  # columns to leave out on a narrow terminal, before names are wrapped
     "losses": (LOSS,),
 }
 BATCH = "global\nbatch"
-COLOURS = {"within": "green", "off": "red"}  # of verdicts in the terminal; on the page, colours are for algorithms
+# the colours of verdicts in the terminal; the HTML page uses colours for algorithms
+COLOURS = {"within": "green", "off": "red"}
 
 
 def show(runs: Sequence[Run], skipped: Sequence[Skipped], console: Console, metrics: Sequence[str] = ()) -> None:
@@ -193,7 +194,7 @@ def _line(row: Row, line: Line, table: Table, unit: str, is_undecided: bool) -> 
 
 
 def _rates(line: Line, unit: str) -> dict[str, str]:
-    """Return the work a second, if the table is ranked by it."""
+    """Return the columns with the work per second, if the table is ranked by it."""
     if not unit:
         return {}
     tokens = quantity(line.cell, tokens_per_s)
@@ -242,7 +243,7 @@ def _errors(rows: Sequence[Row]) -> Grid:
 
 
 def _error_lines(row: Row) -> Iterator[dict[str, str]]:
-    """Yield those of `LINES` that have content for a pair of twins."""
+    """Yield the lines of the table of errors for a pair of twins, without empty ones."""
     workers = str(row.lines[0].cell.num_workers)
     hardware = " / ".join(line.cell.hardware for line in reversed(row.lines))
     names = {"algorithm": row.name.replace(",", ", "), "workers": workers, "hardware": hardware}
@@ -266,7 +267,7 @@ def _judged(error: Error) -> str:
     return signed(error.signed) + ("" if error.missing_runs else f" {error.verdict}")
 
 
-LINES: dict[str, Callable[[Error], str]] = {  # the lines for two twins in the table of errors
+LINES: dict[str, Callable[[Error], str]] = {  # the lines that each pair of twins has in the table of errors
     "error": _judged,
     "95% interval": _between,
     "real runs vary": lambda error: signed(error.spread).lstrip("+") if error.spread and not error.is_exact else "",

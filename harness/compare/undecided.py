@@ -11,7 +11,7 @@ from harness.compare.repeating import command
 from harness.compare.runs import Run
 
 MARGIN = 1.2  # the budget of the deciding run over the leader's time, since real times vary
-LIMITS = ("epochs", "steps", "tokens", "seconds")  # a run ends at the first of them
+LIMITS = ("epochs", "steps", "tokens", "seconds")  # a run ends at the first of these limits that it reaches
 
 
 @dataclass(frozen=True)

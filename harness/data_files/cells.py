@@ -17,14 +17,15 @@ if TYPE_CHECKING:
     from harness.data_files.columns import Columns
 
 MISSING = frozenset({"", "?", "na", "n/a", "#n/a", "<na>", "nan", "null", "\\n"})  # in lower case
-NO_NUMBER = MISSING | {"none", "-", "--", "–", "—", ".", "n.a."}  # among text, these may be categories
+NO_NUMBER = MISSING | {"none", "-", "--", "–", "—", ".", "n.a."}  # in a column of text, these may be categories
 _MARKS = {"point": (".", ","), "comma": (",", ".")}  # the separators of decimals and of thousands
 _NUMBERS = {
     style: re.compile(rf"[-+]?(?=[{mark}]?\d)(\d*|[1-9]\d{{0,2}}([{group}' ]\d{{3}})+)([{mark}]\d*)?(e[-+]?\d+)?")
     for style, (mark, group) in _MARKS.items()
 }
 _SYMBOLS = str.maketrans("−’", "-'", "$€£¥")
-_CODE = re.compile(r"(?![a-z.]+ \d+$|[\d.,]+ \D+$)(?=.*\d)(?=.*[A-Za-z]|\d{3,}[-/]\d{4})")  # not `ca. 12` or `12 kg`
+# matches codes, but not `ca. 12` or `12 kg`
+_CODE = re.compile(r"(?![a-z.]+ \d+$|[\d.,]+ \D+$)(?=.*\d)(?=.*[A-Za-z]|\d{3,}[-/]\d{4})")
 _ID_NAME = re.compile(r"(\b|_)(?i:id|no|nr|code|key|sku|ticket|invoice|serial|zip|postcode)\.?$|[a-z](ID|Id|No|Code)$")
 TEXT = np.dtypes.StringDType()
 FEW = 20  # a column with at most this many different values may be categories, whatever they look like
@@ -128,7 +129,8 @@ def _are_codes(name: str, numbers: np.ndarray, others: np.ndarray) -> bool:
     distinct, counts = set(numbers.tolist()), Counter(others.tolist())
     if not counts or not all(map(str.isdecimal, distinct)):
         return False
-    if _ID_NAME.search(name) or (len(distinct) + len(counts) <= FEW and min(counts.values()) > 1):  # 0, 1, 2, 3+
+    # few categories, such as 0, 1, 2, 3+
+    if _ID_NAME.search(name) or (len(distinct) + len(counts) <= FEW and min(counts.values()) > 1):
         return True
     return sum(bool(_CODE.match(text)) for text in counts) >= max(2, len(counts) / 2)
 

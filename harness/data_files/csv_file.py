@@ -36,7 +36,8 @@ def read_cells(path: Path, lines: Iterator[str], start: Start, width: int) -> tu
     while chunk := [*islice(rows, max(_CHUNK_ROWS, _CHUNK_CELLS // width))]:
         text = "".join(row for _, row in chunk).encode()
         values = pd.read_csv(io.BytesIO(text), sep=separator, **options).to_numpy()
-        cells = np.strings.strip(values.astype(TEXT)) if text.isascii() else texts(values)  # the same, and faster
+        # for ASCII, stripping equals `texts` and is faster
+        cells = np.strings.strip(values.astype(TEXT)) if text.isascii() else texts(values)
         is_sample = (cells != "").any(axis=1)
         if start.is_header and not _may_repeat(start.cells, cells):
             again = np.flatnonzero(cells[:, -1] == start.cells[width - 1])  # files that were concatenated repeat it

@@ -14,8 +14,8 @@ from harness.errors import UserError
 if TYPE_CHECKING:
     import pandas as pd
 
-_CELL_BYTES = 100  # of a cell while it is a Python object
-_CHECKED_EVERY = 1 << 14  # rows
+_CELL_BYTES = 100  # the memory of a cell while it is a Python object
+_CHECKED_EVERY = 1 << 14  # the rows between two checks
 
 
 def read_parquet(path: Path) -> "pd.DataFrame | None":

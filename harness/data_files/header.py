@@ -118,7 +118,7 @@ def _likeliest_table(rows: dict[str, list[Start]]) -> list[Start]:
         separator, cells = table[0].separator, [cell for row in table[-5:] for cell in _ends(row.cells)]
         numbers: float = sum(len(cell) < 40 and bool(_NUMBER.fullmatch(cell)) for cell in cells)
         if separator == BLANKS:  # blanks also cut numbers out of texts, so these count little
-            has_commas = any("," in cell for cell in cells)  # then a comma gives as many
+            has_commas = any("," in cell for cell in cells)  # then splitting at commas gives as many numbers
             numbers = numbers + has_commas / 2 if numbers == len(cells) else (2 * numbers > len(cells)) / 2
         is_regular = len(table) >= 0.8 * max(map(len, tables))
         return is_regular, numbers / len(table[-5:]), -_BY_RARITY.index(separator)
@@ -153,7 +153,8 @@ def _names_columns(row: Start, below: list[Start], label: str, is_first: bool) -
         is_sample = found.repeated >= {*_ends(row.cells)} - {""} or (found.repeated and not is_first)
         return None if is_sample else not is_value
     is_series = _is_series(found.numbers) and not any(_is_series(_evidence(each, []).numbers) for each in below[:1])
-    if is_series or 2 * found.outliers > len(found.numbers):  # such as years or wavelengths
+    # a series of numbers, such as years or wavelengths, names columns
+    if is_series or 2 * found.outliers > len(found.numbers):
         return not is_value
     return None if is_value or not is_first else False
 

@@ -34,7 +34,7 @@ def kept(path: Path, kind: str, parse: Callable[[Path], Arrays]) -> Arrays:
         kind: the name of the format, which distinguishes results for the same file.
     """
     entry = _entry(path, kind)
-    with suppress(OSError, ValueError):  # there is none, or it is damaged
+    with suppress(OSError, ValueError):  # the cache has no entry, or a damaged one
         return _load(entry)
     arrays = parse(path)
     size = sum(array.nbytes for array in arrays.values())

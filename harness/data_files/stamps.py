@@ -8,7 +8,7 @@ from itertools import islice
 from pathlib import Path
 from stat import S_ISREG
 
-HASHED_BYTES = 4 << 20  # larger files are not read
+HASHED_BYTES = 4 << 20  # larger files are stamped without being read
 MOST_FILES = 200_000  # a folder with more files gets no stamp
 UNKNOWN = "?"
 _SKIPPED = {"__pycache__", ".git"}

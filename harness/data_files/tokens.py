@@ -24,7 +24,7 @@ from harness.errors import UserError
 _HEADER_BYTES = 1024
 _FORMATS = {20240520: (1, "<u2"), 20240801: (7, "<u4")}  # the version and the dtype for each magic number
 _RAW = {16: "<u2", 32: "<u4", 64: "<i8"}  # by the bits of a token
-_LOOKED_AT_BYTES = 2**16  # at each of three places in a file without a header
+_LOOKED_AT_BYTES = 2**16  # the bytes inspected at each of three places in a file without a header
 
 Part = Sequence[int] | Callable[[], Sequence[int]]  # some tokens, or the function that computes them
 

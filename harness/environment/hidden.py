@@ -9,7 +9,7 @@ import re
 
 SHORTEST = 4  # characters of a value that is looked for; a shorter one would be found in unrelated words and numbers
 _REFERENCE = re.compile(r"\$\{oc\.env:(\w+)\}")
-_variables: dict[str, str] = {}  # by value
+_variables: dict[str, str] = {}  # the name of each hidden value's variable
 
 
 def hide(value: str, variable: str) -> None:

@@ -40,7 +40,7 @@ def free_bytes() -> int:
 
 def allow_files_for(num_processes: int) -> None:
     """Raise this process's limit of open files for its child processes, as far as the hard limit allows."""
-    count = 256 + 9 * num_processes  # pipes, sockets and shared memory of each
+    count = 256 + 9 * num_processes  # each process needs pipes, sockets and shared memory
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if 0 <= soft < count:
         soft = count if hard == resource.RLIM_INFINITY else min(count, hard)

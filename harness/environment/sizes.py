@@ -14,7 +14,7 @@ from harness.errors import UserError
 
 
 class Limit(NamedTuple):
-    """The largest number of something.
+    """An upper limit on a size that users set, such as the number of ranks.
 
     Args:
         what: the things that are counted, in the plural.
@@ -24,7 +24,7 @@ class Limit(NamedTuple):
     what: str
 
     def check(self, count: int, cause: str, fix: str = "lower it") -> None:
-        """Refuse a larger number.
+        """Refuse a number above the limit.
 
         >>> LAYERS.check(10**6, "problem.layers")
         Traceback (most recent call last):
@@ -42,8 +42,8 @@ class Limit(NamedTuple):
 RANKS = Limit(2**19, "ranks")
 SIMULATED_RANKS = Limit(2**14, "ranks that are simulated one by one")  # each is a thread
 MIXED_WORKERS = Limit(2**12, "workers in a mixing matrix")  # its eigenvalues take cubic time
-PROCESSES = Limit(256, "processes")  # for each core
-THREADS = Limit(1024, "threads")  # for each core
+PROCESSES = Limit(256, "processes")  # the limit for each core
+THREADS = Limit(1024, "threads")  # the limit for each core
 SOCKETS = Limit(1024, "sockets")
 LAYERS = Limit(10_000, "layers")
 EXPERTS = Limit(2**16, "experts")

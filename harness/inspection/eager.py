@@ -10,6 +10,7 @@ import torch
 @contextmanager
 def eager() -> Iterator[None]:
     """Run a block in which compiled models run uncompiled, in all threads. Build one such model before the block."""
-    is_loaded = "torch._dynamo" in sys.modules  # otherwise nothing is compiled, and loading it takes a second
+    # without the compiler nothing is compiled, and loading it takes a second
+    is_loaded = "torch._dynamo" in sys.modules
     with torch.compiler.set_stance("force_eager") if is_loaded else nullcontext():
         yield

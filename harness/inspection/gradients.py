@@ -21,7 +21,7 @@ def backward_without_memory(model: nn.Module, losses: Iterable[torch.Tensor], ke
     found: dict[str, torch.Tensor] = {}
 
     def take(name: str, parameter: nn.Parameter) -> None:
-        if (gradient := parameter.grad) is None:  # a function of autograd has given none
+        if (gradient := parameter.grad) is None:  # a custom autograd function has returned no gradient
             return
         some = gradient.to_dense().flatten()[:: 1 + parameter.numel() // kept].clone() if kept else torch.empty(0)
         found[name], parameter.grad = found[name] + some if name in found else some, None

@@ -1,4 +1,4 @@
-"""How many workers update one model.
+"""How several workers update one model: lock-free, atomically, or under locks.
 
     none            Hogwild! (Niu, Recht, Re, Wright, NIPS 2011, Algorithm 1): no locks, so updates may be lost
     atomic          every addition to a coordinate is atomic: nothing is lost
@@ -20,7 +20,8 @@ NONE, ATOMIC, GLOBAL_SPIN, GLOBAL_MUTEX, PER_COORDINATE, ROUND_ROBIN = range(6)
 Locking = Literal["none", "atomic", "global_spin", "global_mutex", "per_coordinate", "round_robin"]
 LOCKING: tuple[str, ...] = get_args(Locking)
 
-SPIN, TICKET, SERVING, MUTEX, COORDINATES = 0, 16, 32, 48, 64  # words; each on a cache line of its own
+# offsets of the lock words, each on a cache line of its own
+SPIN, TICKET, SERVING, MUTEX, COORDINATES = 0, 16, 32, 48, 64
 _PROCESS_SHARED = 1  # PTHREAD_PROCESS_SHARED
 _libc = ctypes.CDLL(None)
 

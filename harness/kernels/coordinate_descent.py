@@ -55,7 +55,7 @@ class DualKernel(OnRows):
     """
 
     name: ClassVar[str] = "dual_coordinate_descent"
-    adds_beyond_model: ClassVar[bool] = True  # to `dual`
+    adds_beyond_model: ClassVar[bool] = True  # it also adds to `dual`
 
     def __init__(self, linear: SparseLinearKernel, dual: torch.Tensor) -> None:
         self.linear, self.rows, self.dual = linear, linear.rows, dual
@@ -79,7 +79,7 @@ class PrimalKernel(OnRows):
     name: ClassVar[str] = "coordinate_descent"
     rows_name: ClassVar[str] = "columns"
     model_name: ClassVar[str] = "margins"
-    adds_beyond_model: ClassVar[bool] = True  # to `weights`
+    adds_beyond_model: ClassVar[bool] = True  # it also adds to `weights`
     relative_cost = 2.8
 
     def __init__(self, linear: SparseLinearKernel, weights: torch.Tensor) -> None:

@@ -72,7 +72,7 @@ class _Noisy(NamedTuple):
     rarity: np.ndarray
     loss_code: int
     l2: float
-    variance: float  # of the noise, per step eta and rarity: 2 T / n
+    variance: float  # the variance of the noise, per unit of eta and of rarity: 2 T / n
 
 
 def _diffuse(kernel, weights, sample, slope, step, salt):

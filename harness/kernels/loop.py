@@ -47,7 +47,8 @@ def run(
         sample, own_salt = samples[visit], salt + np.uint64(visit)
         if words is None:
             slope = read(kernel, weights, sample, step)
-            prefetch_sample(kernel, weights, ahead)  # here, since the processor has to wait for the slope
+            # prefetch here, since the processor has to wait for the slope anyway
+            prefetch_sample(kernel, weights, ahead)
             write(kernel, weights, sample, slope, step, own_salt)
         else:
             prefetch_sample(kernel, weights, ahead)

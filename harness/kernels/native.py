@@ -8,7 +8,8 @@ from numba import njit, types
 from numba.core import cgutils
 from numba.extending import intrinsic, register_jitable
 
-INLINE = {"nogil": True, "forceinline": True, "no_cfunc_wrapper": True}  # a call a sample costs as much as ten nonzeros
+# a call per sample costs as much as ten nonzeros
+INLINE = {"nogil": True, "forceinline": True, "no_cfunc_wrapper": True}
 
 # Decorators of functions that only compiled functions call. They are compiled once, whichever kernel calls them: they
 # must not call functions of a kernel, which users write.

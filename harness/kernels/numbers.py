@@ -186,7 +186,7 @@ def _load_bfloat16(weights, j, step):
 
 def _add_bfloat16(weights, j, change, step, salt):
     exact = _as_bits(np.float32(_bfloat16(weights[j]) + change))
-    noise = np.uint32(hashed(salt, j) >> np.uint64(48))  # as many bits as are cut off
+    noise = np.uint32(hashed(salt, j) >> np.uint64(48))  # as many random bits as the rounding cuts off
     weights[j] = np.int16(np.uint16((exact + noise) >> np.uint32(16)))
 
 
@@ -207,7 +207,7 @@ def _chosen(typing_context, condition, yes, no):
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         values = [context.cast(builder, arguments[i], signature.args[i], types.int64) for i in (1, 2)]
         chosen = builder.select(arguments[0], *values)
-        chosen.set_metadata("unpredictable", builder.module.add_metadata([]))  # or LLVM makes a branch of it
+        chosen.set_metadata("unpredictable", builder.module.add_metadata([]))  # otherwise LLVM turns it into a branch
         return chosen
 
     return types.int64(condition, yes, no), generate

@@ -11,7 +11,7 @@ from numba import njit
 from harness.kernels.native import inlined
 from harness.kernels.numbers import Step, load
 
-_NUMBERS = Step(0.0, False, 0.0)  # for models of floats
+_NUMBERS = Step(0.0, False, 0.0)  # the settings with which `load` reads a model of floats
 
 
 @dataclass(frozen=True)

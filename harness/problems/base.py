@@ -137,7 +137,7 @@ class Problem(Component, ABC):
 
     def without_kernel(self) -> Self:
         """Return the same problem without its native kernel, which a GPU cannot run."""
-        loaded = {name: getattr(self, name) for name in self.loss_reads}  # some come from the kernel
+        loaded = {name: getattr(self, name) for name in self.loss_reads}  # some of these tensors come from the kernel
         bare = copy.copy(self)
         bare.__dict__.update(loaded, kernel=None)
         return bare
@@ -189,7 +189,7 @@ class Problem(Component, ABC):
         return None
 
     def samples_with(self, tokens: float) -> int | None:
-        """Return how many samples have this many tokens, rounded up; None if that cannot be said."""
+        """Return how many samples have this many tokens, rounded up; None if that is unknown."""
         return math.ceil(tokens / self.tokens_per_sample) if self.tokens_per_sample else None
 
     @cached_property
@@ -261,7 +261,7 @@ class Problem(Component, ABC):
             trial_model(self, needs_values=True) as model,
         ):
             return find_terms(cast(Inspected, self), model)
-        with trial_model(self) as model:  # the terms are still read, though not tested
+        with trial_model(self) as model:  # the terms are still found, though not tested
             return find_terms(cast(Inspected, self), model, has_values=False)
 
     def samples_to_inspect(self) -> torch.Tensor:
@@ -332,7 +332,7 @@ class Problem(Component, ABC):
         return not is_ours(type(self).gather.__module__)
 
     def read(self, samples: torch.Tensor, stream: RandomStream | None) -> tuple[torch.Tensor, ...]:
-        """Return `gather(samples)`, which draws from a new random stream if there is one, in any process alike."""
+        """Return `gather(samples)`, which draws from the given random stream, if any, so that processes agree."""
         if stream is None:
             return self.gather(samples)
         with stream.once(), torch.autocast("cpu", enabled=False) if torch.is_autocast_enabled("cpu") else nullcontext():
@@ -344,7 +344,7 @@ class Problem(Component, ABC):
         return self
 
     def as_batch(self, rows: tuple[torch.Tensor, ...], size: int) -> Batch:
-        """Return the rows of so many samples as a batch that `loss` takes."""
+        """Return the rows of this many samples as a batch that `loss` takes."""
         return Batch(self, rows, size)
 
     def layout(self, samples: torch.Tensor) -> Layout:

@@ -58,7 +58,8 @@ def decoder_of(model: Any) -> Decoder | None:
     """Return the parts of a decoder of the Llama or GPT-2 kind, also inside peft's wrapper; None for other models."""
     model = model.get_base_model() if hasattr(model, "get_base_model") else model
     names = decoder_names(model)
-    if names is None or (base := model.get_submodule(names.base)) is not model.base_model:  # as beside a vision tower
+    # the decoder may be only one part, next to a vision tower
+    if names is None or (base := model.get_submodule(names.base)) is not model.base_model:
         return None
     embeddings, *blocks, norm, head = map(model.get_submodule, names.in_order)
     if hasattr(base, "wpe") and hasattr(base, "drop"):
@@ -69,7 +70,7 @@ def decoder_of(model: Any) -> Decoder | None:
 
 
 def is_chain(model: nn.Module) -> bool:
-    """Return whether `chain_of` takes the model."""
+    """Return whether the model is a chain of layers: an `nn.Sequential`, or a decoder of a known kind."""
     return isinstance(model, nn.Sequential) or decoder_of(model) is not None
 
 

@@ -52,8 +52,8 @@ class FakeTensors(FakeTensorMode):
 
     def __init__(self) -> None:
         self._of_thread = threading.local()
-        self._cached: dict[tuple, Any] = {}  # torch's entries, None where it has none
-        self._attributes: dict[torch.device, dict[str, Any]] = {}  # those of a new tensor on each device
+        self._cached: dict[tuple, Any] = {}  # torch's cache entry for each call; None where it has none
+        self._attributes: dict[torch.device, dict[str, Any]] = {}  # the attributes of a new fake tensor on each device
         super().__init__(allow_non_fake_inputs=True)  # such as the data that a user's problem keeps
 
     @property
@@ -92,7 +92,7 @@ class FakeTensors(FakeTensorMode):
         self, func: Any, types: Sequence[type], args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
     ) -> Any:
         """Return an operator's result from the cache, or else from torch."""
-        if func is _DEVICE and type(args[0]) is FakeTensor:  # two of three calls
+        if func is _DEVICE and type(args[0]) is FakeTensor:  # two of three calls only ask for the device
             return torch.device("meta") if args[0].fake_mode.in_kernel_invocation else args[0].fake_device
         kwargs = kwargs or {}
         if func.namespace == "profiler":

@@ -1,4 +1,4 @@
-"""Builds a problem's model without the values of its parameters, and finds out how large it is."""
+"""Builds a problem's model with its parameters on "meta", and finds out how large it is."""
 
 import gc
 import secrets
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from harness.problems.base import Problem
 
 CPU, META = torch.device("cpu"), torch.device("meta")
-_SMALL = 1024  # a tensor that is so many times smaller than a large model is computed at once
+_SMALL = 1024  # a tensor that is this many times smaller than a large model is computed at once
 
 
 class ModelFacts(NamedTuple):
@@ -80,7 +80,7 @@ def hollow_from(problem: "Problem") -> int:
 
 
 def examine(problem: "Problem") -> ModelFacts:
-    """Build a problem's model to see its sizes, without values if it can be."""
+    """Build a problem's model to find its sizes, on "meta" if it can be built there."""
     with unwatched(), _disable_current_modes():
         try:
             with recorded(hollow_from(problem)) as recording:
@@ -89,7 +89,7 @@ def examine(problem: "Problem") -> ModelFacts:
             if isinstance(error, UserError) and problem._weights_file is not None:
                 fresh = examine(problem.starting_from(None))
                 if fresh.total_bytes >= problem._large_bytes and not fresh.why_whole:
-                    raise  # the file does not fit, which needs no whole model to be said
+                    raise  # the file does not fit the model, and building the whole model would not help
             why = str(error).partition("\n")[0]
         return _facts(problem, None)._replace(why_whole=f"its constructor fails on meta tensors ({why})")
 

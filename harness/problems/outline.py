@@ -43,7 +43,7 @@ class Outline:
 
 
 def shapes_of(problem: Problem) -> Any:
-    """Return the model on the device "meta", which has shapes and no values."""
+    """Return the model on the device "meta", where tensors have only shapes."""
     return load_evenly_(copy_of(_template(problem))) if problem.is_fake else _built_on_meta(problem)
 
 
@@ -80,7 +80,7 @@ def _built_on_meta(problem: Problem) -> nn.Module:
 
 @cached_on_problem
 def _template(problem: Problem) -> nn.Module:
-    """Return the model of which a fake problem's others are copies: it is large, and every rank needs several."""
+    """Return the one model that all models of a fake problem are copied from, since building it is slow."""
     model = _built_on_meta(problem)
     assume_whole_sequences()
     return model
@@ -109,7 +109,7 @@ def _on_meta(problem: "Layered", samples: int) -> list[Outline]:
 
 @cached_on_problem
 def _of_two_and_three(problem: "Layered", autocast: str | None) -> list[tuple[Outline, Outline]]:
-    """Return each layer's outlines for two and for three samples. On "meta" a layer could not read values."""
+    """Return each layer's outlines for batches of two and three samples, from a trial model that may read values."""
     with trial_model(problem) as model, sdpa_kernel(SDPBackend.MATH):  # the counter misses the CPU's fused attention
         inputs = problem.gather(first_samples(problem, 3))[0]
         precision = torch.autocast(inputs.device.type, getattr(torch, autocast)) if autocast else nullcontext()

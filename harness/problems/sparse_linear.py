@@ -162,7 +162,7 @@ class SparseLinear(Problem):
         return self.evaluate_ensemble([model])
 
     def together(self, margins: torch.Tensor) -> torch.Tensor:
-        """Return the margins of the mean prediction, shape (batch,), from those of models, shape (models, batch)."""
+        """Return the margins of an ensemble's mean prediction, shape (batch,), from shape (models, batch)."""
         return margins.mean(0)
 
     @torch.no_grad()

@@ -27,7 +27,7 @@ from harness.state.deferred.model import OnMeta, replace_parameters_, swap_
 
 
 def with_one_layer(built: OnMeta, device: torch.device) -> nn.Module:
-    """Return the model with parameters on a device. Each has a storage of its own, though not its own memory."""
+    """Return the model with its parameters on a device, where equal layers share the first one's memory."""
     firsts: dict[tuple, torch.Tensor] = {}
 
     def values(name: str, parameter: nn.Parameter) -> torch.Tensor | None:

@@ -53,7 +53,8 @@ def read(problem: "Table", files: Sequence[Path]) -> Reading:
     columns = {name: numbers.get(name, table.cells[name]) for name in names}
     tests = [_test_file(problem, file, table, label, names) for file in files[1:]]
     for test in tests:
-        usual = styles if test.separator == table.separator else ()  # else another program has saved it
+        # another separator means that another program has saved the file
+        usual = styles if test.separator == table.separator else ()
         more = test.cells | numeric_columns(_bare(test, units), numbers, problem.decimal, True, usual)[0]
         columns = {name: np.concatenate([values, more[name]]) for name, values in columns.items()}
     notices = [notice for each in (table, *tests) for notice in each.notices]

@@ -74,7 +74,7 @@ class Sizes:
 
     @property
     def _in_products(self) -> int:
-        """The weights in matmuls: query and output, key and value, up, gate and down, and the head."""
+        """The number of weights in matmuls: query and output, key and value, up, gate and down, and the head."""
         key_value = self.head_size * self.key_value_heads
         block = self.width * (2 * self.width + 2 * key_value + 3 * self.hidden)
         return self.layers * block + self.vocabulary * self.width
@@ -168,7 +168,7 @@ def transformer(sizes: Sizes, dtype: torch.dtype, device: torch.device, seed: in
     The outputs of linear layers have variance 1 if their inputs have (LeCun et al., 1998, section 4.6). Those that are
     added to the sum of all layers are smaller by sqrt(2 layers) (Radford et al., 2019, section 2.3).
     """
-    rotation = _rotation(sizes, dtype, device)  # one for all blocks
+    rotation = _rotation(sizes, dtype, device)  # all blocks share this table
     with torch.device("meta"):  # so that modules do not draw weights, which are drawn below
         embedding = nn.Embedding(sizes.vocabulary, sizes.width, dtype=dtype)
         blocks = [Block(sizes, rotation, dtype) for _ in range(sizes.layers)]

@@ -95,7 +95,7 @@ def trial_way(problem: "Problem") -> TrialWay:
 
 
 def throw_away_model(problem: "Problem", device: torch.device, seed: int) -> nn.Module:
-    """Return a model that computes with values. Of a large one, all layers have the first one's."""
+    """Return a temporary model with real tensors. All layers of a large model share the first layer's weights."""
     if not problem.is_large:
         return problem.build_model(device, seed)
     return with_one_layer(on_meta(problem, seed, device), device)

@@ -39,7 +39,7 @@ def keep(cases: Sequence[Case]) -> None:
 
 
 def sentence(hardware: str, algorithm: str, problem: str, num_workers: int) -> str:
-    """Say how far off the nearest measured case was, or that none is near.
+    """Return a sentence on how far off the nearest measured case was, or that none is near.
 
     Args:
         hardware: the name of its option, as for the algorithm and the problem.

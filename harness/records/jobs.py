@@ -20,7 +20,7 @@ AUTO = "auto"  # the value of `resume=` that starts a run or continues it
 
 @dataclass(frozen=True)
 class Job:
-    """Something that may repeat a command.
+    """A job of a launcher, such as Slurm or torchrun, that may restart and repeat its command.
 
     Args:
         name: what stays the same when it restarts.
@@ -44,7 +44,8 @@ def jobs_of(environment: Mapping[str, str]) -> list[Job]:
     if task := environment.get("SKYPILOT_TASK_ID"):
         jobs.append(Job(f"SkyPilot {task}"))
     elif number := environment.get("SLURM_JOB_ID"):
-        task = "0" if under_torchrun else environment.get("SLURM_PROCID", "0")  # each may be a run of its own
+        # each Slurm task may be a run of its own
+        task = "0" if under_torchrun else environment.get("SLURM_PROCID", "0")
         name = f"Slurm {environment.get('SLURM_CLUSTER_NAME')} {number} {task}"
         jobs.append(Job(name, int(environment.get("SLURM_RESTART_COUNT") or 0), is_script=True))
     return jobs
@@ -52,7 +53,7 @@ def jobs_of(environment: Mapping[str, str]) -> list[Job]:
 
 @dataclass(frozen=True)
 class Command:
-    """A command in some jobs.
+    """A command line, together with the launchers' jobs that may repeat it.
 
     Args:
         identity: all that tells it from other commands, in plain types.

@@ -14,7 +14,7 @@ from harness.environment.hidden import scrubbed, unscrubbed
 from harness.records.mentions import existing
 
 KEY = "places"
-MOST_FILES = 20  # of each kind
+MOST_FILES = 20  # the most files of each kind that a record lists
 
 
 def places_entry(folder: Path, option_folders: Sequence[Path], *mentioned: Iterable[str]) -> dict[str, Any]:
@@ -63,7 +63,7 @@ class Places:
             return cls(now, now, Path.cwd())
 
     def found(self, recorded: str | Path) -> Path:
-        """Return where a path is now: beside the record as before, in the present working directory, or where it was.
+        """Return where a recorded path is now: relative to the record, in the working directory, or unchanged.
 
         Of several folders that exist, the one with most of the needed files counts; of equal ones, the first.
         """

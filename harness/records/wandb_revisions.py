@@ -67,7 +67,7 @@ def _write(revisions: Sequence[Revision], done: set[str]) -> None:
         for each in revisions:
             run = begin_run(each.settings, each.info, resumes=True)
             try:
-                # A part has to have a key before it can remove it.
+                # W&B can remove a key only if this offline part has set it.
                 run.summary.update(plain(each.summary) | dict.fromkeys(each.removed, ""))
                 for key in each.removed:
                     del run.summary[key]

@@ -2,4 +2,4 @@
 
 from twinclock_imports.shared_names import claim as _claim
 
-_claim("algorithms")  # or a user's algorithms/base.py could be imported in place of ours
+_claim("algorithms")  # otherwise a user's algorithms/base.py could be imported in place of ours

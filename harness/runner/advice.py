@@ -1,4 +1,4 @@
-"""What would bring a run to the target that it missed, read from the curve of `train/loss` that it measured.
+"""Suggests how a run could reach the target that it missed, from its measured curve of `train/loss`.
 
 The second half of the curve decides. Two laws are fitted to it, a loss that decays exponentially with the epochs and
 one that decays as a power of them, and the better fit is continued to the target. The noisier the curve, the less far.
@@ -15,11 +15,12 @@ from algorithms.parts.advice.loss import smallest_batch, steadier
 from harness.records.metrics import Row, Summary
 from harness.target import LOSS, Target
 
-FEWEST = 4  # rows that a law is fitted to
-RESERVE = 1.5  # times the epochs that a fit says: enough for 97% of the recorded curves that were cut off to try it
-FURTHEST = 10.0  # times the epochs of the run: no law is continued beyond
-STEADY = 0.8  # share of the variance of log(loss) that a law explains where the loss falls steadily, however slowly
-HUGE = 99.0  # a logarithm of epochs that nobody waits for
+FEWEST = 4  # the fewest rows to which a law is fitted
+# multiplies the epochs that a fit predicts: enough for 97% of the recorded curves that were cut off to try it
+RESERVE = 1.5
+FURTHEST = 10.0  # no law is extrapolated beyond this multiple of the run's epochs
+STEADY = 0.8  # the loss falls steadily if a law explains this fraction of the variance of log(loss)
+HUGE = 99.0  # a cap on log(epochs), far beyond any budget
 
 
 def advised(summary: Summary, rows: Sequence[Row], algorithm: Algorithm) -> Summary:
@@ -40,7 +41,7 @@ def advised(summary: Summary, rows: Sequence[Row], algorithm: Algorithm) -> Summ
 
 
 def advice(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_workers: int) -> str:
-    """Return why a curve ends above its target and which settings would reach it, or "" where it does not tell.
+    """Return why a curve ends above its target and which settings would reach it; "" if the curve does not show it.
 
     Args:
         rows: as `harness.records.metrics.history` returns them.
@@ -105,7 +106,8 @@ def search_advice(rows: Sequence[Row], target_loss: float, trials: int) -> str:
     first, last, epochs = rows[0]["train/loss"], rows[-1]["train/loss"], rows[-1]["progress/epoch"]
     if not 0 < target_loss < last < first:
         return ""
-    needed = 2 * RESERVE * epochs * math.log(first / target_loss) / math.log(first / last)  # short trials vary more
+    # twice the reserve, since short trials vary more
+    needed = 2 * RESERVE * epochs * math.log(first / target_loss) / math.log(first / last)
     shared = f"{trials} trials shared {epochs:.3g} epochs, too few for the best of them"
     if needed > epochs * FURTHEST:
         return f"{shared}: try a larger budget.epochs"
@@ -113,7 +115,7 @@ def search_advice(rows: Sequence[Row], target_loss: float, trials: int) -> str:
 
 
 def batch_size_for(times: float, batch: float, algorithm: Algorithm, num_workers: int) -> int | None:
-    """Return the `algorithm.batch_size` that takes so many times as many updates in the same epochs.
+    """Return the `algorithm.batch_size` that makes `times` as many updates in the same epochs.
 
     The loss falls with updates, whatever number of samples they average, unless that makes them too noisy. So they must
     average as many as are in one worker's batch now, which is what sequential SGD of the same settings does.
@@ -126,14 +128,14 @@ def batch_size_for(times: float, batch: float, algorithm: Algorithm, num_workers
         None where there is no such size, or where samples are not drawn in such batches.
     """
     own = algorithm.batch_size
-    batches = min(batch / own, num_workers) if own else 1.0  # that an update averages
+    batches = min(batch / own, num_workers) if own else 1.0  # the batches that one update averages
     size = math.floor(own / min(times, batches))
     enough = times <= batches or times == math.inf
     return size if enough and smallest_batch(algorithm) <= size < own and algorithm.takes != "own" else None
 
 
 def rounded_up(epochs: float) -> str:
-    """Return a number of epochs to two digits, and no fewer epochs.
+    """Return a number of epochs, rounded up to two digits.
 
     >>> rounded_up(30.02), rounded_up(101.0), rounded_up(0.123)
     ('31', '110', '0.13')

@@ -1,4 +1,4 @@
-"""The runs that a run is compared with: sequential SGD with its own step and batches, and itself with one worker.
+"""Finds or runs a run's baselines: sequential SGD with its own learning rate and batches, and the run on one worker.
 
 Both are found in the index of runs, or run first. A run is found only if everything that decides its result is equal:
 settings, code, data, library versions and, for real hardware, the host. With baseline=fresh both are run again.
@@ -57,7 +57,7 @@ class Origin:
     def add(self, index: RunIndex, record: Record) -> None:
         """Add the run to the index, once it has ended."""
         self.dependencies.write(record)
-        is_changed = record.manifest().get("changes")  # no new run with its last settings would give its result
+        is_changed = record.manifest().get("changes")  # a new run with its last settings would not give its result
         index.add(key({"changed": self.key}) if is_changed else self.key, record)
         _measured_here.add(record.manifest()["id"])
 
@@ -125,7 +125,7 @@ class _Search:
     is_fresh: bool
 
     def references(self, tuned: Setup | None = None) -> References:
-        """Return both."""
+        """Return both references: the sequential baseline, and the run with one worker."""
         setup = self.setup
         best = tuned or (in_sequence(setup) if setup.algorithm.compared_with == "itself" else sequential(setup))
         return References(self._once("baseline", best), self._once("alone", alone(setup)))
@@ -144,7 +144,7 @@ class _Search:
     def _new(self, role: str, wanted: Setup) -> Reference | None:
         """Return the run for one of `ROLES`; None if it is the run itself."""
         kept, needs_all_ranks = self.kept, wanted.hardware.joins_world and self.setup.num_workers == 1
-        if run_key(wanted) == run_key(self.setup) or needs_all_ranks:  # the ranks of a world run one program
+        if run_key(wanted) == run_key(self.setup) or needs_all_ranks:  # the ranks of a world can run only one program
             return None
         if kept.predates and (found := _of_earlier_version(wanted, self.index)):
             return found
@@ -218,7 +218,8 @@ def run_key(setup: Setup) -> str:
             "data": [setup.problem.data_version(), *setup.settings.weights.version()],
             "settings": [setup.settings.seed, _budget_of(setup), setup.settings.replay],
             "stop_epochs": setup.stop_epochs,
-            "target": [target.metric, target.level, target.rises, target.resolution],  # which its probes locate
+            # the target decides where the run takes its probes
+            "target": [target.metric, target.level, target.rises, target.resolution],
             "lasting": [asdict(setup.settings.checkpoint), asdict(setup.settings.faults)],
             "loader": asdict(setup.settings.loader),
             "code": _own_code(),

@@ -24,7 +24,8 @@ def sequential(setup: Setup) -> Setup:
     own, problem = alone(setup).algorithm, setup.problem
     if problem.kernel is not None and setup.hardware.runs_kernels and (own.batch_size != 1 or not own.is_sgd):
         best = SGD(problem.learning_rate, batch_size=1, accumulate=1, optimizer=PlainSGD(0.0), schedule=CONSTANT)
-        setup = replace(setup, settings=replace(setup.settings, evaluate_on="auto"))  # a kernel's workers cannot
+        # workers that run a kernel cannot evaluate
+        setup = replace(setup, settings=replace(setup.settings, evaluate_on="auto"))
     else:
         optimizer, schedule = own.known_settings.optimizer or PlainSGD(0.0), own.known_settings.schedule or CONSTANT
         best = SGD(own.learning_rate, own.batch_size, accumulate=_passes(setup), optimizer=optimizer, schedule=schedule)
@@ -48,7 +49,8 @@ def in_sequence(setup: Setup) -> Setup:
 
 def alone(setup: Setup) -> Setup:
     """Return the setup of the same algorithm with one worker, without checkpoints and faults."""
-    budget = replace(setup.settings.budget, epochs=setup.epochs, steps=None, tokens=None)  # the same work
+    # the same number of samples as the run
+    budget = replace(setup.settings.budget, epochs=setup.epochs, steps=None, tokens=None)
     settings = replace(setup.settings, budget=budget, replay=None, weights=replace(setup.settings.weights, save=False))
     settings = replace(settings, checkpoint=Checkpointing(), faults=Faults())
     return replace(setup.with_workers(1), algorithm=scheduled_by_samples(setup), settings=settings)

@@ -17,15 +17,15 @@ from harness.runner.timed_as import why_untimed
 from harness.state.random_streams import forked_generators
 from harness.target import Target
 
-FEW_STEPS = 10  # of a short baseline, at least
+FEW_STEPS = 10  # the fewest steps of a shortened baseline
 LONG_S = 300.0  # a real baseline is shortened if its pace shows that it needs longer than this to end
-PILOT_S = 10.0  # the training from which its pace is taken, and about the length of the short one
+PILOT_S = 10.0  # the seconds of training from which the pace is measured, and about the length of a shortened baseline
 PAUSE_S = 1.0  # a longer gap between two reports of progress is an evaluation
-CUT_FRACTION = 0.02  # of the budget, for the short baseline in place of one that was interrupted
+CUT_FRACTION = 0.02  # the fraction of the budget for a short baseline that replaces an interrupted one
 
 _NO_MEMORY = re.compile(
     r"out of (modelled )?memory|MemoryError|can(no|')t allocate memory|memory has run out|_ALLOC_FAILED|bad_alloc"
-    r"|killed by signal 9 ",  # as the kernel does when the host has none left
+    r"|killed by signal 9 ",  # Linux kills a process when the host has no memory left
     re.IGNORECASE,
 )
 

@@ -75,7 +75,8 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
     setup.data.parts(setup.problem, setup.num_workers, setup.settings.seed)
     notices += [*setup.problem.notices(), *check_model(setup), *check_float8(setup)]
     if setup.problem.is_fake:
-        if not (setup.program().has_replicas or setup.num_servers):  # all their ranks are simulated if they differ
+        # replicas and servers are all simulated if their ranks differ
+        if not (setup.program().has_replicas or setup.num_servers):
             setup.machine.check_alike(setup.preflight.axes)
         notices += _notices_of_memory(setup)
     notices += [*_notices_of_settings(setup), *_notices_of_steps(setup), *check_loader(setup), *setup.preflight.notes]
@@ -231,7 +232,7 @@ def _check_replay(setup: Setup) -> None:
     read(directory / FILE)
     other, own = Record(directory).manifest(), run_info(setup, {}, None)
     workers, config = {"num_workers": other.get("num_workers")}, other.get("config", {})
-    config = {**config.get("settings", {}), **config}  # those of a baseline are a part of it
+    config = {**config.get("settings", {}), **config}  # a baseline has these in its section `settings`
     budgets = config.get("budget", {}), asdict(setup.settings.budget)
     ended, epochs = ({key: each.get(key) for key in ("epochs", "steps", "tokens")} for each in budgets)
     if other.get("pair_id") == own.pair_id and ended == epochs:
@@ -365,7 +366,7 @@ def _notices_of_memory(setup: Setup) -> list[str]:
 
 
 def _notices_of_steps(setup: Setup) -> list[str]:
-    """Return a warning if Adam has a learning rate for SGD: its steps are that long in every coordinate."""
+    """Return a warning if Adam has a learning rate for SGD: its updates have that size in every coordinate."""
     optimizer, rate = setup.algorithm.known_settings.optimizer, setup.algorithm.learning_rate
     unused = "learning_rate" in setup.preflight.unused
     if unused or not isinstance(optimizer, Adam) or rate < LONG_FOR_ADAM:

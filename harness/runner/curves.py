@@ -9,7 +9,7 @@ from harness.records.tracking import Tracker
 
 
 class Curves:
-    """The places that the rows of a run go to. A run may have neither.
+    """Passes a run's rows to its record and to its tracker, either of which may be absent.
 
     Attributes:
         folder: the folder of the record, or None.
@@ -46,7 +46,7 @@ class Curves:
         self.track(rows)
 
     def add(self, row: Row) -> None:
-        """Add a row to both."""
+        """Add a row to the record and to the tracker."""
         if self._record is not None:
             self._record.append(row)
         self.track([row])

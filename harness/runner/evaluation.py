@@ -65,7 +65,7 @@ class Evaluator:
         """Return the metrics of the model before the first step. Several seeds make an ensemble."""
         self._built.clear()
         values = self._metrics([self._model(seed, seeds[:row].count(seed))[0] for row, seed in enumerate(seeds)])
-        return_freed_memory()  # that of the initial parameters
+        return_freed_memory()  # free the memory of the initial parameters
         return values
 
     def _model(self, seed: int, copy: int) -> tuple[nn.Module, dict[str, torch.Tensor]]:
@@ -77,14 +77,14 @@ class Evaluator:
         return self._built[seed, copy]
 
     def _metrics(self, models: Sequence[nn.Module]) -> dict[str, float]:
-        """All models get the same random numbers, so that equal ones have equal metrics."""
+        """Return the metrics of a model or an ensemble, always from the same random numbers, so that they repeat."""
         problem = self._problem
         with (
             torch.no_grad(),
             eager(),
             forked_generators(self._seed),
             nullcontext() if problem.kernel is None else _one_thread(),
-            self._cancellable(),  # the last one, so that the others are never left half undone
+            self._cancellable(),  # entered last, so that cancelling never interrupts the other contexts' exits
         ):
             values = problem.evaluate(models[0]) if len(models) == 1 else _together(problem, models)
         for parameter in (each for model in models for each in trainable(model).values()):

@@ -1,4 +1,4 @@
-"""Decides who evaluates a run's model: its workers, or the main process, to which they then send snapshots."""
+"""Decides where a run's model is evaluated: on its workers, or in the main process, from their snapshots."""
 
 from collections.abc import Mapping
 from typing import Literal
@@ -31,7 +31,7 @@ def is_on_workers(
     """
     if wanted == "main" or not hardware.evaluates_on_workers or algorithm.compared_with == "nothing" or problem.is_fake:
         return False
-    gains = algorithm.splits_model or problem.evaluates_on_device  # else one CPU evaluates the whole model anyway
+    gains = algorithm.splits_model or problem.evaluates_on_device  # otherwise one CPU evaluates the whole model anyway
     if wanted == "auto" and not ((gains and problem.is_large) or problem.trial_device.type != "cpu"):
         return False
     if (reason := _why_not(algorithm, problem, data, choices)) and wanted == "workers":

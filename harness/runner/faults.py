@@ -32,7 +32,7 @@ class Faults(Component):
 
     @property
     def is_on(self) -> bool:
-        """Whether there may be any."""
+        """Whether the run may have any faults."""
         return bool(self.times_s) or self.mtbf_s is not None
 
     def schedule(self, seed: int, hosts: Sequence[int]) -> Iterator[Fault]:

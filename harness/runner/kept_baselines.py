@@ -19,7 +19,8 @@ from harness.runner.setup import Setup
 from harness.settings.build import class_path
 
 FILE = "baselines.json"
-_NO_SPEED = ("hardware.num_workers", "hardware.timeout_s", "hardware.network", "hardware.stragglers")  # of one worker
+# settings that do not change the speed of one worker
+_NO_SPEED = ("hardware.num_workers", "hardware.timeout_s", "hardware.network", "hardware.stragglers")
 
 
 class KeptBaselines:
@@ -58,7 +59,7 @@ class KeptBaselines:
         return self._content["begun"].get(role, 0)
 
     def begin(self, role: str) -> None:
-        """Note that a baseline begins, since a process that is killed cannot say so afterwards."""
+        """Record that a baseline begins, since a process that is killed cannot record it afterwards."""
         self._content["begun"][role] = self.tries(role) + 1
         self._write()
 

@@ -233,7 +233,7 @@ class Live(Monitor):
         self.probes.conclude([seen for seen in observations if seen.is_probe])
         observations, self._rates = [seen for seen in observations if not seen.is_probe], self._new_rates()
         found = [*([] if self.rows else [self._initial]), *points(observations, self._setup.num_workers)]
-        with deferred() as heard:  # until there is something to keep
+        with deferred() as heard:  # defer interrupts until there is something to keep
             for point in found:
                 self.rows.append(self._row(self.rows[-1] if self.rows else None, stamp_of(point)))
         failure = failure or (KeyboardInterrupt() if heard else None)

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from harness.runner.setup import Setup
 
 FAKE_STEPS = 3  # steps to simulate with fake tensors; the first is not measured, and DDP rebuilds buckets in the second
-FAKE_STEPS_IF_SPLIT = 2  # the same for a sharded or split model, whose later steps all equal the second
+FAKE_STEPS_IF_SPLIT = 2  # the steps to simulate for a sharded or split model, whose later steps all equal the second
 ASYNCHRONOUS_STEPS = 4  # the fewest steps of an asynchronous worker to measure, since they differ by their waits
 FEDERATED_PERIODS = 6  # periods of a server's rounds, of which the first and the last are left out
 

@@ -6,8 +6,10 @@ from harness.core.worker.index_sampler import chunk_size
 from harness.core.worker.program import Program
 from harness.runner.budget import USUAL_EPOCHS, USUAL_OBSERVATIONS, growing
 
-PIECE = 1 / 8  # of the samples so far, the most between two probes of a native kernel: each costs some 300 updates
-FIRST_PIECES = 64  # its first probes are an epoch / this apart
+# the largest gap between two probes of a native kernel, as a fraction of the samples so far: each costs some 300
+# updates
+PIECE = 1 / 8
+FIRST_PIECES = 64  # a native kernel has this many probes per epoch at first
 
 
 def usual_chunk(num_samples: int, num_workers: int) -> int:
@@ -22,7 +24,7 @@ def with_probes(program: Program, step_samples: int, resolution: float) -> Progr
 
 
 def with_kernel_probes(program: Program, num_workers: int, resolution: float) -> Program:
-    """Return the same for a native kernel, whose model can be observed only between its calls.
+    """Return a program with probes for a native kernel, whose model can be observed only between its calls.
 
     Its chunks then do not depend on the budget, and the first ones are cut into pieces.
     """
@@ -32,5 +34,5 @@ def with_kernel_probes(program: Program, num_workers: int, resolution: float) ->
     early = [num_workers * each for each in cuts]
     later = [each for each in growing(chunk, resolution, program.budget_samples) if each > max(early, default=0)]
     while chunk > max(1, min(program.milestones[0], program.budget_samples // num_workers // 8)):
-        chunk = -(-chunk // 2)  # halves end about where whole chunks do
+        chunk = -(-chunk // 2)  # halved chunks end at about the same samples as whole ones
     return replace(program, probes=[*early, *later], chunk=chunk, cuts=cuts)

@@ -30,7 +30,7 @@ Kind = Literal[
 
 REPLICAS = 2  # the summed changes of more replicas can overshoot
 MERGED = 6  # parameters that a replica may merge for each sample, at little cost
-FAULTS = ("stragglers", "slowdowns", "deaths")  # settings of simulated hardware, by rank
+FAULTS = ("stragglers", "slowdowns", "deaths")  # the settings of simulated hardware that name ranks
 REPLICATED = ("algorithms.all_reduce.AllReduce", "algorithms.ddp.DDP")
 SHARDED = ("algorithms.fsdp", "algorithms.zero1")
 
@@ -98,7 +98,7 @@ def _in_parallel(kind: Kind, setup: Setup) -> list[str]:
         return [] if why_no_loaders(setup) else [more_loaders(setup)]
     if isinstance(algorithm, Hogwild):
         return _replicas(setup, algorithm) if kind in ("contention", "waiting") else []
-    if sequential(setup).algorithm.batch_size != algorithm.batch_size:  # the baseline is a compiled kernel
+    if sequential(setup).algorithm.batch_size != algorithm.batch_size:  # the baseline is a native kernel
         return []
     if kind == "communication" and path in REPLICATED and not algorithm.known_settings.linear_scaling:
         return _switched(setup, "local_sgd")

@@ -144,7 +144,7 @@ def what_to_do(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["s
     in_resumed_sweep = is_job and bool(setup.invocation.hydra.sweeper.get("resume"))
     if not has_run(directory):
         if is_asked or (saves and CheckpointFolder(directory).latest()):
-            return "resume"  # which says what is wrong with the record
+            return "resume"  # the resume reports what is wrong with the record
         with suppress(UserError):
             if (saves or is_job) and "config" in Record(directory).manifest():  # it was refused, or killed at once
                 (directory / "manifest.json").unlink()
@@ -159,7 +159,7 @@ def what_to_do(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["s
         earlier.clear()
         return "start"
     if not (is_asked or is_restart or (saves and is_same)):
-        return "start"  # which the record refuses
+        return "start"  # the record then refuses to be overwritten
     is_repeated = not is_asked or bool(jobs_of(os.environ))
     return "done" if status in ("finished", "diverged") and is_same and is_repeated else "resume"
 

@@ -67,12 +67,15 @@ class Resume:
 
     @cached_property
     def moving(self) -> list[Change]:
-        """The changes of who computes what."""
+        """The changed settings that decide which rank computes what."""
         return [each for each in self.changes if each[0] in MOVING or _of_algorithm(each[0]) in LAYOUT]
 
     @cached_property
     def steering(self) -> list[Change]:
-        """The changes of the steps from here on. A learning rate that makes up for `linear_scaling` is none."""
+        """The changed settings that alter the remaining steps.
+
+        A learning rate that makes up for `linear_scaling` is left out.
+        """
         found = [each for each in self.changes if _of_algorithm(each[0]) in STEERING[1:]]
         if not has_other_rate(self.setup, self.manifest):
             return found
@@ -81,7 +84,7 @@ class Resume:
 
     @cached_property
     def limits(self) -> list[Change]:
-        """The changes of the run's length."""
+        """The changed settings that decide the run's length."""
         return [each for each in self.changes if each[0].startswith("budget.") and each[0] != "budget.observations"]
 
     @cached_property
@@ -216,7 +219,7 @@ def how_to_go_back(setup: Setup, folder: CheckpointFolder, diverged_at: float = 
 
 
 def said(changes: Sequence[Change]) -> str:
-    """Return changes in words."""
+    """Return changed settings in words, for a message."""
     return ", ".join(dict.fromkeys(f"{key} from {old!r} to {new!r}" for key, old, new in changes))
 
 

@@ -135,7 +135,7 @@ class Setup:
 
     @cached_property
     def preflight(self) -> Preflight:
-        """The algorithm's answer for this run, which is asked for once.
+        """The result of the algorithm's `preflight` for this run, cached.
 
         Raises:
             UserError: if the algorithm refuses the problem, the number of workers or the budget.
@@ -175,7 +175,7 @@ class Setup:
     def _epochs(self, preflight: Preflight) -> float:
         budget, problem = self.settings.budget, self.problem
         samples = problem.samples_with(budget.tokens) if budget.tokens else None
-        budget = replace(budget, tokens=samples) if samples else budget  # which now counts one token for each sample
+        budget = replace(budget, tokens=samples) if samples else budget  # from here on one token stands for one sample
         return budget.most_epochs(problem.num_samples, self._step_samples(preflight), 1 if samples else None)
 
     @property

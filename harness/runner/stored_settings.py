@@ -22,14 +22,16 @@ from harness.settings.build import setting_names
 from harness.settings.folders import shown
 from harness.settings.from_environment import is_hidden, leaves
 
-KEPT = ("problem", "timed_as", "data", "seed", "budget", "algorithm")  # the algorithm's may refer to the others
-LAYOUT = (  # the settings of algorithms that say how a step is computed, and not what
+# the algorithm's settings may refer to the others
+KEPT = ("problem", "timed_as", "data", "seed", "budget", "algorithm")
+LAYOUT = (  # the settings of algorithms that decide how a step is computed, but not its result
     *("batch_size", "linear_scaling", "accumulate", "micro_batches", "bucket_bytes", "balance", "pipeline_schedule"),
     *("mesh", "shard_size", "shard_data", "shard_frozen", "distributed_optimizer", "reshard_after_forward", "prefetch"),
     "context_attention",
     *("sequence_parallel", "tensor_overlap", "checkpointing", "checkpoint_early_stop", "fused", "attention_kernel"),
 )
-_LIMITS = ("budget.steps", "budget.tokens", "budget.seconds", "budget.until_target")  # the default epochs follow them
+# the default of `budget.epochs` depends on these limits
+_LIMITS = ("budget.steps", "budget.tokens", "budget.seconds", "budget.until_target")
 
 
 class Typed:
@@ -41,7 +43,10 @@ class Typed:
         self.keys = {key.replace("/", ".") for key in keys}
 
     def covers(self, key: str) -> bool:
-        """Return whether a setting, a part of it or its option was typed. Another algorithm keeps how it trains."""
+        """Return whether a setting, a part of it or its option was typed.
+
+        Typing another algorithm covers only its layout.
+        """
         own = self.keys - {"algorithm"}
         is_layout = key.removeprefix("algorithm.").partition(".")[0] in ("_target_", *LAYOUT)
         return (

@@ -29,7 +29,7 @@ def checked_large(setup: Setup, check: Check) -> tuple[Setup, list[str]]:
     if setup.data.servers():
         raise UserError(f"{large} cannot time the rows that {choices['data']} sends: use data=partitioned")
     setup = replace(setup, algorithm=with_embeddings_named(setup.algorithm, setup.timed_as))
-    if setup.problem.kernel is not None:  # the large model has none
+    if setup.problem.kernel is not None:  # the large model has no native kernel
         setup = replace(setup, problem=setup.problem.without_kernel())
     try:
         prediction, notes = check(setup.large())

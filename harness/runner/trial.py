@@ -87,7 +87,7 @@ def execute(
     if execution.failure is None:
         summary = _over_all_attempts(summary, attempts, problem.num_samples)
     if unevaluated and not summary.get("target/reached"):
-        summary = retarget(summary, rows, None)  # unknown: the last losses are missing
+        summary = retarget(summary, rows, None)  # whether it reached the target is unknown: the last losses are missing
     if setup.num_servers:
         summary["run/num_servers"] = setup.num_servers
     summary |= {**setup.preflight.metrics, **entries(setup, summary)}

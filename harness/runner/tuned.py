@@ -33,8 +33,8 @@ from harness.tuning.settings import Question, Tuned, tuned
 from harness.tuning.trials import BATCH, RATE, Result, Settings, Trial, driven
 
 MOST_EPOCHS = 200.0  # the length of the longest trial, unless the user has set a budget
-RESERVE = 5.0  # times the epochs of its trials, which a tuned run gets with a fresh seed
-ROOM = 20.0  # times the epochs of a run, which the trials of its baseline get at most
+RESERVE = 5.0  # a tuned run with a fresh seed gets this multiple of its trials' epochs
+ROOM = 20.0  # the trials of a run's baseline get at most this multiple of the run's epochs
 TRIAL_OBSERVATIONS = 2
 
 
@@ -84,7 +84,7 @@ def sequential_with(setup: Setup, settings: Settings) -> Setup:
 
 
 def sequential_question(setup: Setup, case: object, cheap_case: object) -> Question:
-    """Return what is to be tuned of a run's baseline. A native kernel has no other batch size than 1."""
+    """Return the settings to tune for a run's baseline. A native kernel has no other batch size than 1."""
     found = sequential(setup)
     size = min(found.step_samples, setup.problem.num_samples)
     others = () if _runs_kernel(found) else ((BATCH, size),)

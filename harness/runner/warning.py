@@ -9,7 +9,7 @@ from harness.runner.setup import Setup
 from harness.runner.stream_check import repeats
 from harness.target import Target
 
-LOST = 0.5  # a run that has reached its target and ends with this fraction of its way left again gets a warning
+LOST = 0.5  # warn if a run that had reached its target ends with this fraction of its initial gap again
 
 
 def warning(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None) -> str:

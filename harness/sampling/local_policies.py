@@ -31,7 +31,7 @@ class LocalData(DataPolicy):
     """A data policy under which every worker has samples of its own."""
 
     option: ClassVar[str]  # what the user types to choose it
-    remedy: ClassVar[str] = "use fewer workers (hardware.num_workers)"  # if a worker has no samples
+    remedy: ClassVar[str] = "use fewer workers (hardware.num_workers)"  # the advice if a worker has no samples
 
     order: Unpermuted
 

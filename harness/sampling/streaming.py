@@ -105,7 +105,7 @@ class Stream:
             yield received
 
     def close(self) -> None:
-        """Receive what is still on its way, then send one goodbye per credit, which ends the server's receives."""
+        """Receive the batches still in flight, then send one goodbye per credit, which ends the server's receives."""
         self._take_all()
         for work in [self._send(0, 0) for _ in range(self._data.credits)]:
             work.wait()

@@ -93,7 +93,8 @@ def instantiate(cls: type, values: Mapping[str, Any], field: str) -> Any:
         return cls(**given)
     except UserError as error:
         place, _, name = error.field.rpartition(".")
-        if name in names and "." not in place and place != field.partition(".")[0]:  # a part does not know where it is
+        # a nested component does not know its own path
+        if name in names and "." not in place and place != field.partition(".")[0]:
             path = _join(field, name)
             raise type(error)(path + str(error)[len(error.field) :], path) from error
         raise
@@ -126,7 +127,7 @@ def converted(value: Any, hint: Any, field: str) -> Any:
     if kind is dict:
         require(isinstance(value, dict), field, "must be a mapping, such as {10.0: 4.0}", value)
         key_type, value_type = parts or (Any, Any)
-        plain_type = getattr(key_type, "__origin__", key_type)  # without its rule
+        plain_type = getattr(key_type, "__origin__", key_type)  # the type without its `Annotated` rule
         keys = [_scalar(key, plain_type, field, "must have {} as its key") for key in value]
         return {key: converted(value[old], value_type, f"{field}.{key}") for key, old in zip(keys, value, strict=True)}
     return _part(value, kind, field) if is_dataclass(kind) else _scalar(value, kind, field)
@@ -135,7 +136,8 @@ def converted(value: Any, hint: Any, field: str) -> Any:
 def _scalar(value: Any, kind: Any, field: str, rule: str = "must be {}") -> Any:
     """Return a number, a truth value, a text or the like in the type that is asked for."""
     truths = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
-    kinds = {int: (int, str), float: (int, float, str), str: (str, int, float, bool)}  # what is converted to each
+    # the types that are converted to each type
+    kinds = {int: (int, str), float: (int, float, str), str: (str, int, float, bool)}
     words = {int: "a whole number", float: "a number", bool: "true or false", str: "a text"}
     try:
         if kind is Any or (type(value) is kind and kind is not float):

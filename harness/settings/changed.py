@@ -54,7 +54,8 @@ def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str,
         return {f"{key}.{field}": value for field, value in _differing(part, {**part, **(usual or {})}).items()}
     usual_name = nearest(usual) if usual is not None else ""
     chosen = {} if usual_name == name else {key: name}
-    own = _differing(usual, options[usual_name]) if usual and usual_name in options else {}  # its own file's
+    # the changes that the algorithm's own file makes
+    own = _differing(usual, options[usual_name]) if usual and usual_name in options else {}
     return chosen | {f"{key}.{field}": value for field, value in _differing(part, {**options[name], **own}).items()}
 
 

@@ -22,7 +22,8 @@ from harness.rules import hints_of
 
 # The variables that W&B reads itself, for names that it shows. conf/tracking/wandb.yaml has them too.
 OF_WANDB = re.compile(r"WANDB_(PROJECT|ENTITY|MODE|NAME|NOTES|TAGS|RUN_GROUP|RUN_ID)\b")
-NAMING = ("baseline", "objective", "target.metric", "problem.dtype")  # readers of records need these, and `_target_`
+# readers of records need the values of these settings, and of `_target_`
+NAMING = ("baseline", "objective", "target.metric", "problem.dtype")
 _HIDDEN = re.compile(r"(.*\$\{.*) #([0-9a-f]{8})", re.DOTALL)
 
 Key = tuple[Any, ...]  # the keys and indices that lead to a setting
@@ -170,7 +171,7 @@ def _with_type(setting: FromEnvironment, built: Mapping[str, Any]) -> FromEnviro
             hint = hints_of(type(value)).get(name) if is_dataclass(value) else None
             value = getattr(value, name) if is_dataclass(value) else value[name]
         value = plain(value)
-    except (AttributeError, LookupError, TypeError):  # no component has it under this key
+    except (AttributeError, LookupError, TypeError):  # no component has the value under this key
         value, hint = setting.value, None
     is_choice = any(get_origin(each) is Literal for each in (hint, *get_args(hint)))
     has_text = any(isinstance(each, str) for key, leaf in leaves(value) for each in (leaf, *key))

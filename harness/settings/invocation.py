@@ -27,14 +27,14 @@ class Invocation:
 
     @classmethod
     def current(cls) -> "Invocation":
-        """Return that of the run, or of the sweep's job, that this process composes or executes."""
+        """Return the invocation of the run, or of the sweep's job, that this process composes or executes."""
         return cls(HydraConfig.instance().cfg)  # type: ignore[arg-type]
 
     @property
     def hydra(self) -> Any:
         """Hydra's own section of the configuration, for sweeps."""
         if self.config is None:
-            raise ValueError("HydraConfig was not set")  # as Hydra's own accessor says
+            raise ValueError("HydraConfig was not set")  # the same error as Hydra's own accessor raises
         return self.config.hydra
 
     @property

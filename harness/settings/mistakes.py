@@ -17,7 +17,8 @@ from harness.settings.folders import GROUPS, folders, found
 from harness.settings.unreadable import UNREADABLE, explain, misnamed, odd_blank
 from harness.terminal.commands import typed
 
-MISTAKES = (TwinclockError, HydraException, OmegaConfBaseException, *UNREADABLE)  # what ends in one sentence
+# the errors that are printed as one sentence
+MISTAKES = (TwinclockError, HydraException, OmegaConfBaseException, *UNREADABLE)
 
 
 def say(sentence: str, details: str = "") -> None:

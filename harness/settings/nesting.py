@@ -20,7 +20,7 @@ from harness.errors import UserError
 LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # ten times as fast, where PyYAML was built with it
 ENDLESS_DEFAULTS = "the `defaults` of an option lead back to that option: remove the entry"
 _REFERENCE = re.compile(r"(?<!\\)\$\{\s*(?:oc\.(?:select|dict\.values):\s*['\"]?)?(\.*)([\w.\[\]-]+)['\"]?\s*[},]")
-_CHARACTERS = 100  # of a text, count as one value
+_CHARACTERS = 100  # this many characters of a text count as one value
 _FLATTEN = "write the values with less nesting"
 
 _Keys = tuple[str, ...]
@@ -40,7 +40,7 @@ def check_yaml(text: str, name: str) -> None:
     Args:
         name: the file, for messages.
     """
-    anchors: dict[str | None, tuple[int, int]] = {}  # the values and the levels of each
+    anchors: dict[str | None, tuple[int, int]] = {}  # the values and the levels of each anchor
     opened: list[list[Any]] = [[None, 0, 0]]  # the anchor, values and levels of each collection that has not ended
     repeated = 0
     with suppress(yaml.YAMLError):

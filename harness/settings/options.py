@@ -14,7 +14,8 @@ from harness.settings.invocation import Invocation
 from harness.settings.nesting import check_yaml
 from harness.settings.precedence import is_ours
 
-PROBLEM_HINTS = {"learning_rate": 1.0, "minibatch_learning_rate": 1.0, "minibatch_size": 1}  # what algorithms refer to
+# the settings of a problem that algorithms' files refer to
+PROBLEM_HINTS = {"learning_rate": 1.0, "minibatch_learning_rate": 1.0, "minibatch_size": 1}
 
 
 def names_of(group: str, works: Any) -> str:

@@ -56,7 +56,7 @@ def save_adapter(model: nn.Module, name: str, base: Any, folder: Path, home: Pat
         saved = {memory_of(each) for each in state.values()}
         has_changed = any(each.requires_grad and memory_of(each) not in saved for each in base.parameters())
         if str(getattr(config, "init_lora_weights", "")).startswith(_CHANGES_THE_BASE):
-            config.init_lora_weights = has_changed = True  # or loading would change the saved base once more
+            config.init_lora_weights = has_changed = True  # otherwise loading would change the saved base model again
         if has_changed or not is_original or not config.base_model_name_or_path:
             config.base_model_name_or_path, config.revision = str(home.absolute()), None
         elif Path(config.base_model_name_or_path).exists():

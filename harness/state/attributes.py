@@ -16,7 +16,8 @@ class ModuleAttributes:
     """The numbers, tensors and generators that the modules of a new model get later, and their `get_extra_state`."""
 
     def __init__(self, model: nn.Module) -> None:
-        self._modules = weakref.WeakValueDictionary(dict(model.named_modules()))  # a stage frees those of others
+        # a pipeline stage frees the modules of other stages
+        self._modules = weakref.WeakValueDictionary(dict(model.named_modules()))
         self._initial = {path: _versions(module) for path, module in self._modules.items()}
 
     def state_dict(self) -> dict[str, Any]:

@@ -53,7 +53,8 @@ class ModelContents:
             ]
             if first[id(each)] in kept
         }
-        self._model = model if self._untrained and not is_split else None  # a native kernel's algorithm drops it
+        # keep the model alive: a native kernel's algorithm drops it
+        self._model = model if self._untrained and not is_split else None
 
     def untrained(self, elsewhere: Collection[str]) -> Iterator[tuple[str, torch.Size, list[Piece]]]:
         """Yield this rank's frozen parameters and persistent buffers: the name, the unsharded shape, and the pieces.

@@ -63,7 +63,8 @@ def load_(target: Any, state: Any) -> None:
     if isinstance(target, torch.Generator):
         target.set_state(state)
     elif isinstance(target, torch.Tensor):
-        is_widened = (state.dtype, target.dtype) == (torch.bfloat16, torch.float32)  # a sum of an earlier version
+        # earlier versions kept such a sum in bfloat16
+        is_widened = (state.dtype, target.dtype) == (torch.bfloat16, torch.float32)
         if target.shape != state.shape or (target.dtype != state.dtype and not is_widened):
             raise ValueError(f"{state.dtype} {tuple(state.shape)} was saved for {target.dtype} {tuple(target.shape)}")
         target.detach().copy_(state)
@@ -93,7 +94,7 @@ def plain(state: Any, path: str) -> Any:
         return {plain(key, path): plain(value, f"{path}[{key!r}]") for key, value in state.items()}
     if type(state) in (list, tuple, set):
         return type(state)(plain(each, f"{path}[{index}]") for index, each in enumerate(state))
-    if isinstance(state, float):  # numpy's float64 is one
+    if isinstance(state, float):  # numpy's float64 is a subclass of float
         return float(state)
     kinds = "tensors, numbers, text, and lists, tuples, sets and dicts of them"
     raise UserError(f"{path} is a {type(state).__name__}, and a checkpoint holds only {kinds}: convert it to these")

@@ -114,13 +114,14 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> 
     rest = read(_rest_of(path), field) if _rest_of(path).exists() else {}
     for name, buffer in model.named_buffers():
         found = None if _plain(name) in own else rest.pop(_plain(name), None)
-        if found is not None and found.shape == buffer.shape:  # else it is a cache, or depends on the batch size
+        # otherwise the buffer is a cache, or depends on the batch size
+        if found is not None and found.shape == buffer.shape:
             _assign_(buffer, found)
     in_base = {} if base is None else _state(base)
     held = {*map(id, in_base.values())}
     added = {name: each.shape for name, each in own.items() if id(each) not in held}
     for config in adapters.configs_of(model).values():
-        config.base_model_name_or_path = None  # which may have other weights
+        config.base_model_name_or_path = None  # the named base model may have other weights
     if base is None or added.keys() & saved.keys():  # the file has the model's own names
         _copy_(own, own, saved, named, "choose the problem that wrote it")
         return

@@ -16,7 +16,7 @@ from rich.progress import Progress as RichBar
 
 REFRESH_S = 0.25
 LINE_S = 10.0
-STALLS_S = 30.0  # without progress, a phase says for how long: workers may wait for each other
+STALLS_S = 30.0  # after this time without progress a phase reports the stall: workers may wait for each other
 LASTS_S = 1.0  # without a terminal, a shorter phase prints nothing
 
 

@@ -15,15 +15,15 @@ from statistics import geometric_mean, stdev
 
 from harness.tuning.trials import RATE, Result, Search, Settings, Trial
 
-SEEDS = (10_001, 10_002, 10_003)  # of trials; the runs that are reported have others
-COARSE = 4  # points of the grid between two rates of the approach
-FURTHEST = 48  # points of the grid between the first rate and any other: a factor of 16 million
-GROWTH = 3.0  # of the length of trials, while none reaches the target
-HOPELESS = 1.5  # times the epochs of the best, after which another rate is given up
-CLOSE = 1.3  # times the epochs of the best, up to which another rate gets more seeds
-UNLUCKY = 3.0  # times the epochs of the best, after which a further seed is given up
+SEEDS = (10_001, 10_002, 10_003)  # the seeds of trials; the reported runs have other seeds
+COARSE = 4  # the grid points between two learning rates of the first, coarse search
+FURTHEST = 48  # the most grid points between the first learning rate and any other: a factor of 16 million
+GROWTH = 3.0  # the factor by which trials get longer while none reaches the target
+HOPELESS = 1.5  # a learning rate is given up after this multiple of the best one's epochs
+CLOSE = 1.3  # a learning rate gets more seeds if it needs at most this multiple of the best one's epochs
+UNLUCKY = 3.0  # a further seed is given up after this multiple of the best learning rate's epochs
 STAGNANT = 0.9  # longer trials that leave more than this fraction of the way have made no progress
-DEEPEST = 9  # rates of the approach below its best one, at most
+DEEPEST = 9  # the most learning rates that the coarse search tries below its best one
 PATIENT_EPOCHS = 10.0  # shorter trials grow even without progress, since a loss may begin flat
 
 
@@ -137,7 +137,7 @@ class RateSearch:
         """Run those trials whose result after these epochs is not known yet."""
         epochs = float(
             f"{min(epochs, self._most_epochs):.3g}"
-        )  # or rounding would make a resumed search ask for others
+        )  # otherwise rounding would make a resumed search ask for other trials
         keys = [(point, seed) for point in points for seed in seeds]
         keys = [key for key in keys if not _is_known(self._results.get(key), epochs)]
         if keys:

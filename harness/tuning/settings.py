@@ -11,9 +11,9 @@ from dataclasses import dataclass, field, replace
 from harness.tuning.learning_rate import SEEDS, UNLUCKY, BestRate, RateSearch
 from harness.tuning.trials import BATCH, RATE, Search, Settings, Trial, together
 
-FIRST_STEPS = 16  # of the first trials of a case about which nothing is known
-BETTER = 0.98  # times the best time, which another value has to beat
-SLOWER = 6.0  # times the epochs of the best value, after which its neighbour is given up
+FIRST_STEPS = 16  # the steps of the first trials of a case about which nothing is known
+BETTER = 0.98  # another value wins only if it takes less than this fraction of the best time
+SLOWER = 6.0  # a neighbouring value is given up after this multiple of the best value's epochs
 
 
 @dataclass(frozen=True)

@@ -80,7 +80,7 @@ class Weighing:
         self._sizes, self._counts = sizes, None
 
     def counts(self, rows: Sequence[torch.Tensor], loss: Callable[[], Any]) -> Counts:
-        """Return the counts of a micro-batch: from its rows, or else from a further computation of its loss."""
+        """Return the denominators of a micro-batch's loss terms, from its rows or from an extra forward pass."""
         if self.terms.has_rules:
             sums = {site: term.rule.of_samples(rows).sum() for site, term in self.terms.counted.items() if term.rule}
             return {site: each if each.is_cuda else float(each) for site, each in sums.items()}

@@ -22,7 +22,7 @@ from harness.settings.nesting import ENDLESS_DEFAULTS, check_yaml
 from harness.terminal.commands import typed
 
 LASTING = ("evaluate_on", "weights", "checkpoint", "faults")  # parts of config.yaml that have a page of their own
-LIMITS = ("budget", "target")  # so have these, but for the settings in USUAL
+LIMITS = ("budget", "target")  # these too have a page of their own, except for the settings in USUAL
 LOADING = ("loader",)
 USUAL = ("budget.epochs", "target.loss")
 FIRST = """\
@@ -48,7 +48,7 @@ More help:
   {run} all --help             every option of every group
 --config-dir DIR adds options of your own, to these pages too."""
 WIDTH = 100  # columns
-WIDEST = 46  # columns of a setting beside which its comment stands; that of a longer one stands below
+WIDEST = 46  # the widest setting whose comment stands beside it; a wider one has its comment below
 Rows = dict[str, tuple[str | None, str]]  # by what is typed before "=": a value, if it takes one, and what it means
 
 
@@ -118,7 +118,7 @@ def _settings(group: str, name: str, place: str) -> Rows:
     own: Rows = {f"{prefix}{each.name}": (each.value, each.comment) for each in settings(text)}
     parts: Rows = {}
     for part, chosen in _defaults(text):
-        if part.startswith("override "):  # the settings of the inherited choice go
+        if part.startswith("override "):  # drop the settings of the inherited choice
             replaced = f"{place}.{part.split()[-1].rpartition('@')[2]}."
             parts = {key: row for key, row in parts.items() if not key.startswith(replaced)}
         parts |= _part(group, part, chosen, place) if part else _settings(group, str(chosen), place)

@@ -64,7 +64,8 @@ def _fitting(saved: Sequence[str], given: Sequence[str], again: set[str]) -> lis
 
     if not doubtful or not composes():  # Hydra will say what is wrong
         return [*saved]
-    for each in sorted(doubtful, key=lambda each: "/" not in _key(each)):  # options bring settings
+    # options come first, since they bring their own settings
+    for each in sorted(doubtful, key=lambda each: "/" not in _key(each)):
         lacking.remove(each)
         lacking += [] if composes() else [each]
     return [each for each in saved if each not in lacking]

@@ -16,7 +16,8 @@ def conclude(directory: Path) -> int:
     failed = [each for each in ended if each.status != "finished"]
     try:
         runs, skipped = read_runs([directory])
-        reported = {(directory / each.folder).resolve() for each in failed}  # their own lines say why
+        # the failed jobs' own lines have given the reasons
+        reported = {(directory / each.folder).resolve() for each in failed}
         if runs:
             show(runs, [each for each in skipped if each.directory.resolve() not in reported], console)
             for sentence in rebase(runs):

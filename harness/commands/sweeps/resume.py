@@ -95,7 +95,7 @@ def _going_on(directory: Path) -> list[str]:
 
 
 def _command(arguments: Sequence[str]) -> Command:
-    """Return the command of a sweep in the launcher's jobs; in none if another sweeper than ours chooses its runs."""
+    """Return the `Command` by which a restarted job finds its sweep. It has no jobs if another sweeper is used."""
     jobs = [] if _value(arguments, "hydra/sweeper") not in ("", "twinclock") else jobs_of(os.environ)
     runs_dir = _runs_dir(arguments) if jobs else Path()
     return Command(runs_dir, [_identity(arguments), _value(arguments, "hydra.sweep.dir"), os.getcwd()], jobs)

@@ -28,7 +28,7 @@ Entry = dict[str, Any]
 
 @dataclass(frozen=True)
 class Measured:
-    """A winner, and what its records say."""
+    """A row's best settings, with the results of their runs with fresh seeds."""
 
     winner: Winner
 
@@ -130,7 +130,7 @@ class Contest:
 
 
 def command(winner: Winner) -> str:
-    """Return the command that repeats the first of a winner's runs."""
+    """Return the command that repeats a winner's run with its first seed."""
     case, (seed, *_) = winner.row.case, winner.runs
     own = winner.row.setup.settings
     run = until_target(winner.row.setup, seed, max(each.spent_epochs for each in winner.runs.values()))
@@ -144,7 +144,7 @@ def command(winner: Winner) -> str:
 
 
 def why_not(row: Measured) -> str:
-    """Return why a row has no time."""
+    """Return why a row has no time to the target."""
     if not row.winner.runs:
         return why_missed(row.winner.tuned, row.winner.row.setup)
     errors = [each.error for each in row.winner.runs.values() if each.error]

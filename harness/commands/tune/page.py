@@ -27,7 +27,7 @@ Answered = tuple[Contest, Sequence[Scaling]]
 
 
 def page(answers: Sequence[Answered]) -> str:
-    """Return the report."""
+    """Return the report of a tuning as one HTML page."""
     body: list[str] = []
     drawn: list[str] = []
     for contest, scalings in answers:

@@ -72,7 +72,7 @@ def _scaling(rows: Sequence[Measured], contest: Contest) -> Search[Scaling]:
 
 
 def _on_the_same_curve(row: Measured, baseline: Measured | None) -> list[Measured]:
-    """Return the baseline if the row's algorithm computes just what it does with a larger batch."""
+    """Return the baseline in a list if the row's algorithm equals it with a larger batch; else an empty list."""
     if baseline is None or not baseline.is_whole:
         return []
     setup = row.winner.row.setup

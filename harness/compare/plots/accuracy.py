@@ -9,7 +9,7 @@ from harness.compare.plots.selection import Selection
 from harness.compare.plots.style import GREY, Axis, unit
 from harness.compare.ranking import Table
 
-QUANTITY = "time_per_epoch"  # of runs other than those of scripts
+QUANTITY = "time_per_epoch"  # runs of scripts use their time per step instead
 
 
 def predicted_and_measured(table: Table) -> go.Figure | None:

@@ -10,10 +10,10 @@ import plotly.graph_objects as go
 
 from harness.compare.plots.style import CHARACTER, COLOURS, INK, RED, TEMPLATE, Axis, legend_height, text, titled
 
-THICKNESS = 0.7  # of a bar; 1 would leave no gap
-BAR_PIXELS = 26  # with its gap, the least that keeps names apart
-MIN_HEIGHT = 240  # pixels, however few the bars
-ONE_LINE = 20  # letters of a name
+THICKNESS = 0.7  # a bar's thickness, as a fraction of its row; 1 would leave no gap
+BAR_PIXELS = 26  # the least height of a bar with its gap that keeps names apart
+MIN_HEIGHT = 240  # the least height in pixels, however few the bars
+ONE_LINE = 20  # the letters of a name that fit into one line
 
 
 def bars(

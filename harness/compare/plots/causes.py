@@ -16,8 +16,8 @@ from harness.compare.plots.style import BYTES, Axis, seconds, unit
 from harness.compare.quantities import SHARES
 from harness.compare.ranking import Table
 
-MOST = 16  # bars: more are unreadable
-POINTS = 250  # of a distribution at most
+MOST = 16  # the most bars of a figure; more are unreadable
+POINTS = 250  # the most points of a distribution's curve
 STALENESS = "async/staleness_hist"
 SHOWN = 8  # distributions that are visible at first
 DOING = dict(

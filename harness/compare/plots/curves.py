@@ -16,7 +16,7 @@ from harness.compare.ranking import Table
 from harness.compare.runs import Run
 from harness.target import LOSS
 
-POINTS = 250  # of a curve at most, which is enough for a column of a paper
+POINTS = 250  # the most points of a curve, which is enough for a column of a paper
 SHOWN = 6  # rows of the table that are visible at first; a click on a name shows another one
 WIDE = 8  # ratio between the longest and the shortest run above which the axis of time is logarithmic
 

@@ -171,7 +171,7 @@ def _at_ends(named: Sequence[Line], x: Axis, y: Axis) -> list[dict[str, Any]]:
         found if limit is None else y.place(limit)
         for found, limit in zip((min(places, default=0), max(places, default=1)), y.limits, strict=True)
     )
-    pixels = 0.7 * HEIGHT / ((highest - lowest) or 1)  # of an axis that is a little longer than its data
+    pixels = 0.7 * HEIGHT / ((highest - lowest) or 1)  # pixels per unit, on an axis a little longer than its data
     ends = sorted(named, key=lambda line: y.place(line.y[-1]))
     exact = [pixels * y.place(line.y[-1]) for line in ends]
     return [
@@ -195,7 +195,7 @@ def apart(places: Sequence[float], gap: float) -> list[float]:
     >>> apart([0, 1, 9], gap=2)
     [-0.5, 1.5, 9.0]
     """
-    groups: list[tuple[float, int]] = []  # mean and size of neighbours that touch, less the gaps before them
+    groups: list[tuple[float, int]] = []  # the mean and size of each cluster of touching labels, without the gaps
     for number, place in enumerate(places):
         mean, size = place - gap * number, 1
         while groups and groups[-1][0] > mean:

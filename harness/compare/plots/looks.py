@@ -25,7 +25,7 @@ PALEST = 0.78  # the fraction of white that the shades of a colour approach
 
 @dataclass(frozen=True)
 class Look:
-    """A line of the table, as figures show it.
+    """How figures show one line of the table: its name, colour, stroke and marks.
 
     Args:
         row: the row of the line.
@@ -75,7 +75,7 @@ def looks(table: ranking.Table) -> list[Look]:
 
 
 def twins(table: ranking.Table) -> list[Look]:
-    """Return the looks of the simulated cells that have a real twin, once for each twin."""
+    """Return the `Look` of each simulated cell that has a real twin, once for each such twin."""
     return [look for look in _looks(table) if look.row.real and look.line is look.row.simulated]
 
 
@@ -91,7 +91,7 @@ def _looks(table: ranking.Table) -> list[Look]:
 
 
 def paler(colours: Sequence[str], keys: Iterable[Hashable]) -> list[str]:
-    """Return each colour paler by the number of other keys that have had it before.
+    """Return the colours, each made paler for every different key that has used the same colour before.
 
     >>> paler(["#000000", "#000000", "#0072B2", "#000000"], "abca")
     ['#000000', '#505050', '#0072B2', '#000000']

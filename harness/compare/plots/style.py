@@ -1,4 +1,4 @@
-"""The house style of figures: colours that the colour-blind can tell, axes that name their units, text that stays text.
+"""The house style of figures: colours that colour-blind readers can distinguish, axes with units, and real text.
 
 Plotly reads `<b>`, `<br>` and `&amp;` in titles, names and ticks. Everything here takes plain text, whoever typed it,
 and `text` escapes it; a line break is "\n".
@@ -17,7 +17,7 @@ GREY, FAINT, INK = "#666666", "#E5E5E5", "#222222"
 WIDTH, HEIGHT = 460, 340  # pixels of a figure for a column of a paper; a web page may make it wider
 FONT_SIZE = 12
 LEGEND = 140  # pixels that a legend has at most; a longer one scrolls
-CHARACTER = 0.56 * FONT_SIZE  # pixels, on average
+CHARACTER = 0.56 * FONT_SIZE  # the mean width of a character in pixels
 TIMES = {"s": 1.0, "ms": 1e-3, "µs": 1e-6}
 BYTES = {"GB": 1e9, "MB": 1e6, "kB": 1e3, "bytes": 1.0}
 RAISED = str.maketrans("-0123456789", "⁻⁰¹²³⁴⁵⁶⁷⁸⁹")
@@ -183,7 +183,8 @@ def titled(title: str) -> dict[str, Any]:
     found: dict[str, Any] = {"title": {"text": text("\n".join(lines))}, "margin": {}}
     if more := len(lines) - 1:
         style = TEMPLATE["layout"]
-        found["title"]["pad"] = {"t": style["title"]["pad"]["t"] + 0.8 * FONT_SIZE * more}  # of the middle of all lines
+        # the padding refers to the middle of the title's lines
+        found["title"]["pad"] = {"t": style["title"]["pad"]["t"] + 0.8 * FONT_SIZE * more}
         found["margin"]["t"] = style["margin"]["t"] + 1.6 * FONT_SIZE * more
     return found
 

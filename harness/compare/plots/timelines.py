@@ -17,8 +17,8 @@ from harness.compare.ranking import Table
 FILE = "timeline.pt.trace.json.gz"
 DOING = {"communication": "communicating", "compute": "computing", "wait": "waiting"}  # computing hides what overlaps
 COLOURS = COMMUNICATING, COMPUTING, WAITING
-SLICES = 80  # of a run at most
-WORKERS = 4  # of a run at most
+SLICES = 80  # the most slices that are drawn of a run
+WORKERS = 4  # the most workers that are drawn of a run
 
 
 class Slice(NamedTuple):

@@ -78,7 +78,7 @@ def _equally_fast(across: tuple[float, float], up: tuple[float, float]) -> Itera
 
 
 def _frontier(places: Sequence[tuple[float, float]]) -> list[Line]:
-    """Return steps through the places that no other one beats in both ways."""
+    """Return the Pareto frontier as steps through the points that no other point beats on both axes."""
     best: list[tuple[float, float]] = []
     for x, y in sorted(places):
         if not best or y < best[-1][1]:

@@ -152,7 +152,8 @@ def _foremost(groups: Sequence[Sequence[_Point]], names: Sequence[str]) -> list[
     return list(dict.fromkeys(names[place] for place in order))[:SHOWN]
 
 
-Measure = Callable[[ranking.Line], Sequence[float]]  # returns the mean, and the values of the runs; none if unknown
+# returns a line's mean, then the values of its runs; empty if unknown
+Measure = Callable[[ranking.Line], Sequence[float]]
 
 
 def _result(table: Table, found: Sequence[ranking.Line]) -> tuple[Axis, Measure, float]:

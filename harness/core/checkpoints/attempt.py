@@ -47,7 +47,7 @@ class Fault(NamedTuple):
 
 
 class Killed(WorkerFailed):
-    """The fault of an attempt has ended it.
+    """An injected fault has ended this execution of the run.
 
     Attributes:
         host_s: the `time.perf_counter()` at which a real worker was killed; None if it was simulated.

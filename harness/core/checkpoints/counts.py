@@ -85,7 +85,7 @@ class Counts:
         }
 
     def new_of(self, measures: Measures) -> Measures:
-        """Return the measures of a later execution without those that are taken once, and that these counts have."""
+        """Return a later execution's measures, without the one-time measures that these counts already have."""
         return {key: each for key, each in measures.items() if not (key.startswith(ONCE) and key in self.measures)}
 
 

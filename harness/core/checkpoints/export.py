@@ -76,7 +76,7 @@ def _write(tensors: Mapping[str, torch.Tensor], file: Path) -> None:
 
 
 def _has_final_weights(run: Path) -> bool:
-    """Return whether a run has weights that no checkpoint is ahead of, as one of a run that was made longer is."""
+    """Return whether a run has final weights that are not older than its last checkpoint."""
     if not (file := file_in(run)).exists():
         return False
     is_finished = (run / "summary.json").exists() and read_json(run / "summary.json").get("run/status") == "finished"

@@ -31,7 +31,7 @@ class NamedState(ABC):
 
     @abstractmethod
     def rest(self) -> Any:
-        """Return what else the rank needs to go on in the same layout, as plain values."""
+        """Return the rank's remaining state, which it needs to resume in the same layout, as plain values."""
 
     @abstractmethod
     def load_(self, reader: Reader, weights_key: str, rest: Any, is_moved: bool) -> None:

@@ -9,7 +9,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 _RATES = {"lr", "learning_rate", "initial_lr", "max_lr", "min_lr", "swa_lr", "base_lrs", "max_lrs", "_last_lr"}
-_RATES_IN_STATE = {"etas": "step_size", "lambd": "eta"}  # by an option of Rprop and of ASGD
+# where Rprop (option etas) and ASGD (option lambd) keep a rate
+_RATES_IN_STATE = {"etas": "step_size", "lambd": "eta"}
 
 
 def rates_in(state: Any) -> dict[str, float]:

@@ -73,7 +73,7 @@ class ModelSaver:
             "changed": [*changed, *attributes["changed"], *attributes["extra"]],
             "unmovable": [name for name, state in own.items() if not _is_empty(state)],
         }
-        buffers = [] if named is None else buffers  # else those of the snapshots count
+        buffers = [] if named is None else buffers  # without a named state, the snapshots provide the buffers
         items = [*weights, *optimizer, *buffers, *extra, *constant]
         self._writer.offer(folder, items, note)
 
@@ -126,7 +126,7 @@ class ModelSaver:
     def _of_buffers(self, buffers: Buffers) -> Iterator[Item]:
         names = {} if self._models.contents is None else self._models.contents.names
         for name, buffer in ((plain_name(name), each) for name, each in buffers.items() if is_dense(each)):
-            if names.get(name, name) == name:  # else it is tied to another one
+            if names.get(name, name) == name:  # otherwise the buffer is tied to another one
                 yield Item((MODEL if name in names else BUFFERS, name), Shard.whole(buffer), Kind.CHANGED)
 
     def _observed(self, snapshots: Sequence[Snapshot], buffers: Sequence[Item]) -> Iterator[Item]:

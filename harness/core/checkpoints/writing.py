@@ -22,7 +22,7 @@ from harness.core.checkpoints import metadata
 from harness.core.checkpoints.chunks import INDEX, Entry, Key, Shard, append, file_name
 from harness.core.checkpoints.files import durable, read_json, write_json
 
-_NOTES = "unfinished-"  # the files through which ranks talk begin with this
+_NOTES = "unfinished-"  # the prefix of the files through which ranks exchange messages
 
 
 class Kind(IntEnum):
@@ -30,7 +30,7 @@ class Kind(IntEnum):
 
     CHANGED = 0  # ranks may have different values, such as BatchNorm's statistics: the lowest rank writes its own
     EQUAL = 1  # the rank that has the least to write so far
-    CONSTANT = 2  # the same, into a file that later checkpoints link to
+    CONSTANT = 2  # as above, but into a file that later checkpoints link to
 
 
 class Item(NamedTuple):
@@ -55,7 +55,7 @@ class Writer:
         self._constant: tuple[list[str], Path, list[Any]] | None = None  # the last file of constants, and its chunks
 
     def offer(self, folder: Path, items: Iterable[Item], more: Mapping[str, Any]) -> None:
-        """Tell rank 0 what this rank could write, and `more`."""
+        """Send rank 0 the list of pieces that this rank could write, together with the entries of `more`."""
         self._offered = [(item, *each) for item in items for each in _parts(item.value)]
         offers = [(_label(item, part, shape), item.kind, _size(part, shape)) for item, part, shape in self._offered]
         write_json(note_of(folder, "offer", self._rank), {"offers": offers, **more})
@@ -97,7 +97,7 @@ class Writer:
 
 
 def assign(folder: Path, num_ranks: int, left_out: Iterable[Key] = ()) -> list[dict[str, Any]]:
-    """Choose a writer for each piece, and return what else the ranks have said in their offers."""
+    """Choose a writer for each piece, and return the other entries of the ranks' offers."""
     notes = [read_json(note_of(folder, "offer", rank)) for rank in range(num_ranks)]
     holders, unwanted = defaultdict(list), {json.dumps(key) for key in left_out}
     for rank, note in enumerate(notes):

@@ -126,7 +126,7 @@ def read(path: Path) -> list[Interleaving]:
 
 
 _KINDS = tuple(each.name for each in fields(Interleaving))
-_PAIRED = ("counts",)  # written as pairs [samples, updates]
+_PAIRED = ("counts",)  # these decisions are written as pairs [samples, updates]
 
 
 def _text(kind: str, values: array) -> Iterator[str]:

@@ -9,7 +9,7 @@ import numpy as np
 from harness.errors import UserError
 
 Measures = Mapping[str, Any]  # key of docs/reference/metrics.md -> list of values, or a `Conclusion`
-MOST_BINS = 1_000_000  # of a histogram
+MOST_BINS = 1_000_000  # the most bins of a histogram
 
 
 @dataclass(frozen=True)

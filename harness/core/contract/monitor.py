@@ -51,7 +51,7 @@ class Monitor:
         """Evaluate the snapshots that are complete, in the thread that called `Hardware.execute`."""
 
     def write_rows(self) -> None:
-        """Do what `evaluate` does, at the call of a simulated rank, while which no other one runs."""
+        """Evaluate as `evaluate` does, but at the call of a simulated rank, while no other rank runs."""
 
     def cancel_evaluation(self) -> None:
         """Make `evaluate` return soon, from any thread. What it has not evaluated waits for a later call."""

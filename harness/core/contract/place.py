@@ -29,7 +29,7 @@ COUNTERS += (
     "step",
     "stops",
     "ends",
-)  # how ranks agree on checkpoints and the end, see `harness.core.worker.state`
+)  # the counters by which ranks agree on checkpoints and the end, see `harness.core.worker.state`
 COUNTERS += ("paths",)  # whether workers have used the same modules, see `harness.core.worker.model_watch`
 COUNTERS += ("killed_ns",)  # the host time at which a fault has killed a real worker
 

@@ -1,4 +1,4 @@
-"""Lets an algorithm say which passes over micro-batches, and which whole steps, do equal work.
+"""Lets an algorithm declare which passes over micro-batches, and which whole steps, do equal work.
 
 Real hardware, and a simulator that computes values, run every pass. With fake tensors a pass has no result but its time
 and memory, so the simulator records one of them and replays it for the others (hardware/simulated/prediction/replay).
@@ -17,7 +17,7 @@ MicroBatch = TypeVar("MicroBatch", bound=Sized)
 
 
 class StagePasses:
-    """The passes of one pipeline stage, whose parts take turns with those of other passes. This class runs them all."""
+    """Runs the forward and backward passes of one pipeline stage, which interleave. This base class skips none."""
 
     def run(self, part: str, micro_batch: int, compute: Callable[[], Result]) -> Result:
         """Return the result of `compute`, which consists of new tensors.
@@ -30,7 +30,7 @@ class StagePasses:
 
 
 class Repeats:
-    """Decides which equal passes are run. This class runs them all."""
+    """Decides which of several equal passes are run. This base class runs them all."""
 
     def passes(self, micro_batches: Sequence[MicroBatch], owner: Hashable, last_differs: bool) -> Iterator[MicroBatch]:
         """Yield the micro-batches whose passes must be run; see `equal_passes`."""

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Rows:
-    """A share of the rows, as a kernel stores them.
+    """A worker's share of the rows, with the kernel that stores them.
 
     Args:
         first: the kernel's number of the share's first row.

@@ -1,4 +1,4 @@
-"""Brings whole parameters to the workers that ask for them, a few at a time, from the shards of all workers.
+"""Gathers unsharded parameters for the workers that request them, a few at a time, from the shards of all workers.
 
 Workers proceed in rounds. In each, all say what they want: a bucket of neighbouring parameters, or nothing more. Each
 wanted bucket is then all-reduced. So workers may run different batches, or none, and use parameters in any order.
@@ -24,7 +24,7 @@ Shards = Mapping[str, Sequence[Piece]]  # what a worker holds of the parameters,
 POLL_S = 0.1  # between two checks whether the run is asked to stop
 BUCKET_BYTES = 2**25  # the most that several parameters take together, and at most a quarter of a worker's share
 ALIGNED = 64  # elements; some kernels refuse a tensor that begins elsewhere in a bucket
-_DONE, _STOP = -2, -1  # what a worker wants, unless it is the number of a bucket
+_DONE, _STOP = -2, -1  # a worker's request, if it is not the number of a bucket
 
 
 class Abandoned(BaseException):
@@ -52,11 +52,11 @@ class Gathering:
         share_bytes = sum(each.nbytes for each in likes.values()) // place.num_workers
         self._buckets = _buckets_of(likes, min(BUCKET_BYTES, share_bytes // 4))
         self._numbers = {name: number for number, names in enumerate(self._buckets) for name in names}
-        self._unused: dict[str, torch.Tensor] = {}  # the rest of the last bucket
+        self._unused: dict[str, torch.Tensor] = {}  # the parameters of the last bucket that have not been handed out
         self._should_stop, self._poll_s = should_stop, 0.0
 
     def whole(self, name: str) -> torch.Tensor:
-        """Return a new tensor with a parameter's values.
+        """Return a new tensor with all values of a parameter, gathered from its shards.
 
         Raises:
             Abandoned: if some worker should stop.
@@ -99,7 +99,10 @@ class Gathering:
         return means, self.summed([squares])[0]
 
     def _round(self, wanted: int) -> bool:
-        """Take part in a round, keep the wanted bucket, and return whether anybody has wanted one."""
+        """Take part in one round of gathering.
+
+        Keep the requested bucket, and return whether any worker requested one.
+        """
         wishes, self._unused = torch.zeros(self._place.num_workers, dtype=torch.int64), {}
         wishes[self._place.rank] = wanted
         numbers = {*self._reduced(wishes, ReduceOp.SUM).tolist()} - {_DONE}
@@ -148,7 +151,7 @@ def from_all_workers(place: Place, tensors: Mapping[str, torch.Tensor]) -> list[
 
 
 def _buckets_of(likes: Mapping[str, torch.Tensor], most_bytes: int) -> list[list[str]]:
-    """Return the names of consecutive parameters of one dtype that take at most so many bytes, or are single."""
+    """Group the names of consecutive parameters of one dtype into buckets of at most this size, or of one parameter."""
     buckets, taken, dtype = list[list[str]](), 0, None
     for name, like in likes.items():
         if like.dtype != dtype or taken + like.nbytes > most_bytes:

@@ -125,7 +125,7 @@ class WorkerEvaluator:
             # A file may hold the parts of a parameter, such as its experts, as tensors of their own.
             make_lazy_(model, device, source := lru_cache(1)(read) if is_saved else read, postpones=is_saved)
             model.eval()  # not before: that of transformers refuses "meta"
-            if is_saved:  # without what `eval` has written, such as the adapters that loralib merges
+            if is_saved:  # save without what `eval` has written, such as adapters that loralib merges
                 make_lazy_(model, device, source, postpones=True)
             load_buffers_(model, {name: each.to(device) for name, each in buffers.items()})
             with torch.no_grad(), torch.autocast(device.type, enabled=False), eager(), forked_generators(self._seed):

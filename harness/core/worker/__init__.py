@@ -83,7 +83,8 @@ class Worker:
         )
         runtime = self.state._runtime
         runtime |= {"worker.generator": self.generator, "the counts": self._observer, "the kernels' salt": self.kernels}
-        if program.attempt.folder and not program.algorithm.releases_gil(program.problem):  # threads share these
+        # threads share the global generators
+        if program.attempt.folder and not program.algorithm.releases_gil(program.problem):
             runtime["the global generators"] = GlobalGenerators()
 
     @property

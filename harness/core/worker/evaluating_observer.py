@@ -1,4 +1,4 @@
-"""The observer of workers that evaluate their model together. It reports metrics where the other sends snapshots.
+"""The observer of workers that evaluate their model together. It reports metrics where `Observer` sends snapshots.
 
     all workers   step | barrier | the clock stops: [save the final model] evaluate | step
 
@@ -62,12 +62,12 @@ class EvaluatingObserver(Observer):
 
     @override
     def _report(self, milestone: int, member: int | None = None) -> None:
-        """End the run, since this worker alone has found its shard not finite."""
+        """Raise an error that ends the run if this worker's shard is not finite; the other workers do not know it."""
         with torch.no_grad():
             self._require_finite(local_values(self._model))
 
     def _meet(self, milestone: int | None, probe: int | None, is_last: bool) -> None:
-        """Evaluate the model for a milestone and a probe, if these are needed, and save it if it is the last."""
+        """Evaluate the model with the other workers where that is due, and save it if it is the final one."""
         place = self._place
         if is_last:
             self._has_ended = True
@@ -87,7 +87,10 @@ class EvaluatingObserver(Observer):
             self._reported = self._reported if milestone is None else self._seen[0]
 
     def _if_needed(self, probe: int) -> int | None:
-        """Return a probe unless the runner has said that it can be skipped. Workers hear that at different times."""
+        """Return the probe, or None if the runner does not need it.
+
+        Workers agree, as they learn that at different times.
+        """
         needed_from = torch.tensor([self._place.probes_from], dtype=torch.float64)
         self._place.all_reduce_aside(needed_from, ReduceOp.MAX)
         if float(needed_from) == math.inf:
@@ -109,7 +112,7 @@ class EvaluatingObserver(Observer):
         return stamp
 
     def _make_room(self) -> None:
-        """Steps and evaluations need tensors of other sizes, so that the freed memory of both would add up."""
+        """Return freed memory to the system, since steps and evaluations cannot reuse each other's tensors."""
         if self._program.problem.is_large:
             return_freed_memory()
 

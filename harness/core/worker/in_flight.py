@@ -8,7 +8,8 @@ class InFlight:
 
     def __init__(self) -> None:
         self._running: dict[int, int] = {}  # by rank, the updates that it has begun since it last counted
-        self._last: dict[int, tuple[float, float, float]] = {}  # by rank: when that was; seconds and samples an update
+        # by rank: the time of its last count, and the seconds and samples per update
+        self._last: dict[int, tuple[float, float, float]] = {}
 
     def begin(self, rank: int, updates: int) -> None:
         """Note that a worker calls a kernel."""

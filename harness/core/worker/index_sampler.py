@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from harness.core.contract.place import Place
 
 IsDue = Callable[[float], bool]  # given the epochs before a step: whether a checkpoint is due there
-CHUNK, MAX_CHUNK = 4096, 16384  # samples to claim at once: usual ones, and those of a run that is long enough
+CHUNK, MAX_CHUNK = 4096, 16384  # the samples to claim at once: usually, and in a long run
 LIKELY = 2**15  # samples to draw at a time in a run that may end early, whose budget says nothing of its length
 
 
@@ -97,7 +97,7 @@ class IndexSampler:
         return self._orders[num_samples]
 
     def _order(self, share: Share, placed: Rows | None = None, epochs: int | None = None) -> Order:
-        """Return the order of a share's rows, numbered as `placed` stores them.
+        """Return the order in which a share's rows are visited, numbered as `placed` stores them.
 
         Its length is `epochs`, or the most that the worker can need. A worker with an order of its own visits as much
         of it as its speed allows: it rarely needs more than an equal part of the budget.
@@ -258,7 +258,7 @@ class IndexSampler:
             self._end = start + size * num_workers
 
     def _round(self, share: Share, start: int, batch_size: int) -> tuple[int, int]:
-        """Return the position and the size of this worker's batch in the step that begins after so many samples."""
+        """Return the position and the size of this worker's batch in the step that begins after this many samples."""
         size = min(batch_size, -(-(self._budget - start) // self._num_workers))
         return start // self._num_workers * share.workers + share.index * size, size
 

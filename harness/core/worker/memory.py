@@ -19,7 +19,7 @@ class SharedMemory:
     def __init__(self, place: Place) -> None:
         self.node, self.num_nodes, self.on_gpu, self.host = place.node, place.num_nodes, place.on_gpu, place.host_memory
         self._place = place
-        self._shared: set[str] = set()  # names
+        self._shared: set[str] = set()  # the names of the shared tensors so far
 
     def shared(self, name: str, tensor: torch.Tensor, node: int | None = None) -> torch.Tensor:
         """Return one tensor that all workers see, initialised from rank 0's `tensor` (needs shared memory).

@@ -16,7 +16,8 @@ from twinclock_imports.users_modules import is_ours
 
 Batch = TypeVar("Batch")
 
-_WORKERS, _HASHES = 2**20, 2**20  # a counter has the number of workers that have ended, and above it a sum of hashes
+# one counter holds the number of workers that have ended and, in its higher bits, a sum of hashes
+_WORKERS, _HASHES = 2**20, 2**20
 
 
 class ModelWatch:
@@ -40,7 +41,7 @@ class ModelWatch:
         return self._checked(batches) if self.is_on else batches
 
     def expect_one_path(self, is_first: bool, group_size: int) -> None:
-        """Declare that this worker and the others of a group must all call `note_path` alike. All workers call it."""
+        """Declare that all workers of a group must call `note_path` in the same order. All workers call this."""
         self._weight = 1 - group_size if is_first else 1
 
     def note_path(self, event: str) -> None:

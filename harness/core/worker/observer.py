@@ -34,14 +34,16 @@ class Observer:
     def __init__(self, place: Place, program: Program) -> None:
         self._place, (_, self._shares) = place, program.share(place)
         self._synchronous, self._own = program.algorithm.synchronous, program.observes_own
-        self._counts_all = self._own or program.evaluates_on_workers  # whether all synchronous workers count
+        # whether every synchronous worker counts, and not only rank 0
+        self._counts_all = self._own or program.evaluates_on_workers
         self._milestones, self._check_samples = program.milestones, max(1, program.budget_samples // CHECKS)
-        self._decides = not (self._synchronous or program.algorithm.needs_shared_memory)  # by timing
+        # whether timing decides the counts, so that they are recorded
+        self._decides = not (self._synchronous or program.algorithm.needs_shared_memory)
         self._counts = Decisions("counts", "observes its model", place.rank, place.interleaving, program.replay)
-        self._seen, self._reached = (0, 0), 0  # samples and updates; milestones
+        self._seen, self._reached = (0, 0), 0  # the samples and updates seen; the evaluation points reached
         self._fake, self._program = program.problem.is_fake, program
         self._sum: torch.Tensor | None = None  # the sum of all parameters at the last check, on the CPU
-        self._model: Observed | None = None  # the last one observed
+        self._model: Observed | None = None  # the model that was observed last
         self._part: Part | None = None
         self._probes, self._probed = program.probes, 0
         self._reported = -1  # the samples of this worker's last snapshot for a milestone

@@ -148,7 +148,7 @@ class Reader:
         return None
 
     def _request(self, batches: list[tuple[int, int]], last: _Batch) -> None:
-        """Have those parts of these batches loaded that were read of the last batch, and no others."""
+        """Request the same parts of these batches as were read of the last batch, and cancel other requests."""
         assert self._loaders is not None
         alike = [position for position, size in batches if size == len(last.samples)]
         wanted = [part._replace(first=position + part.first) for position in alike for part in last.read]
@@ -163,7 +163,7 @@ class Reader:
         return self._indices.order(self._problem.num_samples).on_host.rows(position, position + size)
 
     def _stream(self, part: Part) -> RandomStream | None:
-        """Return the random numbers of a reading. They are a data server's if the order is that of all workers."""
+        """Return the random stream that augments one reading. With a common order it equals a data server's stream."""
         if not self._may_augment or self._indices.seed_by == "rank":
             return None
         order = self._indices.key_of_order

@@ -16,8 +16,10 @@ from harness.errors import UserError
 from harness.state.parameters import flat_parameters, trainable
 from harness.state.pieces import Piece
 
-Observed = nn.Module | torch.Tensor | Callable[[], torch.Tensor]  # a model, its flat parameters, or a function for them
-Part = torch.Tensor | Callable[[torch.Tensor], Mapping[str, Sequence[Piece]]]  # indices, or what cuts a shard by name
+# a model, its flat parameters, or a function that returns them
+Observed = nn.Module | torch.Tensor | Callable[[], torch.Tensor]
+# a shard's indices, or a function that cuts it into named pieces
+Part = torch.Tensor | Callable[[torch.Tensor], Mapping[str, Sequence[Piece]]]
 
 _DTENSORS = "torch.distributed.tensor"  # takes a second to import, and an algorithm that has DTensors has done so
 

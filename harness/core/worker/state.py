@@ -47,7 +47,7 @@ class State:
         self._number = start.number if start else 0
         self._tracked = Tracked(place, program, observer)
         self._runtime = self._tracked.runtime
-        self._is_at_last_step = False  # whether the step has come that the end of the budget may change
+        self._is_at_last_step = False  # whether the present step is one that the end of the budget may change
         self._has_begun = self._is_in_interval = self._has_stepped = self._is_stopping = False
         self._epochs = self._due_epochs = self._due_s = self._poll_host_s = 0.0
         self._cuts = self._step = 0  # the counter of intervals cut short; the last decision of ranks in lockstep
@@ -164,7 +164,7 @@ class State:
             pass
 
     def _is_due_for_all(self, epochs: float, step_samples: int | None = None) -> bool:
-        """Return whether the interval ends before this step, which all workers take after as many epochs."""
+        """Return whether the interval ends before this step, which all workers take after the same number of epochs."""
         if not self._has_intervals:
             return False
         self._epochs, step = epochs, self._step // 2 + 1

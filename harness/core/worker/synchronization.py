@@ -25,7 +25,7 @@ class Synchronization:
             raise UserError(f"worker.{call} must be called by the worker itself, not by a background activity")
 
     def barrier(self) -> None:
-        """Wait for all workers."""
+        """Wait at a barrier of all workers."""
         self.check_thread("barrier()")
         if self._num_workers > 1:
             self._place.meet(self._num_workers)

@@ -49,7 +49,7 @@ class Timing:
         self._place.spend((factor - 1) * (self._place.clock.now() - begin_s), idle=False)
 
     def idle(self, seconds: float) -> None:
-        """Wait for this much run time, in finite seconds >= 0.
+        """Wait for this many seconds of run time, which must be finite and >= 0.
 
         Raises:
             UserError: if `seconds` is negative or not finite, or in a background activity.

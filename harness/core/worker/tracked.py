@@ -27,12 +27,12 @@ from harness.state.contents import plain_name
 from harness.state.random_streams import seed_generators
 from harness.state.stateful import load_, plain, state_of
 
-EARLIER_NAMES = {"optimizer": "inner"}  # what earlier checkpoints of local SGD call its state
+EARLIER_NAMES = {"optimizer": "inner"}  # the names under which earlier checkpoints of local SGD have its state
 MODELS, OWN_GENERATOR, GENERATORS = "the models' buffers", "worker.generator", "the global generators"
 
 
 class Tracked:
-    """The state of one rank.
+    """The objects that one rank tracks for checkpoints.
 
     Attributes:
         objects: what the algorithm tracks, by name.

@@ -44,7 +44,9 @@ def whole_pass(problem: Problem, batch: torch.Tensor, seed: int, compute_dtype: 
 
 
 def pass_of_one_layer(problem: Problem, batch: torch.Tensor, seed: int, compute_dtype: str) -> None:
-    """Run all kernels of a pass in the memory of one layer, with wrong values: equal layers share their tensors.
+    """Warm up all kernels of a pass within the memory of one layer.
+
+    Equal layers share their tensors, so values are wrong.
 
     If even that does not fit, or the model does not take autocast, the first step is cold.
     """

@@ -170,7 +170,7 @@ class Reductions(TorchFunctionMode):
             count = labelled.denominator()
         else:
             count = float(given["weight"].detach().double().sum()) if is_weighted else _size(name, given)
-        if count == 0:  # the mean of nothing is nan
+        if count == 0:  # the mean of an empty tensor is nan
             given["reduction"] = "sum"
         reads_values = is_weighted or bool(labelled and labelled.weights is not None and kind == "mean")
         value = func(*bound.args, **bound.kwargs)

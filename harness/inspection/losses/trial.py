@@ -15,7 +15,7 @@ from harness.inspection.losses.sites import Site
 from harness.inspection.losses.terms import LossTerms, Term
 from harness.inspection.losses.trial_passes import Inspected, Pass, TrialPasses
 
-_BATCHES, _ROUNDS = 8, 5  # the most batches that are tried for a gradient; the rounds that may tell rules apart
+_BATCHES, _ROUNDS = 8, 5  # the most batches that are tried for a gradient; the most rounds to distinguish rules
 
 
 def find_terms(problem: Inspected, model: nn.Module, has_values: bool = True) -> LossTerms:
@@ -39,7 +39,7 @@ class _Trial:
         self._seen = [*halves, whole]
 
     def result(self) -> LossTerms:
-        """Return the first reading of the loss that gives the gradient of the batch, or else the nearest one."""
+        """Return the first hypothesis about the terms that reproduces the batch's gradient, or else the nearest."""
         terms, least = self._terms(self._seen), 1.0
         if not self._has_values:
             return replace(next(self._readings(terms)), is_untested=True)
@@ -60,7 +60,7 @@ class _Trial:
         return replace(nearest, difference=self._difference(nearest) or least, needs_pairs=self._needs_pairs())
 
     def _readings(self, terms: LossTerms) -> Iterator[LossTerms]:
-        """Yield readings, the likeliest first: a term may be too small to show, as one that is still warming up."""
+        """Yield hypotheses about the terms, likeliest first: a term may be too small to show, as during its warm-up."""
         branches = any(each.code in seen.watcher.branching for seen in self._seen for each in seen.found.values())
         is_plain = not (terms.counted or branches or _has_free_sums(terms))
         if is_plain:
@@ -87,7 +87,7 @@ class _Trial:
         return not _shows_something(gradient)
 
     def _terms(self, seen: list[Pass]) -> LossTerms:
-        """Return the reductions over samples in the passes of two halves and of their batch."""
+        """Return the loss's terms: the reductions over samples that the passes of a batch and of its halves show."""
         terms, may_ignore, in_halves = dict[Site, Term](), False, seen[0].found | seen[1].found
         loops = frozenset(site[:3] for site in seen[2].found if site not in in_halves and site.number + site.turn)
         for site, reduction in seen[2].found.items():
@@ -128,11 +128,12 @@ class _Trial:
         if not counts.all():
             self._labelled = tuple(self._inspected.indices[index] for index in counts.nonzero()[:4, 0].tolist())
         varies = not agree(float(counts.min()), float(counts.max()))
-        is_trusted = self._problem.counting != "forward" and (varies or not guess)  # any constant fits a full mask
+        # any constant would fit a mask without ignored labels
+        is_trusted = self._problem.counting != "forward" and (varies or not guess)
         return Term(reduction.kind, is_counted or varies, rules[0] if is_trusted else None)
 
     def _told_apart(self, site: Site, rules: Sequence[Rule], seen: list[Pass], sample: int | None) -> list[Rule]:
-        """Return the rules that fit the passes so far, one on a further sample, and others where the rules disagree."""
+        """Narrow down the rules that fit the passes so far, by further passes on samples where the rules disagree."""
         passes = [*seen]
         for _ in range(_ROUNDS):
             if sample is not None:

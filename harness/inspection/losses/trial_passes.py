@@ -57,7 +57,8 @@ class _WithoutNoise(TorchDispatchMode):
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         result, name = func(*args, **(kwargs or {})), getattr(func, "__name__", "")
-        if self._level is None or (kwargs or {}).get("generator") is not None:  # that may make data, not noise
+        # a generator of the caller's own may make data, not noise
+        if self._level is None or (kwargs or {}).get("generator") is not None:
             return result
         if name.startswith("native_dropout."):  # the dropout of GPUs
             return args[0] / (1 - args[1] if args[2] and args[1] < 1 else 1), result[1].fill_(True)
@@ -74,7 +75,7 @@ class _WithoutNoise(TorchDispatchMode):
 
 
 class Read(NamedTuple):
-    """A batch. `rows` is None if the problem has no `gather`."""
+    """A batch that was read: its indices and its rows. `rows` is None if the problem has no `gather`."""
 
     indices: Tensor
     rows: tuple[Tensor, ...] | None
@@ -82,7 +83,7 @@ class Read(NamedTuple):
 
 @dataclass
 class Pass:
-    """A forward pass of so many samples."""
+    """The result of one forward pass: its samples, its loss and the reductions seen."""
 
     samples: int
     rows: tuple[Tensor, ...] | None
@@ -110,11 +111,11 @@ class TrialPasses:
                 module.eval()
         first = next(iter(self._parameters.values()))
         dtype, self.device, self.takes_rows = first.dtype, first.device, problem.has_rows
-        self._noise: float | None = 0.1  # None for true noise
+        self._noise: float | None = 0.1  # the constant that replaces random floats; None for true noise
         self.tolerance = 0.1 if dtype.itemsize == 2 else 1e-5 if dtype == torch.float64 else 1e-3  # losses may round
 
     def batches(self, samples: Sequence[int]) -> list[Read]:
-        """Return the two halves of a batch, and the batch. They are augmented alike."""
+        """Return the two halves of a batch, and the batch, all with the same augmentation."""
         before, whole, middle = GeneratorStates.now(), self.batch(samples), len(samples) // 2
         halves = slice(middle), slice(middle, None)
         if whole.rows and before.have_advanced() and all(row.shape[:1] == (len(samples),) for row in whole.rows):
@@ -134,7 +135,7 @@ class TrialPasses:
                 return self._forward(rows, batch, in_model)
             except torch.OutOfMemoryError:
                 raise
-            except Exception:  # a user's `loss` may use the indices; any other fault shows again with them
+            except Exception:  # a user's `loss` may need indices; any other fault shows again with indices
                 self.takes_rows = False
         try:
             return self._forward(batch.indices, batch, in_model)
@@ -168,7 +169,7 @@ class TrialPasses:
         return passes, self.gradient(*(each.loss * (1.0 if terms.is_sum else 0.5) for each in passes))
 
     def injected(self, batch: Read) -> set[Site]:
-        """Return the reductions that get a gradient even if the loss has none."""
+        """Return the reductions that get a gradient even if the loss's own is zero, as injected auxiliary losses do."""
         done, sites = self.forward(batch, in_model=True), set[Site]()
 
         def note(site: Site) -> Any:

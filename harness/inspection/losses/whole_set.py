@@ -82,7 +82,7 @@ def _term_by_term(
     found: Sequence[Mapping[Site, Reduction]],
     pooled: Mapping[Site, float],
 ) -> float:
-    """Return a loss that adds its terms: what it is without them, and what each adds in some batch that has it."""
+    """Return a loss that is a sum of terms: its value without them, plus what each adds in a batch that has it."""
 
     def loss_with(number: int, kept: Site | None) -> float:
         def value_at(site: Site) -> float | None:
@@ -105,13 +105,13 @@ def _is_term(terms: LossTerms, site: Site, reduction: Reduction, watcher: Reduct
 
 
 def _follows(reductions: Sequence[Reduction], sizes: Sequence[int]) -> bool:
-    """Return whether every batch has a reduction, with a count in proportion to its samples."""
+    """Return whether every batch has this reduction, with a count in proportion to its samples."""
     shares = [each.count / size for each, size in zip(reductions, sizes, strict=False)]
     return len(reductions) == len(sizes) and all(agree(share, shares[0]) for share in shares)
 
 
 def _pooled(reductions: Sequence[Reduction]) -> float:
-    """Return the value of a mean or a sum over all batches, or the whole divisor."""
+    """Return the value of a mean or a sum over all batches together, or the total of a divisor."""
     kind, total = reductions[0].kind, math.fsum(each.count for each in reductions)
     if kind == "divisor":
         return total

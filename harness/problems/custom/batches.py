@@ -116,7 +116,7 @@ class Batches:
         fix = "correct the data, or name a problem.collate_fn that makes tensors of a list of such samples"
         with reported("the values do not form a batch", fix):
             if self.collate_fn:
-                is_kept = isinstance(self.dataset, Stream)  # and may be read again
+                is_kept = isinstance(self.dataset, Stream)  # a stream keeps its samples, which may be read again
                 inputs, target = self._split(self.collate_fn(_copies(samples) if is_kept else samples))
             else:
                 inputs, target = default_collate([_with_arrays(self._split(sample)) for sample in samples])

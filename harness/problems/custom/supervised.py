@@ -260,7 +260,7 @@ class Supervised(Layered):
             with forked_generators(self.seed):
                 collate_fn = make_function(collating, "problem.collate_fn") if collating else None
                 dataset = vars(self).get("training_stream") if name == "dataset" else None
-                if dataset is None:  # else it is the parent's stream, which knows the samples that must come first
+                if dataset is None:  # otherwise it is the parent's stream, which knows the samples that must come first
                     epoch = self.epoch_samples if name == "dataset" else None
                     dataset = open_dataset(node, field, self.seed, self.evaluated_samples, epoch)
                 self._made[name] = Batches(

@@ -34,7 +34,7 @@ def has_values(tensor: torch.Tensor) -> bool:
 
 
 def load_evenly_(model: nn.Module) -> nn.Module:
-    """Let the routed experts of a model without values compute with shapes that no routing decides."""
+    """Load the routed experts of a fake model evenly, so that no routing decides their shapes."""
     for module in filter(are_experts, model.modules()):
         module.forward = partial(_of_all_choices, module)
     return model
@@ -62,7 +62,7 @@ def through_experts(
     inner = linear(first, copied(tokens, sources))
     factors = copied(weights.flatten(), order)[:, None].to(inner.dtype)
     activated = partial(_activated, module, getattr(module, f"{first}_bias") if module.has_bias else None)
-    if _has_own_gate(module):  # its many steps would each save a tensor, where a framework's kernel saves its input
+    if _has_own_gate(module):  # each step of the gate would save a tensor, where a fused kernel saves only its input
         activated = partial(checkpoint, activated, use_reentrant=False, preserve_rng_state=False)
     rows = linear("down_proj", activated(inner, experts, factors))
     if module.has_bias:
@@ -71,7 +71,7 @@ def through_experts(
 
 
 def first_of(order: torch.Tensor, count: int) -> torch.Tensor:
-    """Return so many indices. Without values, that may be more than there are."""
+    """Return the first `count` indices of an order. With fake tensors, `count` may exceed its length."""
     return order[:count] if count <= len(order) else order.new_zeros(count)
 
 
@@ -110,7 +110,7 @@ def _with_bias(
 
 def _linear(module: Any, ends: torch.Tensor, name: str, rows: torch.Tensor) -> torch.Tensor:
     """Multiply each expert's rows, which end at `ends`, by its matrix."""
-    if name in getattr(module, "grouped_matmuls", ()):  # those of float8
+    if name in getattr(module, "grouped_matmuls", ()):  # float8 has replaced this matmul
         return module.grouped_matmuls[name](rows, ends)
     weight, kind = getattr(module, name), rows.device.type
     if kind != "meta" and torch.is_autocast_enabled(kind) and weight.dtype != torch.float64:
@@ -122,7 +122,8 @@ def _linear(module: Any, ends: torch.Tensor, name: str, rows: torch.Tensor) -> t
         return grouped_mm(rows, matrices, offs=ends) if is_grouped else _OneByOne.apply(rows, matrices, ends)
     if weight.dtype == torch.bfloat16 and has_grouped_matmul(weight) and kind != "meta":
         return grouped_mm(rows, matrices, offs=ends)
-    return (rows.unflatten(0, (len(matrices), -1)) @ matrices).flatten(0, 1)  # which torch's flop counter knows too
+    # torch's flop counter knows a batched matmul
+    return (rows.unflatten(0, (len(matrices), -1)) @ matrices).flatten(0, 1)
 
 
 class _OneByOne(torch.autograd.Function):

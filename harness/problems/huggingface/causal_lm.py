@@ -164,7 +164,7 @@ class CausalLM(NextToken):
 
     @override
     def tensor_plan(self) -> Mapping[str, str]:
-        is_plain = self.has_objective_of_part and not self.has_own_loss  # another loss may read all logits
+        is_plain = self.has_objective_of_part and not self.has_own_loss  # a user's own loss may read all logits
         return decoder_plan(shapes_of(self)) if is_plain and not self._has_old_shards else super().tensor_plan()
 
     @override
@@ -180,7 +180,7 @@ class CausalLM(NextToken):
     def tokenizer_to_save(self, model: nn.Module) -> Any:
         try:
             return load_tokenizer(self)
-        except UserError:  # token files need none
+        except UserError:  # token files need no tokenizer
             return None
 
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:

@@ -47,7 +47,7 @@ class ModelSource:
         """The configuration for training: the model's own with the changes of `problem.config`, and without a cache."""
         config = copy.deepcopy(self._given_config)
         config.use_cache = config.get_text_config().use_cache = False
-        if self._problem.fake or not self._problem.pretrained:  # it describes only the files of the weights
+        if self._problem.fake or not self._problem.pretrained:  # the entry describes only the files of the weights
             for each in (config, config.get_text_config()):
                 vars(each).pop("quantization_config", None)
         _check(config, self._problem)
@@ -164,8 +164,10 @@ class ModelSource:
         with loading("problem.model", problem.model, fix), quiet(), _without_idle_warnings():
             config, dtype = copy.deepcopy(self.config), getattr(torch, problem.dtype)
             options |= self._options | {"config": config, "dtype": dtype, "output_loading_info": True}
-            model, report = auto.from_pretrained(self._name, use_kernels=False, **options)  # the Hub has these
-            if skipped := {key for key in report["missing_keys"] if "lora_magnitude_vector" in key}:  # of DoRA
+            # kernels would come from the Hub
+            model, report = auto.from_pretrained(self._name, use_kernels=False, **options)
+            # these keys belong to DoRA
+            if skipped := {key for key in report["missing_keys"] if "lora_magnitude_vector" in key}:
                 peft, report["missing_keys"] = library("peft"), {*report["missing_keys"]} - skipped
                 peft.set_peft_model_state_dict(
                     model, peft.load_peft_weights(self._name, "cpu", revision=problem.revision)

@@ -52,7 +52,7 @@ def streamed_corpus(problem: "CausalLM", train: Stream) -> Corpus:
         test = Windows(StreamedTokens(stream, context), 0, len(stream))
     else:
         test = Windows(Tokens([]), 0, 0)
-    files = tree_stamp(os.path.expanduser(str(problem.dataset)), os.devnull)  # a set on the Hub has none
+    files = tree_stamp(os.path.expanduser(str(problem.dataset)), os.devnull)  # a data set on the Hub has no files
     version = joined([files, train.version, reader.tokenizer_stamp, *reader.stamps])
     return Corpus(Windows(StreamedTokens(train, context), 0, len(train)), test, version)
 

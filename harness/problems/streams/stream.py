@@ -56,7 +56,7 @@ class Stream:
     ) -> None:
         self._make, self.field, self._seed, self._head_samples = make, field, seed, head_samples
         self._first: list[Fingerprint] = []
-        self._cursors: list[Cursor] = []  # the one that was used last comes last
+        self._cursors: list[Cursor] = []  # the most recently used cursor comes last
         cursor = self._opened()
         self.length = epoch_samples or _stated_length(cursor)
         self._first = [*map(Fingerprint.of, cursor.first_pass(_COMPARED))]
@@ -98,7 +98,7 @@ class Stream:
 
     def begin_anew(self) -> None:
         """Leave the open readings to the process from which this one was forked. Their threads are not here."""
-        self._inherited, self._cursors = self._cursors, []  # they are kept, or their finalizers would run
+        self._inherited, self._cursors = self._cursors, []  # keep the old cursors, or their finalizers would run
 
     def skip_to(self, position: int) -> None:
         """Read up to a position now, so that a run which resumes there does not do it in its first step."""

@@ -15,8 +15,8 @@ import torch
 Draw = Callable[..., torch.Tensor]  # fills a tensor, and takes the keyword `generator`
 
 _N, _M, _A, _DEGREE = 624, 397, 0x9908B0DF, 19937  # Matsumoto and Nishimura, ACM TOMACS 1998
-_WORDS = slice(3, 3 + _N)  # their place in torch's state, as 64-bit numbers
-_GROUP = 16  # `normal_` transforms so many numbers together, and draws a last, shorter group again
+_WORDS = slice(3, 3 + _N)  # where torch's state has the generator's words, as 64-bit numbers
+_GROUP = 16  # `normal_` transforms this many numbers together, and draws a last, shorter group again
 _WORTH_A_JUMP, _DIGIT = 2**19, 4
 
 
@@ -33,7 +33,7 @@ def can_skip(draw: Draw, dtype: torch.dtype) -> bool:
 
 
 def skip_(generator: torch.Generator, draw: Draw, dtype: torch.dtype, count: int) -> None:
-    """Advance a generator as a draw of so many elements would."""
+    """Advance a generator as a draw of this many elements would."""
     draw_part_(torch.empty(0, dtype=dtype), count, count, draw, generator)
 
 
@@ -78,7 +78,7 @@ def _jumped(words: bytes, count: int) -> bytes:
 
 @cache
 def _places(count: int) -> list[np.ndarray]:
-    """Return where in that table the terms of a jump begin, in groups that fit into a processor's cache."""
+    """Return the offsets of a jump's terms in the table of `_jumped`, in groups that fit into a processor's cache."""
     exponents = _exponents(_power(count))
     digits = np.bincount(exponents // _DIGIT, 2 ** (exponents % _DIGIT)).astype(np.int64)
     return np.array_split(digits * (_N + _DEGREE) + np.arange(len(digits)) * _DIGIT, 32)

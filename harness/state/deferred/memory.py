@@ -34,11 +34,11 @@ class Memory:
     writes: list["Fill | Call"] = field(default_factory=list)
 
     def whole(self) -> "View":
-        """Return all of its bytes as they are now."""
+        """Return all bytes of the storage as they are now."""
         return View(self, len(self.writes), torch.uint8, (self.nbytes,), (1,), 0)
 
     def computed(self, version: int, span: range, recent: Recent) -> torch.Tensor:
-        """Return a range of its bytes after so many writes. The result may be in `recent`."""
+        """Return a range of the storage's bytes after `version` writes. The result may be cached in `recent`."""
         if (whole := recent.pop((self, version), None)) is None:
             writes = self._needed(version, span)
             if all(isinstance(each, Fill) for each in writes):
@@ -90,7 +90,7 @@ class View:
         return replace(self, shape=tuple(shape), offset=first)
 
     def value(self, recent: Recent) -> torch.Tensor:
-        """Compute its elements."""
+        """Compute the elements of the view."""
         start, stop = self.span.start // _ALIGNMENT * _ALIGNMENT, -(-self.span.stop // _ALIGNMENT) * _ALIGNMENT
         if not self.span:
             return torch.empty(self.shape, dtype=self.dtype)

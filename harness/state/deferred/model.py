@@ -113,7 +113,7 @@ def replace_parameters_(model: nn.Module, new: Callable[[str, nn.Parameter], tor
         if (tensor := new(name, parameter)) is not None:
             replace_(parameter, tensor)
     for module, key, each in slots:
-        if isinstance(module, torch.jit.ScriptModule):  # it refers to what was inside of the object
+        if isinstance(module, torch.jit.ScriptModule):  # a script module still refers to the tensor's old contents
             module._parameters[key] = each
 
 

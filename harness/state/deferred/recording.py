@@ -116,7 +116,7 @@ class Recording(TorchDispatchMode):
         tensors = [each for each in tree_leaves((args, kwargs)) if isinstance(each, Tensor)]
         written = [each.name for each in func._schema.arguments if each.is_write]
         can_wait = all(is_plain(each) and (self.view_of(each) or not self._is_large(each)) for each in tensors)
-        if not written and "batch_norm" not in name:  # which writes its statistics without saying so
+        if not written and "batch_norm" not in name:  # `batch_norm` writes its statistics without declaring it
             return self._computed(func, args, kwargs, tensors) if can_wait else self._now(func, args, kwargs)
         if can_wait and written == ["self"] and isinstance(args[0], Tensor) and not name.startswith("resize"):
             if func is aten.copy_.default and self.view_of(args[1]) and not self.view_of(args[0]):
@@ -169,7 +169,8 @@ class Recording(TorchDispatchMode):
         call = Call(
             target, func, self._kept(args), self._kept(kwargs), None, state, overwrites=is_copy and is_contiguous
         )
-        if state is not None or not (is_copy or torch.Tag.pointwise in func.tags):  # it may draw, or raise an error
+        # the operator may draw random numbers, or raise an error
+        if state is not None or not (is_copy or torch.Tag.pointwise in func.tags):
             self._now(func, (target.value({}), *args[1:]), kwargs)
         return call
 
@@ -199,7 +200,8 @@ class Recording(TorchDispatchMode):
             if (target := self.view_of(made)) is None:
                 return output
             target.memory.depth = depth
-            dtype = {"dtype": output.dtype} if not tensors else {}  # the default may be another one later
+            # the default dtype may have changed when this is computed
+            dtype = {"dtype": output.dtype} if not tensors else {}
             target.memory.writes.append(Call(target, func, kept[0], kept[1] | dtype, numbers[id(output)], state))
             return made
 

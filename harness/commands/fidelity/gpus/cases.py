@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from harness.errors import require
 
-MOST_GPUS = 4  # of a case, unless hardware.num_workers is set
+MOST_GPUS = 4  # the most GPUs of a case, unless hardware.num_workers is set
 SMALL = "problem=digits_mlp budget.steps=24"
 LARGE = (
     "problem=transformer problem.layers=8 problem.width=512 problem.hidden=1536 problem.heads=8 "
@@ -50,7 +50,7 @@ class Case:
         return self.algorithm.split()[0]
 
     def workers(self, num_gpus: int) -> int:
-        """Return the number of workers on so many GPUs: a power of two, without servers.
+        """Return the number of workers on this many GPUs: a power of two, without servers.
 
         >>> [Case("data parallel", "ddp").workers(gpus) for gpus in (1, 3, 8)]
         [1, 2, 4]

@@ -56,7 +56,7 @@ class Result:
 
 
 class Check:
-    """The runs of one case.
+    """The runs that check one case: on the GPUs, on the CPU and simulated.
 
     Args:
         folder: takes their folders and logs.
@@ -145,7 +145,7 @@ class Check:
     def _run(
         self, name: str, title: str, words: Sequence[str], status: int = 0, meanwhile: Callable[[], object] = tuple
     ) -> Path:
-        """Do a run in a folder of this name, and return that."""
+        """Do a run in a folder of this name, and return the folder."""
         places = f"runs_dir={self._folder}", f"hydra.run.dir={self._folder / name}"
         self._command(name, title, [*_without_repeats(words), *places], status, meanwhile)
         return self._folder / name

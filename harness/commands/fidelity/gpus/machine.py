@@ -43,7 +43,7 @@ class Machine:
 
     @classmethod
     def here(cls) -> "Machine":
-        """Look at this machine. That initialises CUDA, after which this process cannot fork one that uses it.
+        """Describe this machine. That initialises CUDA, so this process cannot fork another that uses CUDA afterwards.
 
         Raises:
             UserError: if torch can use no GPU.

@@ -15,7 +15,7 @@ from harness.records.accuracy import signed
 from harness.terminal.summary import time_fractions, written
 from twinclock_imports import ROOT
 
-LINES = 80  # of the output of a run that has failed, the last ones
+LINES = 80  # the lines of a failed run's output that the report shows, from the end
 _SECRET = re.compile(r"KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTH", re.IGNORECASE)
 _ADDRESS = re.compile(r"(?<![\w.])(?!127\.)\d{1,3}(\.\d{1,3}){3}(?!\w|\.\d)|\b[0-9a-f]{1,4}(:[0-9a-f]{0,4}){3,7}\b")
 
