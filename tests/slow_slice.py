@@ -33,7 +33,7 @@ LONG_S = {
     "test_a_background_activity_answers_under_chrt": 15,
     "test_later_runs_are_forked": 30,
     "test_installed.py": 30,
-    "test_the_sweep_runs": 30,
+    "test_the_sweep_of_the_comparison_guide_runs": 30,
     "test_library_overheads_are_fitted": 30,
     "test_every_parallel_program_and_collective": 25,
     "test_minibatch_sgd_reaches_the_target": 25,
@@ -49,7 +49,7 @@ LONG_S = {
     "test_readme.py": 10,
     "test_sigterm_to_one_rank": 10,
     "test_every_algorithm_reaches_the_target": 8,
-    "test_a_stored_row_repeats": 8,
+    "test_running_a_stored_case_again_gives_its_stored_row": 8,
     "test_every_setting_changes_the_simulated_time": 8,
     "test_(blocks|layout).py": 4,  # some cases compile a kernel of their own
 }

@@ -3,7 +3,7 @@
 import subprocess
 
 
-def test_a_page_is_drawn(browser, tmp_path):
+def test_the_browser_runs_the_script_of_a_page(browser, tmp_path):
     page = tmp_path / "page.html"
     page.write_text("<p></p><script>document.querySelector('p').textContent = 6 * 7</script>")
     drawn = subprocess.run([*browser, "--dump-dom", page.as_uri()], capture_output=True, text=True, check=True)

@@ -52,7 +52,7 @@ def nodes(node, name):
 
 
 @pytest.mark.parametrize("told", [["--config-dir", "{}"], ["--config-dir={}"], ["hydra.searchpath=['file://{}']"]])
-def test_hints_know_options_of_ones_own(told, tmp_path, monkeypatch):
+def test_hints_about_unknown_keys_know_the_users_own_options(told, tmp_path, monkeypatch):
     (tmp_path / "algorithm/flavour").mkdir(parents=True)
     (tmp_path / "algorithm/mine.yaml").write_text("_target_: mine.Mine\nwarmth: 1\n")
     (tmp_path / "algorithm/flavour/sour.yaml").write_text("_target_: mine.Sour\n")

@@ -136,7 +136,7 @@ def test_a_users_bug_is_shown_and_recorded(tmp_path):
         assert summary["run/status"] == "failed" and "oops" in summary["run/error"]
 
 
-def test_sixty_four_simulated_ranks(tmp_path):
+def test_a_run_with_sixty_four_simulated_ranks_finishes(tmp_path):
     outcome = command(
         *QUICK,
         "algorithm=all_reduce",

@@ -77,7 +77,7 @@ DIFFERENCES = {"elastic_averaging": [], "stochastic_gradient_push": ["algorithm/
         among=product(["half", "qsgd", "sign", "top_k"], DIFFERENCES),
     ),
 )
-def test_compressed_differences_solve_it_too(algorithm, compression):
+def test_algorithms_with_compressed_differences_solve_a_convex_problem(algorithm, compression):
     chosen = [*more(algorithm, 4), f"algorithm/compression={compression}", *DIFFERENCES[algorithm]]
     composed, _, execution = run(algorithm, "sim_ethernet", 4, *chosen)
     assert losses(composed, execution)[-1] < composed.problem.target_loss
@@ -112,7 +112,7 @@ def test_one_worker_equals_sequential(algorithm, hardware):
 
 
 @pytest.mark.parametrize(("algorithm", "hardware", "workers"), SEVERAL)
-def test_accounts_for_samples_and_time(algorithm, hardware, workers):
+def test_a_run_accounts_for_its_samples_and_time(algorithm, hardware, workers):
     composed, program, execution = run(algorithm, hardware, workers, *more(algorithm, workers))
     assert [o.samples for o in execution.observations] == sorted(o.samples for o in execution.observations)
     assert execution.observations[-1].samples >= program.budget_samples

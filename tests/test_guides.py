@@ -101,7 +101,7 @@ def executed(line):
 
 
 @pytest.mark.parametrize("line", [executed(line) for line in SEARCHES])
-def test_searches_run(tmp_path, line):
+def test_the_search_commands_of_the_guide_run(tmp_path, line):
     shell = re.search(r"\$\((.*)\)", line)
     if shell:
         drawn = subprocess.run(shell[1], shell=True, capture_output=True, text=True, check=True).stdout.strip()
@@ -125,7 +125,7 @@ dist.all_reduce(torch.ones(1000))
 
 @pytest.mark.slow
 @pytest.mark.parametrize("line", re.findall(r"^twinclock launch ([^#\n]*)", page("docs/guides/launcher.md"), re.M))
-def test_own_script_runs(tmp_path, line):
+def test_the_guides_own_script_runs(tmp_path, line):
     (tmp_path / "train.py").write_text(SCRIPT)
     words = line.replace("train.py", str(tmp_path / "train.py"))
     outcome = module("harness.commands.launch", "tracking=none", *shlex.split(words))

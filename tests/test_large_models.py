@@ -100,7 +100,7 @@ def with_inplace():
     ("make", "is_fake"),
     [(with_inplace, True), (with_dropout, True), pytest.param(with_batch_norm, False, marks=pytest.mark.slow)],
 )
-def test_trials_find_what_those_of_a_small_model_do(make, is_fake):
+def test_trial_passes_of_a_large_model_find_the_traits_of_a_small_one(make, is_fake):
     small, big = made(make), large(make)
     assert trial_way(big).is_fake == is_fake
     assert (big.traits, big.loss_terms) == (small.traits, small.loss_terms)

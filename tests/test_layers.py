@@ -91,7 +91,7 @@ def test_one_module_reads_the_global_configuration_of_hydra():
 
 
 @pytest.mark.parametrize("module", ONLY_IN)
-def test_heavy_package_has_one_home(module):
+def test_heavy_packages_are_imported_only_where_they_are_allowed(module):
     for package in ("harness", "algorithms", "hardware", "run.py"):
         for path in sources(package):
             if module in {m.split(".")[0] for m in imports(path)}:
@@ -116,7 +116,7 @@ def test_no_module_imports_itself_through_others():
     TopologicalSorter(graph).prepare()  # its CycleError lists the modules
 
 
-def test_the_runner_probes_no_algorithm_and_no_hardware():
+def test_the_runner_never_probes_algorithms_or_hardware_with_getattr():
     """What it needs of them is declared in their base classes."""
     for path in sources("harness/runner"):
         probes = re.findall(r'(?:get|has)attr\((?:\w+\.)?(?:algorithm|own|hardware), "\w+"', path.read_text())

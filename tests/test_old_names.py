@@ -50,7 +50,7 @@ def test_every_public_name_of_earlier_versions_imports():
     assert not missing
 
 
-def test_every_row_leads_somewhere():
+def test_every_old_name_in_the_table_leads_to_an_existing_one():
     for old, new in MOVED.items():
         if ":" not in old:
             assert find_spec(old).origin == find_spec(new).origin

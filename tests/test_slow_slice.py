@@ -24,7 +24,7 @@ def test_slices_fill_their_budget_and_together_have_every_test():
     assert slices[0] == chosen(NAMES[::-1], 0) != slices[1]
 
 
-def test_every_long_case_exists():
+def test_every_pattern_of_a_long_case_matches_a_test():
     files = (ROOT / "tests").rglob("test_*.py")
     names = {f"{path.name}::{name}" for path in files for name in re.findall(r"^def (test\w+)", path.read_text(), re.M)}
     named = [pattern for pattern in LONG_S if pattern.startswith("test_")]

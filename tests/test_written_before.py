@@ -17,7 +17,7 @@ def summary(runs_dir, *arguments):
     return json.loads(found.read_text()), outcome.stdout + outcome.stderr
 
 
-def test_algorithm_and_problem_of_one_s_own(tmp_path):
+def test_a_users_own_algorithm_and_problem_of_an_earlier_version_run(tmp_path):
     found, _ = summary(tmp_path, "algorithm=my_local_sgd", "problem=mean", "budget.epochs=40", "algorithm.period=2")
     assert found["target/reached"] and found["run/num_workers"] == 4
 

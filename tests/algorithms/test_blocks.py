@@ -73,7 +73,7 @@ def test_one_simulated_worker_is_the_native_kernel_bit_for_bit(width, dtype):
     assert time_s == pytest.approx(2 * SAMPLES * row_s(kernel), rel=1e-12)
 
 
-def test_a_private_model_costs_the_same():
+def test_a_kernel_on_a_private_model_is_charged_the_cost_of_its_rows():
     kernel = factorization()
 
     def body(worker):

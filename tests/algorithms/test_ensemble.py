@@ -119,7 +119,7 @@ def test_members_that_diverge_or_die_end_the_run():
     assert missing(run("hardware=sim_ethernet")[0].observations, 3) is None
 
 
-def test_no_more_workers_than_members():
+def test_an_ensemble_uses_no_more_workers_than_it_has_members():
     assert setup(*ENSEMBLE, "hardware=sim_ethernet", "hardware.num_workers=8").num_workers == 3
 
 

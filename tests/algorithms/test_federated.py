@@ -120,7 +120,7 @@ def test_two_rounds_are_fedavg_written_by_hand():
     torch.testing.assert_close(final(*chosen, "hardware=sim_ethernet"), common, **EXACT)
 
 
-def test_a_thousand_clients():
+def test_federated_training_spends_its_budget_with_a_thousand_clients():
     done = run(*MLP, "algorithm.num_clients=1000", "budget.epochs=0.5", "hardware=sim_ethernet")
     assert done.observations[-1].samples == round(0.5 * setup(*MLP).problem.num_samples)
 

@@ -229,7 +229,7 @@ def test_memory_under_hsdp_and_zero1():
 
 
 @pytest.mark.parametrize(("algorithm", "hardware"), [("ddp", "sim_dgx"), ("all_reduce", "sim_dgx")])
-def test_data_parallel_workers_keep_everything(algorithm, hardware):
+def test_data_parallel_workers_keep_unsharded_parameters_and_optimizer_state(algorithm, hardware):
     samples = GLOBAL_BATCH // 2
     found = taken(algorithm, 2, hardware=hardware)
     assert found.pop("optimizer") == pytest.approx(2 * PARAMETERS, abs=2)  # which counts the steps of one tensor, not 4

@@ -92,7 +92,7 @@ def test_diloco_can_evaluate_its_outer_weights(inner, optimizer):
         ],
     ),
 )
-def test_streaming_diloco_equals_its_rule(inner, hardware):
+def test_streaming_diloco_equals_a_plain_loop_of_its_algorithm(inner, hardware):
     problem = made(hard_chain, PLAN)
     replicas, batches = plain(problem)
     fragments = fragments_of([*replicas[0].weights], 3, strided=True)

@@ -95,7 +95,7 @@ def test_the_trial_pass_sees_a_write_that_changes_no_value(act):
 
 
 @pytest.mark.parametrize("act", only([through_data], among=[through_data, assigned]))
-def test_a_teacher_reaches_the_server(act):
+def test_a_teacher_that_the_forward_pass_updates_reaches_the_federated_server(act):
     """The rounds of one client with one batch are steps of gradient descent."""
     problem = chain(act, at=1, once=False)
     found = ROUTES["federated"](by_twinclock, problem, f"algorithm.batch_size={problem.num_samples}", "budget.epochs=3")
@@ -193,7 +193,7 @@ class NoisyLater(nn.Sequential):
         return super().forward(x) * (2 if self.passes > 2 else 1)
 
 
-def test_a_pipeline_refuses_a_forward_that_counts():
+def test_a_pipeline_refuses_a_model_that_counts_its_forward_passes():
     with pytest.raises(UserError, match="counts its passes or branches"):
         ROUTES["gpipe"](checked, made(lambda: NoisyLater(Block(), Block(), nn.Linear(4, CLASSES))))
 
@@ -240,7 +240,7 @@ class Cached(nn.Module):
 
 
 @pytest.mark.parametrize("route", only(["fsdp"], among=["ddp", "fsdp", "gpipe", "tensor_parallel"]))
-def test_a_cache_is_no_counter(route):
+def test_a_model_that_fills_a_cache_is_not_refused_for_counting_its_passes(route):
     problem = made(lambda: nn.Sequential(Block(), Cached(), Block(), nn.Linear(4, CLASSES)), PLAN)
     assert_equal(ROUTES[route](by_twinclock, problem), by_pytorch(problem, "sgd"))
 

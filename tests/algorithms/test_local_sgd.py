@@ -95,7 +95,7 @@ def test_bytes_fall_as_the_period_grows():
         assert sent * steps == pytest.approx(all_reduce * (steps // period))
 
 
-def test_growing_periods():
+def test_the_period_grows_by_the_setting_growth_in_each_round():
     algorithm = setup("algorithm=local_sgd", "algorithm.growth=3", "algorithm.period=2", *MLP).algorithm
     assert [algorithm.steps(rounds, epoch=0) for rounds in range(4)] == [2, 5, 8, 11]
 
@@ -132,6 +132,6 @@ def test_diloco_matches_a_reference_implementation():
 
 
 @pytest.mark.parametrize("field", ["period", "group_size", "group_rounds", "outer_learning_rate"])
-def test_zero_settings_are_refused(field):
+def test_settings_of_zero_are_refused(field):
     with pytest.raises(ValueError, match=rf"algorithm\.{field} must be >=? ?\d"):
         setup("algorithm=local_sgd", f"algorithm.{field}=0", *MLP)

@@ -58,7 +58,7 @@ def test_parallel_3d_matches_the_unsplit_model(sequential, case):
 
 
 @pytest.mark.parametrize("overrides", [(), (SEQUENCE,)], ids=["sums", "sequence"])
-def test_bytes_are_as_declared(overrides):
+def test_sent_bytes_are_as_the_algorithm_declares(overrides):
     chosen = [*LLAMA, STEP, *meshed(LLAMA, "sim_dgx", 2, 2, 1, *overrides)]
     done, composed = execution(*chosen), setup(*chosen)
     declared = bytes_per_update(composed.algorithm, composed.problem, torch.zeros(1), 4)

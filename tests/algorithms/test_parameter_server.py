@@ -28,7 +28,7 @@ def run(*overrides):
 @pytest.mark.parametrize(
     ("hardware", "workers", "servers"), [("sim_ethernet", 2, 1), ("sim_ethernet", 4, 3), ("cpu", 2, 3)]
 )
-def test_synchronous_is_minibatch_sgd(hardware, workers, servers):
+def test_a_synchronous_parameter_server_equals_minibatch_sgd(hardware, workers, servers):
     rounds = f"algorithm.batch_size={24 // workers}", "algorithm.consistency=synchronous"
     chosen = [*rounds, f"algorithm.num_servers={servers}", f"hardware={hardware}", f"hardware.num_workers={workers}"]
     alone = execution(*MLP, EPOCHS, "algorithm=sgd", "algorithm.batch_size=24", "algorithm.learning_rate=0.1",
@@ -144,7 +144,7 @@ def test_error_feedback_with_backup_workers_is_refused():
     setup(*MLP, *chosen, "algorithm.compression.error_feedback=false")
 
 
-def test_models_of_ones_own_are_averaged():
+def test_the_workers_own_models_are_averaged_for_evaluation():
     from harness.core.contract.place import Observation
 
     own = [

@@ -58,7 +58,7 @@ def digits(hardware, workers):
     ("hardware", "workers"),
     [("sim_ethernet", 1), ("sim_dgx", 4), ("cpu", 3)],
 )
-def test_equals_its_sequential_replay(hardware, workers):
+def test_pipedream_equals_its_sequential_replay(hardware, workers):
     model, replayed, done = digits(hardware, workers)
     torch.testing.assert_close(model, replayed, rtol=1e-12, atol=1e-14)
     assert done.metrics["async/staleness_max"] == workers - 1
@@ -95,7 +95,7 @@ def test_the_pipeline_is_filled_once(workers):
     assert [worker.compute_s for worker in done.workers] == [3.0 * steps] * workers
 
 
-def test_sends_activations_and_their_gradients():
+def test_pipedream_sends_only_activations_and_their_gradients():
     workers, steps, batch = 3, 5, 4
     _, done = run(pipedream(batch), workers, workers, steps)
     assert sum(worker.sent_bytes for worker in done.workers) == 2 * (workers - 1) * steps * batch * 3 * 8

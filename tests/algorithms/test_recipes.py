@@ -120,7 +120,7 @@ def test_a_run_resumes_from_a_checkpoint_with_its_master_weights(tmp_path):
         ci(mesh(2, 2, 2, SHARD, OVERLAP, SELECTIVE), "groups"),
     ],
 )
-def test_tied_frozen_and_unused_parameters(split, optimizer):
+def test_tied_frozen_and_unused_parameters_train_as_in_plain_pytorch(split, optimizer):
     problem = made(hard_chain, PLAN)
     found = split(by_twinclock, problem, *OPTIMIZERS[optimizer], "algorithm.max_grad_norm=0.3")
     assert_equal(found, by_pytorch(problem, optimizer, max_grad_norm=0.3))

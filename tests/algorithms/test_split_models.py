@@ -70,7 +70,7 @@ def test_real_processes_skip_unused_and_sum_tied_parameters(name):
 @pytest.mark.parametrize("name", ["fsdp", "fsdp_plain", "zero_bubble"])
 @settings(max_examples=5, derandomize=True, deadline=None, database=None, phases=[Phase.generate])
 @given(architecture=architectures)
-def test_random_architectures(name, architecture):
+def test_random_architectures_train_as_in_plain_pytorch_when_split(name, architecture):
     assert_plain(SPLITS[name], problem_of(architecture))
 
 
@@ -79,18 +79,18 @@ def test_a_non_elementwise_optimizer_with_gradient_accumulation(name):
     assert_plain(SPLITS[name], made(hard_chain, PLAN), "algorithm.accumulate=2", optimizer="adafactor")
 
 
-def test_muon_on_uneven_shards():
+def test_muon_on_uneven_fsdp_shards_matches_plain_pytorch():
     # One last bit of its bfloat16 update is 2**-8 of the learning rate.
     split = replace(SPLITS["fsdp"], workers=3, replicas=3)
     assert_plain(split, made(frozen_start), optimizer="muon", atol=LEARNING_RATE * 2**-8)
 
 
-def test_pipedream_on_one_worker():
+def test_pipedream_on_one_worker_matches_plain_pytorch():
     assert_plain(replace(PIPEDREAM, workers=1), made(hard_chain), optimizer="adamw")
 
 
 @pytest.mark.parametrize("name", ["fsdp", "fsdp_plain", "tensor_parallel", ci("hsdp"), ci("2d")])
-def test_a_module_that_is_not_sequential(name):
+def test_a_split_module_that_is_not_sequential_matches_plain_pytorch(name):
     assert_plain(SPLITS[name], made(Net, NET_PLAN), optimizer="adamw")
 
 
@@ -250,7 +250,7 @@ def test_random_numbers_depend_on_neither_checkpointing_nor_the_clock(other):
 
 
 @pytest.mark.parametrize("name", ["fsdp", "fsdp_plain", "model_parallel", "tensor_parallel", "pipedream"])
-def test_autocast(name):
+def test_split_models_under_autocast_match_plain_pytorch(name):
     """Settings in which the order of sums is that of plain PyTorch, so that rounding to bfloat16 is too."""
 
     def make():

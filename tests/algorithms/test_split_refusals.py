@@ -87,7 +87,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("split", "problem", "message"), REFUSED, ids=[each[2] for each in REFUSED])
-def test_a_model_is_refused(split, problem, message):
+def test_a_model_that_cannot_be_split_is_refused_with_the_reason(split, problem, message):
     with pytest.raises((UserError, Unfit), match=message):
         split(preflight, problem)
 

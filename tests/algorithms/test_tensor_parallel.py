@@ -89,7 +89,7 @@ def test_sequence_parallelism_sends_no_more_than_all_reduces():
     [((MLP,), "cpu", 2), ((LLAMA, SEQUENCE), "sim_ethernet", 4)],
     ids=["mlp", "sequence"],
 )
-def test_bytes_are_as_declared(problem, hardware, workers):
+def test_sent_bytes_are_as_the_algorithm_declares(problem, hardware, workers):
     chosen, *more = problem
     done = run(chosen, hardware, workers, *more)
     composed = setup(*chosen, "algorithm=tensor_parallel", *more)

@@ -30,7 +30,7 @@ def test_errors_are_relative_to_the_table_and_what_is_not_modelled_is_counted(tm
     assert printed["fits"]["wrongly_fits"] == 1 and printed["left_out"] == {"framework other": 1}
 
 
-def test_a_large_all_reduce_takes_its_bytes_and_the_ramp():
+def test_a_large_all_reduce_takes_the_time_of_its_bytes_plus_the_ramp():
     """A ring of 4 moves 1.5 times the payload; its latencies are below a thousandth."""
     predicted_s, _ = gpu_operators.all_reduce_s({"gpu": "a100", "gpus": "4", "bytes": str(2**32), "us": "1"})
     assert predicted_s == pytest.approx(1.5 * 2**32 / (0.93 * 2.4e11) + 9e-5, rel=1e-3)
@@ -53,7 +53,7 @@ def test_an_all_to_all_in_a_host_has_the_rate_of_pairs():
 
 
 @pytest.mark.parametrize(("tied", "kv_heads"), [("1", "4"), ("0", "2")])
-def test_a_row_with_a_stage_of_zero_is_one_of_nanotron(tied, kv_heads):
+def test_a_published_row_with_a_zero_stage_is_predicted_as_nanotron(tied, kv_heads):
     sizes = dict(gpus=2, layers=1, width=64, hidden=128, heads=4, seq=32, vocabulary=256, global_batch=1, tp=2, zero=0)
     row = {name: str(size) for name, size in sizes.items()} | {"tied": tied, "kv_heads": kv_heads}
     assert {"algorithm=nanotron", "algorithm.distributed_optimizer=False"} <= {*settings_of(row)}

@@ -72,7 +72,7 @@ def near(key, value):
 
 
 @pytest.mark.parametrize(("name", "labels"), ROWS)
-def test_a_stored_row_repeats(name, labels, monkeypatch):
+def test_running_a_stored_case_again_gives_its_stored_row(name, labels, monkeypatch):
     monkeypatch.setattr(sweeping, "composed", lambda chosen, as_hydra: config(*chosen))
     experiment = import_module(f"experiments.{name}.__main__").EXPERIMENT
     (case,) = [case for case in experiment.cases if where([case.labels], **labels)]

@@ -115,7 +115,7 @@ def test_a_small_cache_evicts_lines():
 
 
 @pytest.mark.parametrize("migrates", [False, True])
-def test_a_line_is_in_the_caches_of_its_sharers_once(migrates):
+def test_each_sharer_of_a_cache_line_holds_it_exactly_once(migrates):
     """Whoever reads, writes and forgets: 3 ranks, 24 lines, caches of 8 in sets of 8, rows that pass through."""
     lines, random = caches(3, 24, cache_bytes=8 * 64, migrates=migrates), np.random.default_rng(0)
     for step in range(3000):
@@ -261,7 +261,7 @@ def test_a_mutex_wakes_only_sleeping_waiters():
     assert 2.0 < max(asleep) < 10.0
 
 
-def test_an_uncontended_lock_costs_lock_s():
+def test_an_uncontended_lock_adds_the_constant_lock_s_to_an_update():
     kernel = rows(100, 1, 16)
 
     def run_s(locking, **costs):
@@ -296,7 +296,7 @@ def test_every_field_has_a_line_in_a_device_file():
 
 
 @pytest.mark.parametrize("locking", ["global_spin", "global_mutex", "round_robin", "per_coordinate"])
-def test_waiting_for_locks_is_idleness(locking):
+def test_waiting_for_locks_counts_as_idle_time(locking):
     """Two workers on one coordinate: under a lock, one of them always waits, but in lockstep none waits for its turn.
 
     Who lets go of the one lock has it again before the other, until it has no more to do: half the run of that one.

@@ -279,7 +279,7 @@ def test_siblings_are_the_translations_of_a_group():
     assert symmetry.siblings(np.array([0, 6])).tolist() == [[0, 6], [1, 7], [2, 8], [3, 9], [4, 10], [5, 11]]
 
 
-def test_translations_that_move_hosts_to_hosts():
+def test_only_translations_that_map_hosts_to_hosts_are_kept_as_symmetries():
     hosts = np.arange(16) // 8
     assert keeping(Symmetry([Axis(16, True)]), hosts).size == 2
     assert keeping(Symmetry([Axis(4, True), Axis(4, True)]), hosts).size == 8

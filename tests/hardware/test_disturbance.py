@@ -27,7 +27,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_only_other_programs_disturb(case):
+def test_only_time_taken_by_other_programs_counts_as_disturbance(case):
     usages, expected = CASES[case]
     assert disturbance.disturbance(usages)["perf/disturbed_frac"] == pytest.approx(expected, abs=TICK_S)
 
@@ -51,7 +51,7 @@ def test_counters_are_read_where_the_system_has_them(tmp_path, monkeypatch):
 
 @pytest.mark.skipif(CoreWatch([0]).usage() is None, reason="needs Linux's scheduler statistics")
 @pytest.mark.parametrize("algorithm", ["hogwild", "all_reduce"])
-def test_threads_and_processes_record_it(algorithm):
+def test_thread_and_process_workers_record_their_disturbance(algorithm):
     small = "hardware.num_workers=2", "problem.synthetic_samples=2000", "budget.epochs=1"
     assert 0 <= execution(f"algorithm={algorithm}", "hardware=cpu", *small).metrics["perf/disturbed_frac"] <= 1
 

@@ -26,7 +26,7 @@ def placed():
     return {(os.sched_getscheduler(each), tuple(sorted(os.sched_getaffinity(each)))) for each in ids}
 
 
-def test_they_are_found_and_get_policy_and_cores(group):
+def test_gloo_threads_are_found_and_get_the_policy_and_the_cores(group):
     cpus = os.sched_getaffinity(0)
     wait_until(lambda: gloo_threads.place(os.SCHED_BATCH, {min(cpus)}) > len(NAMES))  # threads name themselves
     assert placed() == {(os.SCHED_BATCH, (min(cpus),))}
@@ -48,7 +48,7 @@ def test_those_of_a_later_group_are_placed_like_the_others(group, monkeypatch):
 
 
 @pytest.mark.parametrize(("busy_s", "own_s", "others"), [(1.0, 0.9, False), (1.0, 0.5, True), (0.1, 0.0, False)])
-def test_other_programs_count_that_take_much_of_the_core(busy_s, own_s, others):
+def test_other_programs_count_as_busy_if_they_take_much_of_the_core(busy_s, own_s, others):
     assert gloo_threads.are_others_busy(passed_s=1.0, busy_s=busy_s, own_s=own_s) == others
 
 

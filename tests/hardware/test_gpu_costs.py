@@ -33,7 +33,7 @@ def matmul_rate(m, k, n):
     return 2 * m * k * n / h100().operator_s(aten.mm.default, (meta(m, k), meta(k, n)), {}, meta(m, n))
 
 
-def test_only_large_matmuls_reach_the_rate_of_the_file():
+def test_only_large_matmuls_reach_the_peak_rate_of_the_device():
     large = matmul_rate(2**15, 2**15, 2**15)
     assert 0.99 < large / h100().flops_per_s["bfloat16"] < 1
     assert matmul_rate(2**15, 512, 2**15) < 0.75 * large  # the fixed cost of a tile

@@ -52,7 +52,7 @@ def test_a_step_never_waits_for_the_gpu_and_trains_as_on_cpus(dataset, case, mon
 
 
 @pytest.mark.slow
-def test_the_count_sees_a_copy_that_waits(monkeypatch):
+def test_a_copy_from_unpinned_memory_is_counted_as_a_synchronization(monkeypatch):
     count_syncs(monkeypatch.setattr)
     found = done([*custom("Plain"), *SMALL.split(), "algorithm=ddp", "hardware=gpus", "loader.pin_memory=false"])
     assert sum(syncs_of(found).values()) == 2 * 3 * 2  # workers, steps, tensors
@@ -100,7 +100,7 @@ class Switched(Own):
 
 
 @pytest.mark.slow
-def test_real_gpus_get_the_switches(monkeypatch):
+def test_real_gpus_get_the_tf32_and_cudnn_benchmark_switches(monkeypatch):
     pretend(monkeypatch.setattr)
     words = "algorithm=ddp", "hardware=gpus", "hardware.tf32=true", "hardware.cudnn_benchmark=true"
     assert executed(problem_of(Architecture(), kind=Switched), *words)[0].failure is None

@@ -111,7 +111,7 @@ def test_a_build_without_kernels_for_a_device_in_use_is_refused(monkeypatch):
         gpus(4).check_there()
 
 
-def test_another_library_is_refused():
+def test_a_backend_other_than_nccl_and_gloo_is_refused():
     with pytest.raises(UserError, match=r"backend.*nccl.*gloo.*'mpi'"):
         gpus(1, "mpi")
 
@@ -141,7 +141,7 @@ def test_there_are_as_many_workers_as_devices(machine):
 
 
 @pytest.mark.parametrize("name", ["digits_mlp", "least_squares", "matrix_completion"])
-def test_a_loss_reads_nothing_that_does_not_move(name):
+def test_all_data_that_a_loss_reads_move_to_the_device(name):
     """Tensors of two devices do not mix, and `meta` is one that every machine has."""
     small = ["problem.synthetic_users=50", "problem.synthetic_items=40", "problem.synthetic_ratings=900"]
     small = small if name == "matrix_completion" else []
@@ -152,7 +152,7 @@ def test_a_loss_reads_nothing_that_does_not_move(name):
 
 
 @pytest.mark.parametrize("name", [name for name in options("problem") if name in ("logistic_regression", "svm")])
-def test_sparse_rows_move(name):
+def test_sparse_rows_move_to_the_device(name):
     problem = setup(f"problem={name}", "problem.synthetic_samples=50", "tracking=none").problem
     moved = problem.to(torch.device("meta"))
     assert {part.device.type for part in (moved.rows.indptr, moved.rows.values, moved.labels)} == {"meta"}
@@ -201,7 +201,7 @@ def test_notes_of_a_stream_are_when_the_device_gets_there():
     assert np.isnan(times[3]) and times[4] == ASIDE
 
 
-def test_many_notes_are_told_while_the_run_goes_on(monkeypatch):
+def test_a_stream_stopwatch_resolves_its_pending_events_during_the_run(monkeypatch):
     monkeypatch.setattr(stopwatch, "MAX_PENDING", 4)
     device = Device()
     watch = stream_stopwatch(device)
@@ -230,7 +230,7 @@ def test_a_backward_pass_waits_for_the_worker_in_a_thread_of_the_device(monkeypa
     assert log.table()[:, BLOCKED].tolist() == [ASIDE, 1.0]
 
 
-def test_where_the_time_of_a_stream_went():
+def test_the_time_of_a_stream_is_split_into_compute_communication_and_idling():
     """Two devices all-reduce after 1 s and 3 s, in 2 s, and compute 1 s more; hosts have issued all at once."""
     ledgers, start_s = [], time.perf_counter()
     for computing_s in (1.0, 3.0):
@@ -259,7 +259,7 @@ def test_connecting_inside_a_pause_is_not_subtracted_twice():
     assert len(clock.pauses) == 2
 
 
-def test_a_settled_stopwatch_waits_before_it_looks():
+def test_a_settled_stopwatch_waits_for_the_device_before_reading_the_clock():
     waited = []
     watch = SettledStopwatch(lambda: waited.append(time.perf_counter()))
     assert watch.now() >= waited[0]
@@ -363,7 +363,7 @@ def parameters(done):
     return torch.stack([observation.parameters for observation in done.observations])
 
 
-def test_peak_memory_of_devices_is_in_the_summary():
+def test_the_summary_has_the_peak_memory_of_the_devices():
     worker = WorkerReport(0, finish_s=1.0, compute_s=1.0, comm_s=0.0, idle_s=0.0, sent_bytes=0)
     rows = [{"time/run_s": 1.0, "progress/sample": 1, "progress/update": 1}]
     for peaks, expected in (((None, None), None), ((5, 7), 7)):
@@ -390,7 +390,7 @@ def test_two_workers_on_one_device_equal_the_cpu():
 
 @pytest.mark.gpu
 @pytest.mark.parametrize(("workers", "backend"), [(1, "nccl"), (2, "gloo")])
-def test_accounts_for_time_and_memory(workers, backend):
+def test_a_gpu_run_accounts_for_its_time_and_memory(workers, backend):
     done = run("gpus", "all_reduce", f"hardware.num_workers={workers}", f"hardware.backend={backend}")
     rows = [{"time/run_s": done.run_s, "progress/sample": 1, "progress/update": 1}]
     summary = summarise(done, rows, 1, workers, None)
@@ -402,7 +402,7 @@ def test_accounts_for_time_and_memory(workers, backend):
 
 
 @pytest.mark.gpu
-def test_notes_of_a_real_stream():
+def test_a_stream_stopwatch_times_a_real_cuda_stream():
     """Of 20 ms asleep; another clock says how long that is."""
     device = torch.device("cuda", 0)
     watch = stopwatch.stopwatch_of(device, "nccl")

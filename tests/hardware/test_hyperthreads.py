@@ -107,5 +107,5 @@ def test_impossible_cores_are_refused(change, field):
     assert refusal.value.field.rpartition(".")[2] == field
 
 
-def test_the_manifest_knows_sockets_of_siblings():
+def test_the_manifest_has_the_sockets_of_workers_on_sibling_hardware_threads():
     assert execute(lambda worker: None, 4, memory=replace(PAIRED, cores_per_socket=1)).facts["sockets"] == [0, 0, 1, 1]

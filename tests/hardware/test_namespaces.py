@@ -30,7 +30,7 @@ LITTLE = ["problem=least_squares", "problem.samples=200", "problem.features=5", 
 FAST = Links(latency_s=0.0, bandwidth_bytes_per_s=1.25e8)
 
 
-def test_hosts_have_the_weights_of_processes():
+def test_namespaced_hosts_train_the_same_weights_as_local_processes():
     hosts = execution("algorithm=all_reduce", "hardware=netns4", *TWO)
     assert hosts.failure is None and hosts.facts["addresses"] == ["10.0.0.2", "10.0.1.2"]
     near = execution("algorithm=all_reduce", "hardware=cpu", *TWO)

@@ -77,12 +77,12 @@ def test_background_communication_delays_no_worker():
     assert (breakdown.workers[0].comm_s, breakdown.overlap_frac) == (0, 1)
 
 
-def test_messages_are_communication():
+def test_sends_and_receives_count_as_communication():
     report = broken_down([ledger([], messages=[(1, 1, 3, 3), (4, 6, 7, 7)])], alone=False).workers[0]
     assert (report.comm_s, report.idle_s) == pytest.approx((3, 0))
 
 
-def test_groups_are_matched_apart():
+def test_collectives_of_different_groups_are_not_matched_with_each_other():
     one, other = ledger([(1, 1, 2, 2)], group="left"), ledger([(5, 5, 6, 6)], group="right")
     assert [r.idle_s for r in broken_down([one, other]).workers] == [0, 0]
 
@@ -104,7 +104,7 @@ def test_a_pause_of_one_of_two_asynchronous_workers_counts_half():
     assert [row.time_s for row in breakdown.on_its_clock(rows)] == [3, 3.5, 5.5]
 
 
-def test_pauses_of_many_never_hold_up_more_than_the_run():
+def test_overlapping_pauses_never_delay_more_than_the_whole_run():
     ledgers = [ledger([], pauses=[(3, 6)]), ledger([], pauses=[(4, 8)]), ledger([], pauses=[(5, 7)])]
     reports = break_down(ledgers, START_S, [0.5, 0.5, 1.0]).workers  # two workers and a server
     assert [report.finish_s for report in reports] == pytest.approx([3 + 0.5 + 0 + 0 + 0 + 0.5 + 2] * 3)
@@ -118,12 +118,12 @@ def test_pauses_of_many_never_hold_up_more_than_the_run():
         (["algorithm=parameter_server", "algorithm.consistency=asynchronous"], 2, [0.5, 0.5, 1]),
     ],
 )
-def test_the_weight_of_each_ranks_pauses(chosen, workers, shares):
+def test_each_ranks_pauses_delay_the_expected_fraction_of_the_run(chosen, workers, shares):
     ranks = ["hardware=sim_ethernet", f"hardware.num_workers={workers}", "problem=digits_mlp"]
     assert shares_of(composed.setup(*chosen, *ranks, "tracking=none").program(), 3) == shares
 
 
-def test_parts_never_exceed_the_whole():
+def test_compute_communication_and_idle_time_sum_to_the_finish_time():
     report = broken_down([ledger([(0, 0, 10, 10)], busy=50.0)]).workers[0]
     assert report.compute_s + report.comm_s + report.idle_s == pytest.approx(report.finish_s)
 
@@ -150,7 +150,7 @@ def test_operations_of_several_threads_lose_nothing():
     assert (meter.messages.table().shape, meter.sent_bytes) == ((100, 4), 300)
 
 
-def test_a_cleared_meter_has_nothing():
+def test_a_cleared_meter_has_no_records_and_no_bytes():
     meter = Meter()
     meter.finish(meter.messages, meter.start(meter.messages, 3), 0.0)
     meter.clear()

@@ -44,12 +44,12 @@ def test_an_empty_tensor_has_no_pages():
     assert (applied, tuple(tensor.shape), prove(tensor)) == ("interleave", (0, 3), {})
 
 
-def test_a_refusal_is_recorded():
+def test_a_memory_policy_that_the_kernel_refuses_is_recorded_as_unproved():
     tensor, _ = allocate((ELEMENTS,), torch.float64, "first_touch", [0])
     assert apply_policy(tensor, "bind:1000", [0]).startswith("unproved: ")
 
 
-def test_an_unknown_processor_is_recorded(monkeypatch):
+def test_placement_on_an_unknown_processor_is_recorded(monkeypatch):
     monkeypatch.setattr(platform, "machine", lambda: "riscv64")
     tensor, applied = allocate((4,), torch.float32, "interleave", [0])
     assert applied == "unproved: mbind is not known on riscv64"
@@ -73,7 +73,7 @@ def shared_on_nodes(native, **settings):
 
 
 @pytest.mark.parametrize("native", [True, False])
-def test_virtual_sockets_are_bound_to_the_node_beneath(native, monkeypatch):
+def test_virtual_sockets_are_bound_to_their_physical_numa_node(native, monkeypatch):
     only = tuple(replace(core, node=0, socket=0) for core in read_topology().cores)
     monkeypatch.setattr("hardware.real.machine.read_topology", lambda: Topology(only))
     facts, nodes = shared_on_nodes(native, num_nodes=2)
@@ -157,7 +157,7 @@ def test_two_nodes_are_counted_by_the_cores_in_use(policy):
     ("policy", "expected"),
     [("interleave", {"0": PAGES // 2, "1": PAGES // 2}), ("bind:0", {"0": PAGES}), ("bind:1", {"1": PAGES})],
 )
-def test_two_nodes(policy, expected):
+def test_pages_lie_where_the_policy_says_on_two_numa_nodes(policy, expected):
     tensor, _ = allocate((ELEMENTS,), torch.float64, policy, NODES)
     tensor.fill_(1.0)
     assert prove(tensor) == expected

@@ -55,7 +55,7 @@ def test_two_workers_take_the_steps_of_one_with_twice_the_batch():
         torch.testing.assert_close(mine.parameters, reference.parameters, rtol=1e-12, atol=0)
 
 
-def test_reports_account_for_the_run():
+def test_worker_reports_account_for_the_time_of_the_run():
     execution = run()
     assert execution.facts["workers"] == "processes"
     for worker in execution.workers:
@@ -69,7 +69,7 @@ def test_a_slow_start_does_not_trip_the_timeout():
     assert run(SlowToCompile, settings={"timeout_s": 2.0}).failure is None
 
 
-def test_waiting_for_a_late_worker_is_idleness():
+def test_waiting_for_a_late_worker_counts_as_idle_time():
     early, late = run(LateRankOne, budget=64).workers
     assert early.idle_s > 8 * 0.02 / 2  # 8 steps of at least 20 ms each, of which it may come late to some
     assert late.idle_s < early.idle_s
@@ -110,7 +110,7 @@ def test_every_worker_is_pinned():
     assert execution.facts["pinning"] == [list(cpus) for cpus in cpus_of_worker]
 
 
-def test_more_workers_than_cores():
+def test_a_run_with_more_workers_than_cores_is_tagged_as_oversubscribed():
     workers = len(os.sched_getaffinity(0)) + 1
     execution = run(num_workers=workers)
     assert execution.failure is None and execution.tags == ["oversubscribed"]
@@ -121,7 +121,7 @@ def test_virtual_sockets_are_tagged():
     assert "virtual-sockets" in execution.tags and execution.facts["virtual_sockets"] is True
 
 
-def test_shared_memory():
+def test_worker_processes_train_one_model_in_shared_memory():
     execution = run(Wild, native=False, settings={"memory_policy": "interleave"})
     assert execution.observations[-1].updates == 256
     assert 20 < execution.observations[-1].parameters.item() < 45  # the mean is 31.5

@@ -45,7 +45,7 @@ def test_the_default_is_the_widest_vectors():
 
 @pytest.mark.parametrize(("flags", "most"), [("sse2", 1), ("avx2 fma", 2), ("avx2 fma avx512f avx512bw avx512dq", 2),
                                              ("avx2 fma avx512f avx512bw avx512dq avx512vl", 3)])  # fmt: skip
-def test_a_processor_without_them_is_refused(tmp_path, flags, most):
+def test_vector_instructions_that_the_processor_lacks_are_refused(tmp_path, flags, most):
     (tmp_path / "cpuinfo").write_text(f"processor\t: 0\nflags\t\t: fpu {flags}\n\nprocessor\t: 1\n")
     for number, level in enumerate(LEVELS):
         if number < most:
@@ -55,7 +55,7 @@ def test_a_processor_without_them_is_refused(tmp_path, flags, most):
                 check_level(level, tmp_path / "cpuinfo")
 
 
-def test_unknown_ones_are_refused():
+def test_unknown_vector_instructions_are_refused():
     with pytest.raises(UserError, match=r"simd.*avx2.*avx512.*null.*'sse'"):
         machine(1, simd="sse")
 
@@ -66,7 +66,7 @@ def test_the_run_fails_if_torch_ignores_the_setting(monkeypatch):
     assert isinstance(done.failure, WorkerFailed) and "hardware.simd=default" in str(done.failure)
 
 
-def test_native_kernels_are_refused():
+def test_native_kernels_are_refused_with_limited_vector_instructions():
     with pytest.raises(UserError, match=r"hardware\.simd=default.*hardware\.simd=null"):
         checked("algorithm=hogwild", "hardware=cpu", "hardware.simd=default", "problem=least_squares")
 

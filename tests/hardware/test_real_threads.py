@@ -74,7 +74,7 @@ def test_unpinned_threads_may_run_anywhere(seen):
     assert execution.facts["pinning"] is None
 
 
-def test_one_failure_ends_all():
+def test_the_failure_of_one_thread_ends_all_workers():
     execution = machine(2).execute(program(WildRaises, budget=10**6, milestones=[4, 10**6]), no_progress)
     assert isinstance(execution.failure, WorkerFailed)
     assert lacks(execution.failure, "worker 1", "ZeroDivisionError: by design") == []
@@ -89,7 +89,7 @@ def test_what_was_published_before_a_failure_is_kept():
     assert execution.metrics == {**values, "toy/said": "so far"}
 
 
-def test_disagreement_is_an_error():
+def test_threads_that_share_different_tensors_get_an_error():
     execution = machine(2).execute(program(WildOdd), no_progress)
     assert isinstance(execution.failure, UserError)
     assert "worker 0 shares 'model 0'" in str(execution.failure)
@@ -139,7 +139,7 @@ def test_a_worker_that_waits_for_the_lock_of_one_that_is_left_behind_leaves():
 
 
 @pytest.mark.usefixtures("stuck")
-def test_interrupt_gets_by_a_worker_that_cannot_be_ended():
+def test_an_interrupt_ends_the_run_although_a_worker_is_stuck():
     heard = []
 
     def interrupt(samples):

@@ -79,7 +79,7 @@ def test_a_pause_is_a_moment_of_the_run_and_a_time_of_the_host(tmp_path):
     assert pause["args"]["host_us"] == 3e6
 
 
-def test_kernels_are_what_threads_compute(tmp_path):
+def test_kernel_calls_of_threads_appear_as_compute_in_the_timeline(tmp_path):
     (alone,) = written(tmp_path, [ledger(kernels=[(0, 2), (2, 3), (4, 9)])])
     assert alone == {"compute": [("compute", 0, 3), ("compute", 4, 9)]}
 
@@ -112,7 +112,7 @@ def test_the_timeline_adds_up_to_the_time_breakdown(tmp_path):
         assert lengths_s == pytest.approx([report.compute_s, report.comm_s, report.idle_s], abs=1e-3)
 
 
-def test_parts_of_intervals():
+def test_exposed_returns_the_parts_of_intervals_outside_of_busy_ones():
     busy = merged(np.array([[5.0, 6.0], [1.0, 2.0], [2.0, 3.0]]))
     assert busy.tolist() == [[1, 3], [5, 6]]
     assert list(exposed([(0.0, 10.0), (4.0, 5.0), (7.0, 7.0), (9.0, 11.0)], busy)) == [
@@ -122,7 +122,7 @@ def test_parts_of_intervals():
 
 
 @pytest.mark.parametrize(("algorithm", "lanes"), [("hogwild", 2), ("all_reduce", 3), ("gossip", 3)])
-def test_real_workers_record_one(algorithm, lanes, tmp_path):
+def test_real_workers_record_a_timeline(algorithm, lanes, tmp_path):
     done = run(algorithm, "cpu", 2)[2]
     done.timeline(tmp_path / "timeline.json.gz")
     slices = perfetto.slices(perfetto.read(tmp_path / "timeline.json.gz"))

@@ -38,7 +38,7 @@ FOUR_NODES = [[(0,), (1,)], [(2,), (3,)], [(4,), (5,)], [(6,), (7,)]]
 
 
 @pytest.mark.parametrize(("text", "cpus"), [("0-3\n", [0, 1, 2, 3]), ("0,2-3,8", [0, 2, 3, 8]), ("\n", []), ("5", [5])])
-def test_parses_the_kernels_lists(text, cpus):
+def test_cpu_lists_in_the_kernels_format_are_parsed(text, cpus):
     assert parse_cpu_list(text) == cpus
 
 
@@ -54,7 +54,7 @@ def test_workers_with_several_threads_stay_on_one_socket(tree):
     assert cpus_of(topology, 1, cpus_per_worker=8) == [(0, 1, 4, 5)]
 
 
-def test_four_nodes(tree):
+def test_workers_are_spread_over_four_numa_nodes(tree):
     topology = read_topology(tree(FOUR_NODES), set(range(8)))
     assert cpus_of(topology, 4) == [(0,), (2,), (4,), (6,)]
     two = topology.with_sockets(2)
@@ -97,7 +97,7 @@ def test_no_second_thread_is_used_while_any_socket_has_a_free_core(tree, policy,
 
 
 @pytest.mark.parametrize(("policy", "expected"), [("spread", [0, 1, 2, 3]), ("fill", [0, 0, 1, 1])])
-def test_four_nodes_by_policy(tree, policy, expected):
+def test_the_pin_policy_decides_the_sockets_on_four_numa_nodes(tree, policy, expected):
     topology = read_topology(tree(FOUR_NODES), set(range(8)))
     assert [seat.socket for seat in topology.seats(4, policy=policy)] == expected
 
@@ -155,13 +155,13 @@ def test_oversubscription_gets_a_note(monkeypatch):
 
 
 @pytest.mark.parametrize("settings", [{"num_nodes": 2}, {"num_workers": 3}])
-def test_strict_refuses(monkeypatch, settings):
+def test_strict_hardware_refuses_what_would_otherwise_get_a_note(monkeypatch, settings):
     replaced(monkeypatch, ONE_NODE)
     with pytest.raises(UserError, match=r"hardware\.strict=true"):
         machine(strict=True, **settings).check()
 
 
-def test_offers_a_worker_per_core(monkeypatch, tree):
+def test_the_machine_offers_one_worker_per_core(monkeypatch, tree):
     replaced(monkeypatch, read_topology(tree(TWO_NODES), set(range(8))).cores)
     assert machine(None).workers_offered == 4
     assert machine(None, num_nodes=1).workers_offered == 2
@@ -178,7 +178,7 @@ def test_offers_a_worker_per_core(monkeypatch, tree):
         ("pin_policy", "scatter"),
     ],
 )
-def test_refuses_senseless_settings(setting, value):
+def test_senseless_hardware_settings_are_refused(setting, value):
     with pytest.raises(UserError) as refusal:
         machine(**{setting: value})
     assert refusal.value.field.rpartition(".")[2] == setting
@@ -206,7 +206,7 @@ def test_siblings_are_as_many_places_as_there_are_hardware_threads(monkeypatch, 
     assert "9 workers share 8 hardware threads" in machine(9, pin_policy="siblings").check()[0]
 
 
-def test_refuses_memory_on_a_node_that_is_not_there():
+def test_memory_on_a_numa_node_that_does_not_exist_is_refused():
     with pytest.raises(UserError, match=r"hardware\.memory_policy.*'bind:77'"):
         machine(memory_policy="bind:77").check()
 
@@ -217,7 +217,7 @@ def test_this_machine_is_read():
 
 
 @pytest.mark.numa
-def test_two_real_nodes():
+def test_two_real_numa_nodes_need_no_virtual_sockets():
     topology = read_topology()
     assert topology.num_sockets >= 2 and not topology.with_sockets(2).virtual
     assert machine(None, num_nodes=2, strict=True).check() == []

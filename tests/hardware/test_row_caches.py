@@ -86,7 +86,7 @@ def test_cached_rows_of_another_socket_cost_as_local_ones():
     assert first_s > 2 * EPOCH_S and second_s == pytest.approx(0.6 * EPOCH_S)
 
 
-def test_a_superlinear_speedup_of_a_whole_run():
+def test_a_run_whose_shards_fit_the_caches_has_a_superlinear_speedup():
     """2 MB of rows on two cores of 1 MiB each, whose sockets share no further cache."""
     tiny = [
         "problem=svm",

@@ -60,12 +60,12 @@ def test_views_are_free():
     assert seconds(lambda: a[2:4].t().unsqueeze(0).expand(3, 10, 2).detach()) == 0.0
 
 
-def test_integers_have_bytes_only():
+def test_integer_operators_are_charged_for_bytes_and_not_for_flops():
     a = torch.ones(1000, dtype=torch.int64)
     assert seconds(lambda: a.neg()) == pytest.approx(OVERHEAD + 16000 / RATE)
 
 
-def test_backward_is_charged():
+def test_the_backward_pass_is_charged():
     layer, x = nn.Linear(100, 100, bias=False), torch.ones(50, 100)
     forward = seconds(lambda: layer(x).sum())
     both = seconds(lambda: layer(x).sum().backward())
@@ -78,7 +78,7 @@ def test_dtype_without_a_peak_is_an_error():
     assert "add hardware.compute.flops_per_s.bfloat16" in str(failure)
 
 
-def test_pauses_are_free():
+def test_operators_in_a_paused_block_are_not_charged():
     def body(worker):
         with worker.clock.paused():
             torch.ones(1000).neg()

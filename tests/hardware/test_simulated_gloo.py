@@ -191,7 +191,7 @@ def test_a_first_all_reduce_takes_as_much_longer_as_measured():
     assert longer_s == pytest.approx(0.082, rel=0.1)  # the real runs differ by as much
 
 
-def test_a_busy_link_is_no_slower():
+def test_a_window_that_covers_a_round_trip_adds_no_slow_start():
     """A window that covers what the link carries in a round trip is never waited for."""
 
     def body(worker):

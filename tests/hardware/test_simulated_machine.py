@@ -312,7 +312,7 @@ def test_virtual_time_does_not_depend_on_who_loads_the_data_first(data):
     assert first.run_s == second.run_s and torch.equal(before, torch.get_rng_state())
 
 
-def test_a_synchronous_run_keeps_no_counts():
+def test_a_synchronous_run_records_no_timing_decisions():
     chosen = ["algorithm=all_reduce", "problem=digits_mlp", "hardware=sim_ethernet", "hardware.num_workers=2"]
     done = composed.execution(*chosen, "budget.epochs=0.05", "tracking=none")
     assert done.failure is None and [len(each.counts) for each in done.interleavings] == [0, 0]
@@ -330,7 +330,7 @@ def test_rounding_residues_count_as_zero_time():
 @pytest.mark.parametrize(("device", "link", "share"), [
     ("h100", 3.708e11, 0.69), ("a100", 2.4e11, 0.0), ("fixed", 3.708e11, 0.0), ("cascade_lake_core", 3.708e11, 0.0),
 ])  # fmt: skip
-def test_a_host_has_the_links_of_its_accelerators(device, link, share):
+def test_links_inside_a_host_have_the_bandwidth_of_its_accelerators(device, link, share):
     hardware = setup("algorithm=all_reduce", "hardware=sim_dgx", f"hardware/compute={device}").hardware
     assert hardware.network.inside_bandwidth_bytes_per_s == hardware.protocol.inside_bytes_per_s == link
     assert hardware.protocol.switch_efficiency == share

@@ -422,7 +422,7 @@ def test_filling_a_model_takes_its_lines_without_reading_them():
     assert stalls(fill, fill, workers=2)[1] == pytest.approx([120e-9, 120e-9], abs=1e-15)
 
 
-def test_pauses_touch_no_lines():
+def test_reads_while_the_clock_is_paused_do_not_load_cache_lines():
     def body(worker):
         x = worker.memory.shared("x", torch.zeros(64))
         with worker.clock.paused():
@@ -444,7 +444,7 @@ def test_a_kernel_on_a_part_of_a_shared_model_is_refused(part):
     assert isinstance(failure, UserError) and "float32[" in str(failure) and "name of its own" in str(failure)
 
 
-def test_shared_needs_shared_memory():
+def test_a_shared_tensor_is_refused_on_hardware_without_shared_memory():
     failure = execute(lambda worker: worker.memory.shared("x", torch.zeros(1)), 2).failure
     assert isinstance(failure, UserError) and "hardware.memory is null" in str(failure)
 

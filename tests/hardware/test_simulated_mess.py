@@ -248,7 +248,7 @@ def test_a_link_that_breaks_lets_its_users_time_out():
         assert words.endswith(": nothing passes link host0.up")
 
 
-def test_a_wait_with_a_time_out_of_its_own():
+def test_a_wait_with_its_own_timeout_times_out_after_that_time():
     def call(worker, group):
         if worker.rank:
             compute_for(worker, 5.0)
@@ -260,7 +260,7 @@ def test_a_wait_with_a_time_out_of_its_own():
     assert second[1] == ""
 
 
-def test_a_link_that_slows_and_recovers_delays():
+def test_a_link_that_slows_and_recovers_delays_a_message_accordingly():
     def body(worker):
         x = torch.zeros(1000, dtype=torch.float64)
         if worker.rank == 0:

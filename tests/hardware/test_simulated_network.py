@@ -24,19 +24,19 @@ def edges(*rows, **options):
     return Edges(**whole, edges=[list(row) for row in rows])
 
 
-def test_parking_lot():
+def test_flows_in_a_parking_lot_topology_share_links_max_min_fairly():
     """host0 - host1 is link 1, host1 - host2 link 2: f0 takes both."""
     network = edges(("host0", "host1", 0.0, 1e6), ("host1", "host2", 0.0, 2e6))
     ends = messages(network, 3, [(0, 0, 2, 1e6), (0, 0, 1, 1e6), (0, 1, 2, 1e6)])
     assert ends == pytest.approx([2.0, 2.0, 2 / 3], rel=1e-9)
 
 
-def test_incast():
+def test_incast_flows_share_the_receivers_link_equally():
     network = Switch(**QUIET, latency_s=0.0, bandwidth_bytes_per_s=1e6)
     assert messages(network, 8, [(0, i, 0, 1e6) for i in range(1, 8)]) == pytest.approx([7.0] * 7, rel=1e-9)
 
 
-def test_shared_uplink_with_late_comers():
+def test_flows_that_join_a_shared_uplink_later_slow_the_earlier_ones():
     network = edges(("host0", "switch", 0.0, 1e6), *((f"host{i}", "switch", 0.0, 1e9) for i in range(1, 5)))
     ends = messages(network, 5, [(float(i), 0, 1 + i, 2e6) for i in range(4)])
     assert ends == pytest.approx([11 / 3, 20 / 3, 23 / 3, 8.0], rel=1e-9)
@@ -76,7 +76,7 @@ def test_a_deeper_plan_hides_latency(depth, expected):
         assert ends.tolist() == [expected] * 3
 
 
-def test_setup_overhead_and_efficiency():
+def test_setup_overhead_and_efficiency_add_to_the_time_of_a_message():
     message = plans.message(8.0)
     plan = Plan(2, message.rounds, setup_s=1.0, overhead_s=0.25, efficiency=0.5)
     network = Switch(**QUIET, latency_s=0.5, bandwidth_bytes_per_s=8.0)
@@ -93,7 +93,7 @@ def test_ranks_without_transfers_end_at_once():
     assert ends.tolist() == [1.5, 1.5, 0.0]
 
 
-def test_background_traffic_leaves_the_rest():
+def test_transfers_get_the_bandwidth_that_background_traffic_leaves():
     network = Switch({"host1.down": 6.0}, {}, 0.0, 8.0)
     assert messages(network, 3, [(0, 0, 1, 8), (0, 0, 2, 8)]) == pytest.approx([4.0, 8 / 6], rel=1e-9)
 

@@ -53,6 +53,6 @@ def test_jitter_differs_by_rank_and_by_seed_and_repeats():
 @pytest.mark.parametrize(
     "jitter", ["normal(0.2)", "lognormal", "lognormal(x)", "lognormal(1e999)", "lognormal(-1)", ""]
 )
-def test_other_jitters_are_refused(jitter):
+def test_unknown_kinds_of_jitter_are_refused(jitter):
     with pytest.raises(UserError, match="jitter must"):
         drawn(jitter)

@@ -144,7 +144,7 @@ def test_the_double_tree_takes_its_closed_form(num_ranks):
 
 
 @pytest.mark.parametrize("num_ranks", SIZES)
-def test_in_the_double_tree_a_rank_is_inner_once(num_ranks):
+def test_a_rank_is_an_inner_node_in_only_one_of_the_two_trees(num_ranks):
     """Of a rank's two halves one comes from children; with an odd number one rank may have both."""
     up = list(trees.double_tree(num_ranks, 2.0, 1).steps())
     received = np.zeros(num_ranks)

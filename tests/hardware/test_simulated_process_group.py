@@ -83,7 +83,7 @@ def test_autograd_does_not_see_what_a_collective_writes(call):  # nor does it wi
 @both
 @on_ranks
 @pytest.mark.parametrize("op", REDUCED, ids=str)
-def test_all_reduce(ranks, op, async_op):
+def test_all_reduce_gives_every_rank_the_reduced_tensor(ranks, op, async_op):
     def body(worker):
         x = given(worker.rank)
         finish(dist.all_reduce(x, op, async_op=async_op))
@@ -105,7 +105,7 @@ def test_all_reduce_is_bitwise_equal_on_all_ranks(ranks):
 
 @both
 @on_ranks
-def test_all_reduce_coalesced(ranks, async_op):
+def test_all_reduce_coalesced_reduces_every_tensor(ranks, async_op):
     def body(worker):
         x, y = given(worker.rank), given(worker.rank, 3).float()
         with dist._coalescing_manager(async_ops=async_op) as manager:
@@ -124,7 +124,7 @@ def test_all_reduce_coalesced(ranks, async_op):
 
 @both
 @on_ranks
-def test_broadcast(ranks, async_op):
+def test_broadcast_gives_every_rank_the_roots_tensor(ranks, async_op):
     def body(worker):
         x = given(worker.rank)
         finish(dist.broadcast(x, src=1, async_op=async_op))
@@ -135,7 +135,7 @@ def test_broadcast(ranks, async_op):
 
 @both
 @on_ranks
-def test_reduce(ranks, async_op):
+def test_reduce_gives_the_root_the_reduced_tensor(ranks, async_op):
     def body(worker):
         x = given(worker.rank)
         finish(dist.reduce(x, dst=1, async_op=async_op))
@@ -146,7 +146,7 @@ def test_reduce(ranks, async_op):
 
 @both
 @on_ranks
-def test_all_gather(ranks, async_op):
+def test_all_gather_gives_every_rank_all_tensors(ranks, async_op):
     def body(worker):
         parts = [torch.empty(6, dtype=torch.float64) for _ in range(ranks)]
         finish(dist.all_gather(parts, given(worker.rank), async_op=async_op))
@@ -157,7 +157,7 @@ def test_all_gather(ranks, async_op):
 
 @both
 @on_ranks
-def test_all_gather_single(ranks, async_op):
+def test_all_gather_single_gives_every_rank_all_tensors_in_one_buffer(ranks, async_op):
     def body(worker):
         whole = torch.empty(ranks * 2, 3, dtype=torch.float64)
         finish(dist.all_gather_single(whole, given(worker.rank).view(2, 3), async_op=async_op))
@@ -169,7 +169,7 @@ def test_all_gather_single(ranks, async_op):
 @both
 @on_ranks
 @pytest.mark.parametrize("op", [ReduceOp.SUM, ReduceOp.AVG], ids=str)
-def test_reduce_scatter(ranks, op, async_op):
+def test_reduce_scatter_gives_each_rank_its_reduced_shard(ranks, op, async_op):
     def body(worker):
         part = torch.empty(2, dtype=torch.float64)
         finish(dist.reduce_scatter(part, list(given(worker.rank, 2 * ranks).chunk(ranks)), op, async_op=async_op))
@@ -180,7 +180,7 @@ def test_reduce_scatter(ranks, op, async_op):
 
 @both
 @on_ranks
-def test_reduce_scatter_single(ranks, async_op):
+def test_reduce_scatter_single_gives_each_rank_its_reduced_shard(ranks, async_op):
     def body(worker):
         part = torch.empty(2, dtype=torch.float64)
         finish(dist.reduce_scatter_single(part, given(worker.rank, 2 * ranks), async_op=async_op))
@@ -191,7 +191,7 @@ def test_reduce_scatter_single(ranks, async_op):
 
 @both
 @on_ranks
-def test_gather(ranks, async_op):
+def test_gather_gives_the_root_all_tensors(ranks, async_op):
     def body(worker):
         parts = [torch.zeros(6, dtype=torch.float64) for _ in range(ranks)] if worker.rank == 1 else None
         finish(dist.gather(given(worker.rank), parts, dst=1, async_op=async_op))
@@ -202,7 +202,7 @@ def test_gather(ranks, async_op):
 
 @both
 @on_ranks
-def test_scatter(ranks, async_op):
+def test_scatter_gives_each_rank_its_tensor(ranks, async_op):
     def body(worker):
         part = torch.empty(2, dtype=torch.float64)
         parts = list(given(1, 2 * ranks).chunk(ranks)) if worker.rank == 1 else None
@@ -213,7 +213,7 @@ def test_scatter(ranks, async_op):
 
 
 @on_ranks
-def test_all_to_all_single(ranks):
+def test_all_to_all_single_gives_each_rank_its_part_from_every_rank(ranks):
     def body(worker):
         out = torch.empty(2 * ranks, dtype=torch.float64)
         dist.all_to_all_single(out, given(worker.rank, 2 * ranks))
@@ -226,7 +226,7 @@ def test_all_to_all_single(ranks):
 
 
 @on_ranks
-def test_messages_around_a_ring(ranks):
+def test_messages_around_a_ring_reach_the_next_rank(ranks):
     def body(worker):
         box = torch.empty(6, dtype=torch.float64)
         sending = dist.isend(given(worker.rank), (worker.rank + 1) % ranks)
@@ -441,7 +441,7 @@ def waiting_hook(state, bucket):
 
 
 @pytest.mark.parametrize("hook", ["waiting", "power_sgd", "fp16"])
-def test_communication_hooks(hook):
+def test_ddp_communication_hooks_run_on_the_simulated_group(hook):
     def body(worker):
         torch.manual_seed(0)
         model = DistributedDataParallel(torch.nn.Linear(8, 8))
@@ -736,7 +736,7 @@ def test_the_group_of_another_rank_is_refused():
 
 
 @pytest.mark.filterwarnings("ignore:torch.distributed.nn.functional.all_reduce is deprecated")
-def test_differentiable_collectives():
+def test_differentiable_collectives_propagate_gradients():
     def body(worker):
         x = torch.ones(2, requires_grad=True)
         torch.distributed.nn.functional.all_reduce(x).sum().backward()

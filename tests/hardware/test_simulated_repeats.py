@@ -117,7 +117,7 @@ def test_an_error_of_a_charge_reaches_the_caller_and_the_operator_has_run_once(e
 
 
 @pytest.mark.parametrize(("script", "tries"), [(None, 0), ("echo 'a.cpp: error: no' >&2; exit 1", 1), ("exit 4", 2)])
-def test_without_the_library_the_meter_works_alone(monkeypatch, tmp_path, script, tries):
+def test_the_operator_meter_works_without_its_compiled_library(monkeypatch, tmp_path, script, tries):
     """A compiler that refuses the source is not asked again; one that fails for another reason is."""
     compiler, log = tmp_path / "compiler", tmp_path / "log"
     log.touch()

@@ -31,7 +31,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_rows_are_charged(case):
+def test_operators_on_rows_are_charged_their_expected_time(case):
     (compute, expected_s), charged = CASES[case], []
     with CORE.watch(lambda launch_s, run_s: charged.append(run_s), lambda: None, lambda: False):
         compute()

@@ -44,7 +44,7 @@ def test_latency_does_not_limit_a_broadcast_on_a_fast_link():
 
 
 @pytest.mark.parametrize("kind", ["all_reduce", "all_gather"])
-def test_inside_a_site_is_sim_dgx(kind):
+def test_a_collective_inside_one_site_takes_as_long_as_on_sim_dgx(kind):
     sites, dgx = hardware("hardware=sim_sites", "hardware.network.hosts_per_site=2"), hardware("hardware=sim_dgx")
     assert taken_s(sites, kind, [*range(16, 32)], 64) == taken_s(dgx, kind, [*range(16)], 16)
 

@@ -43,7 +43,7 @@ def test_a_slowed_simulated_worker_takes_exactly_the_given_time():
     assert [(worker.compute_s, worker.idle_s) for worker in done.workers] == [(10.0, 7.0)] * 2
 
 
-def test_others_are_not_held_up():
+def test_a_slowed_worker_does_not_delay_the_other_workers():
     def body(worker):
         with worker.timing.slowed(1.0 + 3 * worker.rank):
             compute_for(worker, 2.0)
@@ -112,7 +112,7 @@ def test_invalid_arguments_are_refused(call, rule):
 
 
 @pytest.mark.parametrize("order", [("measure", "conclude"), ("conclude", "measure")])
-def test_a_key_is_measured_or_concluded(order):
+def test_a_key_cannot_be_both_measured_and_concluded(order):
     def body(worker):
         for call in order:
             getattr(worker, call)("toy/value", 1.0)
@@ -121,7 +121,7 @@ def test_a_key_is_measured_or_concluded(order):
 
 
 @pytest.mark.parametrize("num_ranks", [1, 2])
-def test_one_rank_concludes(num_ranks):
+def test_only_one_rank_may_conclude_a_key(num_ranks):
     done = execute(lambda worker: worker.conclude("toy/value", worker.rank), num_ranks)
     words = "'toy/value' is recorded by worker.conclude on several ranks: use one rank, or worker.measure"
     assert str(done.failure or "") == ("" if num_ranks == 1 else words)

@@ -71,7 +71,7 @@ def test_waiting_at_a_barrier_is_idle_time(kind):
 
 
 @pytest.mark.parametrize("kind", REAL)
-def test_waiting_for_a_lock_is_idleness(kind):
+def test_waiting_for_a_lock_counts_as_idle_time(kind):
     waiting, holding = run(kind, HoldsLong).workers
     assert waiting.idle_s > 0.2 / 2 > holding.idle_s
 

@@ -95,7 +95,7 @@ def test_ranks_of_a_host_are_pinned_unless_the_launcher_has_done_so():
     assert seated(tuple(cores[:2]), tuple(cores[2:])) == [(0, 1), (2, 3)]
 
 
-def test_a_world_of_one_works():
+def test_a_world_of_one_rank_trains():
     with world(1):
         alone = execution(*MLP, "algorithm=sgd", "algorithm.batch_size=24", "tracking=none", "hardware=torchrun")
     assert alone.failure is None and alone.run_s > 0
@@ -190,7 +190,7 @@ def test_starting_without_a_launcher_explains_how_to_use_one():
         setup("algorithm=all_reduce", "problem=digits_mlp", "tracking=none", "hardware=torchrun")
 
 
-def test_a_rank_that_does_not_come_is_missed(monkeypatch):
+def test_a_rank_that_never_joins_is_reported_after_the_timeout(monkeypatch):
     for name, value in by_hand(2, free_port()).items():
         monkeypatch.setenv(name, value)
     with pytest.raises(UserError, match=r"1 of .*2.*=0\.1"):
@@ -231,7 +231,7 @@ def test_a_non_finite_loss_is_reported_once(tmp_path):
     assert summary(tmp_path)["run/status"] == "diverged" and len(rows(tmp_path)) > 1
 
 
-def test_torchrun_repeats_a_mistake_last(monkeypatch, tmp_path):
+def test_torchrun_prints_the_users_mistake_as_its_last_message(monkeypatch, tmp_path):
     """Torch's own summary closes with what it finds in this file."""
     monkeypatch.setenv("TORCHELASTIC_ERROR_FILE", str(tmp_path / "error.json"))
     say("seed must be >= 0, got -1")

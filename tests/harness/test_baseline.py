@@ -70,7 +70,7 @@ def test_every_setting_that_affects_the_result_is_in_the_key(change):
 
 
 @pytest.mark.parametrize(("baseline", "runs"), [("auto", 0), ("fresh", 2)])
-def test_fresh_runs_again_what_auto_finds(monkeypatch, tmp_path, baseline, runs):
+def test_baseline_fresh_runs_again_a_baseline_that_auto_would_reuse(monkeypatch, tmp_path, baseline, runs):
     ran = []
     monkeypatch.setattr("harness.runner.baseline._run", lambda wanted, *_: ran.append(wanted.num_workers))
     monkeypatch.setattr("harness.runner.baseline._unspoilt", lambda record, target_loss: Reference([], {}))

@@ -41,7 +41,7 @@ def test_device_files_are_written_and_used(quick, tmp_path, capsys):
 
 @needs_two_cores
 @pytest.mark.alone
-def test_shared_and_own_lines_are_timed():
+def test_updates_of_shared_and_private_cache_lines_are_timed():
     """Which are more expensive is not asserted: two virtual CPUs may be threads of one core."""
     cpus, _ = memory.pairs(read_topology())
     seconds = memory.interleaved(cpus, [(memory.HOT, True, False), (memory.WARM, False, True)])
@@ -96,7 +96,7 @@ def test_one_core_is_refused():
         memory.pairs(Topology((Core((0, 1), node=0, socket=0),)))
 
 
-def test_pairs_are_of_one_socket_and_of_two():
+def test_pairs_of_cores_are_chosen_within_a_socket_and_across_sockets():
     cores = tuple(Core((cpu,), node=cpu // 2, socket=cpu // 2) for cpu in range(4))
     assert memory.pairs(Topology(cores)) == ((0, 1), (0, 2))
     assert memory.pairs(Topology(cores[:2])) == ((0, 1), None)

@@ -71,7 +71,7 @@ def test_the_classes_of_fields_are_accepted_with_their_owner():
         again(box, Corner)
 
 
-def test_no_constructor_runs():
+def test_decoding_an_object_runs_no_constructor():
     sent = encode(Loud("once"))
     assert Decoder(Loud).decode(sent).text == "once" and Loud.made == ["once"]
 
@@ -85,7 +85,7 @@ def test_errors_keep_their_class_or_its_nearest_known_base():
 
 
 @pytest.mark.parametrize("value", [print, Box, torch.nn.ReLU(), torch.ones(1, device="meta"), np.array([print])])
-def test_what_is_no_data_is_not_sent(value):
+def test_values_that_are_not_plain_data_cannot_be_encoded(value):
     with pytest.raises(NoData, match="cannot be sent"):
         encode([value])
 
@@ -107,7 +107,7 @@ def test_what_is_no_data_is_not_sent(value):
     ],
     ids=range(11),
 )
-def test_other_bytes_are_refused(content):
+def test_bytes_that_are_not_a_valid_message_are_refused(content):
     with pytest.raises(NoData):
         Decoder(Box, TwinclockError).decode(content)
     assert "this" not in sys.modules

@@ -20,7 +20,7 @@ def offline(monkeypatch):
     monkeypatch.setenv("WANDB_BASE_URL", "http://127.0.0.1:9")  # the discard port: nobody answers
 
 
-def test_offline_it_is_a_file_that_pairs_the_twins(tmp_path):
+def test_an_offline_dashboard_is_a_file_that_pairs_the_twins(tmp_path):
     real, simulated = write_twins(tmp_path / "runs")
     said = "\n".join(dashboard([str(tmp_path / "runs")]))
     file = tmp_path / f"runs/wandb/dashboard-{real['id']}.json"

@@ -86,7 +86,7 @@ def test_names_match_in_either_unicode_normal_form(places, forms):
     assert find(typed, download=False) == places / "here" / stored
 
 
-def test_an_archive_where_a_folder_is_wanted(places):
+def test_an_archive_in_place_of_a_folder_is_refused(places):
     (places / "here" / "cifar.tar.gz").write_bytes(b"")
     with pytest.raises(UserError, match=r"^problem.path='cifar.tar.gz'"):
         find_folder("cifar.tar.gz")
@@ -163,7 +163,7 @@ def test_failed_download_is_one_sentence_and_leaves_nothing(server, places, name
     assert list((places / "cache/twinclock").iterdir()) == []
 
 
-def test_no_network(places):
+def test_a_refused_connection_tells_the_user_to_check_the_network(places):
     with http.server.HTTPServer(("127.0.0.1", 0), Handler) as closed:
         port = closed.server_port
     with pytest.raises(UserError, match=r"could not be fetched .*refused.*: check the network"):

@@ -129,7 +129,7 @@ def test_weights_of_a_file_are_read_when_they_are_needed(kind, tmp_path):
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.float64, torch.bfloat16])
 @pytest.mark.parametrize("draw", [torch.Tensor.normal_, torch.Tensor.uniform_])
-def test_a_jump_arrives_where_drawing_does(draw, dtype):
+def test_jumping_a_generator_ahead_gives_the_values_of_drawing_all(draw, dtype):
     assert draws.can_skip(draw, dtype)
     count, (whole, jumping) = 2**19 + 1003, (torch.Generator().manual_seed(2) for _ in range(2))
     expected, found = draw(torch.empty(count, dtype=dtype), generator=whole), torch.empty(100, dtype=dtype)

@@ -57,7 +57,7 @@ def assert_alike(split, problem, folder, *more):
 @pytest.mark.parametrize(
     "name", [each if each == "gpipe" else pytest.param(each, marks=slow) for each in SPLITS | OTHERS]
 )
-def test_every_layout_gives_what_snapshots_give(name, tmp_path):
+def test_evaluation_on_workers_equals_evaluation_of_snapshots_in_every_layout(name, tmp_path):
     assert_alike((SPLITS | OTHERS)[name], made(hard_chain, PLAN), tmp_path)
 
 

@@ -78,7 +78,7 @@ int cuDeviceGetAttribute(int *value, int attribute, int device) {
     [(0, 0, Driver((12, 4), (V100, L4))), (0, 100, Driver((12, 4))), (34, 34, None)],
     ids=["GPUs", "CUDA_ERROR_NO_DEVICE", "CUDA_ERROR_STUB_LIBRARY"],
 )
-def test_the_driver_is_asked(tmp_path, version_status, init_status, found):
+def test_the_nvidia_driver_is_found_through_libcuda(tmp_path, version_status, init_status, found):
     library = str(tmp_path / "libcuda.so")
     assert find_driver(library) is None
     statuses = f"-DVERSION_STATUS={version_status}", f"-DINIT_STATUS={init_status}"

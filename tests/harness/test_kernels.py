@@ -40,7 +40,7 @@ def test_one_worker_equals_scikit_learn(data, loss, loss_code, dtype, tolerance)
 
 
 @pytest.mark.parametrize("loss_code", [LOGISTIC, HINGE, SQUARES])
-def test_update_is_the_formula(data, loss_code):
+def test_a_kernel_update_matches_the_formula(data, loss_code):
     rows, labels = data
     dense = torch.from_numpy(as_scipy(rows).toarray())
     weights = torch.linspace(-1, 1, FEATURES, dtype=torch.float64)
@@ -93,11 +93,11 @@ def test_slope_of_huge_margins_is_finite(dtype):
     assert slopes == [-1, 0]
 
 
-def test_slope_at_the_kink_of_the_hinge():
+def test_the_slope_of_the_hinge_loss_at_its_kink_is_the_chosen_subgradient():
     assert [slope_of(HINGE, margin, -1.0) for margin in (-1.0, -1.0 - 1e-9)] == [1.0, 0.0]
 
 
-def test_gather_margins_and_parts(data):
+def test_gather_margins_and_parts_of_sparse_rows_match_the_dense_matrix(data):
     rows, _ = data
     dense = as_scipy(rows).toarray()
     indices, values, offsets = rows.gather(torch.tensor([9, 2, 9]))
@@ -139,7 +139,7 @@ def test_tensors_may_move_to_shared_memory_between_calls(data):
     assert torch.equal(private, shared)
 
 
-def test_other_threads_run_meanwhile(data):
+def test_other_threads_run_while_a_kernel_runs(data):
     kernel = SparseLinearKernel(*data, LOGISTIC)
     kernel.warm_up(torch.zeros(FEATURES, dtype=torch.float64))
     samples = torch.arange(SAMPLES, dtype=torch.int32).repeat(4_000)  # a tenth of a second

@@ -34,7 +34,7 @@ def test_a_fake_step_has_gradients_of_every_weight():
         assert {weight.grad.shape for weight in model.parameters()} == {weight.shape for weight in model.parameters()}
 
 
-def test_flops_are_those_of_the_formula():
+def test_flops_of_llama_8b_match_the_formula():
     # per token 6 N + 12 L W T, for N = 6.98e9 weights of blocks and 0.525e9 of the head, of the 8B model
     p = problem("transformer_8b")
     per_token = 6 * (32 * (2 * 4096**2 + 2 * 4096 * 1024 + 3 * 4096 * 14336) + 128256 * 4096) + 12 * 32 * 4096 * 8192

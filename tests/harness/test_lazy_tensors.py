@@ -46,7 +46,7 @@ class Mixed(nn.Module):
 
 
 @torch.no_grad()
-def test_a_forward_pass_is_that_of_the_model():
+def test_a_lazy_models_forward_pass_equals_the_original_models():
     model, tokens = Mixed().eval(), torch.arange(4).view(2, 2)
     other, reader = lazy(model, postpones=False)
     with read_for_forward(other):
@@ -114,7 +114,7 @@ def assert_saved_alike(model, save, tmp_path, most):
     assert reader.most <= most
 
 
-def test_the_file_is_that_of_the_model(tmp_path):
+def test_a_lazy_model_is_saved_to_the_same_file_as_the_original(tmp_path):
     assert_saved_alike(Mixed(), save_weights, tmp_path, most=1)
 
 

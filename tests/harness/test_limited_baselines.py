@@ -119,7 +119,7 @@ def test_a_baseline_that_runs_out_of_memory_does_not_fail_the_run(job, message):
     assert "speedup/self" in summary and "speedup/throughput" not in summary
 
 
-def test_any_other_failure_of_a_baseline_does(job):
+def test_any_other_failure_of_a_baseline_ends_the_run(job):
     job(SIMULATED, failures=[WorkerFailed("worker 0 raised KeyError")])
     assert "or set baseline=none" in str(job.outcome.failure)
 

@@ -90,7 +90,7 @@ def test_control_groups_are_read(kernel, case):
     assert (limits.cpu_quota(), limits.memory_limit(), limits.free_bytes()) == (cpus, allowed, free)
 
 
-def test_the_shell_has_limits_too(kernel, monkeypatch):
+def test_free_memory_respects_the_address_space_limit_of_the_shell(kernel, monkeypatch):
     monkeypatch.setattr(resource, "getrlimit", lambda _: (3_000_000 * 1024, resource.RLIM_INFINITY))
     assert limits.free_bytes() == 2_000_000 * 1024
 

@@ -198,7 +198,7 @@ def test_native_kernels_visit_each_workers_shard(data, hardware):
 
 
 @pytest.mark.parametrize("data", OPTIONS)
-def test_the_same_weights_on_both_clocks(data):
+def test_local_data_give_the_same_weights_in_real_and_simulated_runs(data):
     chosen = [
         *MLP,
         "algorithm=all_reduce",

@@ -166,7 +166,7 @@ def test_a_target_met_in_no_time_has_no_rate():
     assert "target/samples_per_s" not in found
 
 
-def test_a_row_without_a_loss_is_passed_over():
+def test_a_row_without_a_loss_is_skipped_in_locating_the_target():
     rows = rows_of([(0, 0, 4.0), (1, 100, math.nan), (2, 200, 2.0)])
     assert to_target(rows, 3.0)["target/time_s"] == 1.0
 

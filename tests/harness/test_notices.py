@@ -31,7 +31,7 @@ def test_a_problem_for_which_an_algorithm_has_no_kernel_is_noted(algorithm, prob
     assert any(not lacks(each, *named) for each in notices) == noted
 
 
-def test_batches_are_torchs_by_choice():
+def test_a_batch_size_above_one_gets_no_note_about_native_kernels():
     _, notices = checked("algorithm=svrg", "problem=matrix_completion", "algorithm.batch_size=8", "hardware=sim_numa2")
     assert not notices
 
@@ -233,7 +233,7 @@ def test_unknown_device_memory_is_noted(hardware, noted):
         ([], False),
     ],
 )
-def test_a_rate_of_sgd_is_noted_beside_adam(settings, noted):
+def test_a_learning_rate_for_sgd_gets_a_note_with_adam(settings, noted):
     _, notices = checked("algorithm=zero1", "problem=transformer", "hardware=sim_ethernet", *settings)
     assert any(each.startswith("algorithm.learning_rate=0.3 ") for each in notices) == noted
 

@@ -47,7 +47,7 @@ def test_a_preset_may_have_settings_for_one_algorithm():
     assert chosen["diloco"].learning_rate == chosen["ddp"].learning_rate
 
 
-def test_version_flag(monkeypatch, capsys):
+def test_the_version_flag_prints_the_installed_version(monkeypatch, capsys):
     monkeypatch.setattr("sys.argv", ["twinclock", "--version"])
     assert dispatch.main() == 0
     assert capsys.readouterr().out == f"twinclock {version('twinclock')}\n"

@@ -145,7 +145,7 @@ def test_data_depend_on_the_problem_seed(name):
 
 @pytest.mark.parametrize("name", NATIVE)
 @pytest.mark.parametrize("dtype", ["float32", "float64"])
-def test_dtype_of_model_and_data(name, dtype):
+def test_model_and_data_have_the_dtype_of_the_problem(name, dtype):
     p = problem(name, **SMALL[name], dtype=dtype)
     model = p.build_model(CPU, seed=0)
     assert flat_parameters(model).dtype == p.loss(model, torch.tensor([0])).dtype == getattr(torch, dtype)
@@ -226,7 +226,7 @@ def test_digits_are_split_without_overlap():
     assert float(p.train[0].max()) == 1.0
 
 
-def test_digits_hidden_sizes():
+def test_hidden_sizes_decide_the_layers_of_the_digits_model():
     model = problem("digits_mlp", hidden_sizes=[7, 5]).build_model(CPU, seed=0)
     assert [p.shape[0] for p in model.parameters() if p.ndim == 2] == [7, 5, 10]
     softmax = problem("digits_mlp", hidden_sizes=[]).build_model(CPU, seed=0)

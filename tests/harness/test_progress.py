@@ -44,13 +44,13 @@ def test_without_a_terminal_there_is_a_line_now_and_then(clock):
     ]
 
 
-def test_a_phase_that_does_not_last_says_nothing(clock):
+def test_a_short_phase_prints_nothing_without_a_terminal(clock):
     out = console(False)
     run(Progress(out, clock), clock, [(0.5, 1000)])
     assert out.file.getvalue() == ""
 
 
-def test_a_phase_that_ends_is_done(clock):
+def test_a_finished_phase_prints_its_rate_and_duration(clock):
     out = console(False)
     run(Progress(out, clock), clock, [(0, 0), (100, 1000)], rate="samples/s (host)")
     assert out.file.getvalue().splitlines()[-1] == ("run: 1,000 of 1,000 samples, 10 samples/s (host), done in 1:40")
@@ -102,7 +102,7 @@ def test_a_phase_says_what_it_counts(clock):
 
 
 @pytest.mark.parametrize("terminal", [False, True])
-def test_there_is_no_thread(clock, terminal):
+def test_showing_progress_starts_no_thread(clock, terminal):
     before = threading.active_count()
     with Progress(console(terminal), clock).phase("run", 10) as update:
         update(1)

@@ -37,7 +37,7 @@ def said(mine):
 
 
 @pytest.mark.parametrize(("content", "words"), BAD.values(), ids=BAD)
-def test_the_file_is_named(mine, content, words):
+def test_an_unreadable_yaml_file_is_named_in_the_error(mine, content, words):
     (mine / "mine.yaml").write_bytes(content if isinstance(content, bytes) else content.encode())
     told = said(mine)
     assert told.startswith(f"{mine / 'mine.yaml'} ") and "\n" not in told

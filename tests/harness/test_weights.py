@@ -30,7 +30,7 @@ def test_each_member_of_an_ensemble_has_a_file(tmp_path):
     assert first != (tmp_path / "model-1.safetensors").read_bytes()
 
 
-def test_a_setting_and_baselines_keep_no_weights(tmp_path):
+def test_weights_are_not_saved_if_saving_is_off_or_for_baselines(tmp_path):
     assert outcome_of(small("weights.save=false"), tmp_path).weights is None
     assert not alone(small()).settings.weights.save
 

@@ -104,14 +104,14 @@ CASES += [("tensorwise", layout) for layout in LAYOUTS if layout not in ("ddp", 
 
 
 @pytest.mark.parametrize(("recipe", "layout"), only([("tensorwise", "fsdp")], CASES))
-def test_weights_are_those_of_a_plain_loop_that_rounds(recipe, layout):
+def test_float8_training_gives_the_weights_of_a_plain_loop_that_rounds(recipe, layout):
     split, parts = LAYOUTS[layout]
     found = split(by_twinclock, PROBLEM, f"algorithm.float8={recipe}")
     assert_equal(found, by_plain_loop(recipe, parts))
 
 
 @pytest.mark.parametrize("recipe", RECIPES)
-def test_products_are_those_of_rounded_matrices(recipe):
+def test_scaled_matmuls_equal_matmuls_of_the_rounded_matrices(recipe):
     torch.manual_seed(0)
     x, weight = torch.randn(5, 150).double() * torch.logspace(-3, 3, 150), torch.randn(130, 150).double()
     x[2], own = 0, RECIPES[recipe]
@@ -246,7 +246,7 @@ def test_split_decoders_train_as_whole_ones_do(tmp_path, kind, lora_rank, split)
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "lora_rank"), [("llama", 2), ("gpt2", 0)])
-def test_fsdp_gathers_the_casts_that_ddp_makes(tmp_path, kind, lora_rank):
+def test_float8_under_fsdp_gives_the_weights_of_ddp(tmp_path, kind, lora_rank):
     run = partial(by_twinclock, decoder(tmp_path, kind, lora_rank), "algorithm.float8=true")
     assert_equal(run("algorithm=fsdp", "algorithm.shard_frozen=true"), run("algorithm=ddp"))
 

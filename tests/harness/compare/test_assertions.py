@@ -34,7 +34,7 @@ def test_equal_runs_may_differ_in_time_alone(tmp_path, capsys):
     ("losses", "sent", "key"),
     [((0.5, 0.2500000000000001), 5, "train/loss"), ((0.5,), 5, "rows"), ((0.5, 0.25), 6, "comm/bytes_total")],
 )
-def test_a_last_digit_a_row_or_a_byte_is_a_departure(tmp_path, capsys, losses, sent, key):
+def test_assert_equal_reports_a_differing_digit_row_or_byte(tmp_path, capsys, losses, sent, key):
     first = with_rows(write_run(tmp_path / "a", comm__bytes_total=5), 0.5, 0.25)
     second = with_rows(write_run(tmp_path / "b", comm__bytes_total=sent), *losses)
     assert command("--assert-equal", first, second) == 1
@@ -70,7 +70,7 @@ def reached(time_s):
 
 
 @pytest.mark.parametrize(("time_s", "status"), [(1.0, 0), (1.09, 0), (1.2, 1), (0.8, 1), (None, 1)])
-def test_a_table_may_depart_by_a_share(tmp_path, capsys, time_s, status):
+def test_assert_within_accepts_only_differences_up_to_its_fraction(tmp_path, capsys, time_s, status):
     write_run(tmp_path / "then/run", **reached(1.0))
     write_run(tmp_path / "now/run", **reached(time_s))
     command(tmp_path / "then", "--json", tmp_path / "table.json")
@@ -149,5 +149,5 @@ def test_a_file_is_written_though_nobody_reads_the_table(tmp_path):
     assert done.returncode == 0 and (tmp_path / "table.csv").exists()
 
 
-def test_no_runs_are_a_failure(tmp_path, capsys):
+def test_comparing_no_runs_is_a_failure(tmp_path, capsys):
     assert command(tmp_path) == 1

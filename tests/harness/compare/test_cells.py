@@ -52,7 +52,7 @@ def test_the_twin_is_the_machine_of_the_same_name(tmp_path):
     assert [(name, twin is not None) for name, twin in found] == [("numa2", True), ("cpu", False)]
 
 
-def test_this_machine_has_a_twin_beside_its_namesake(tmp_path):
+def test_a_cpu_run_is_paired_with_both_sim_cpu_and_sim_here(tmp_path):
     write_run(tmp_path / "real", hardware="cpu")
     for name in ("cpu", "here", "ethernet"):
         write_run(tmp_path / name, hardware=name, kind="simulated")

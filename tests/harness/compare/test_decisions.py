@@ -18,7 +18,7 @@ def table(folder, times):
     return found
 
 
-def test_regret_is_what_the_real_machine_takes_longer(tmp_path):
+def test_regret_is_the_extra_real_time_of_the_simulators_choice(tmp_path):
     (choice,) = choices(table(tmp_path, {"a": (1.0, 3.0), "b": (2.0, 2.0), "c": (4.0, 5.0)}))
     assert (choice.chosen.name, choice.best.name) == ("b", "a")
     assert choice.regret == pytest.approx(1.0) and choice.correlation == pytest.approx(1 / 3)
@@ -29,16 +29,16 @@ def test_two_algorithms_have_a_regret_and_no_correlation(tmp_path):
     assert choice.regret == 0 and choice.correlation is None
 
 
-def test_one_algorithm_is_no_choice(tmp_path):
+def test_a_single_algorithm_gives_no_choice_to_judge(tmp_path):
     assert not choices(table(tmp_path, {"a": (1.0, 1.0)}))
 
 
-def test_a_choice_that_misses_its_target_has_no_number(tmp_path):
+def test_a_chosen_algorithm_that_misses_its_target_has_no_regret(tmp_path):
     (choice,) = choices(table(tmp_path, {"a": (None, 1.0), "b": (2.0, 2.0)}))
     assert choice.chosen.name == "a" and choice.regret is None
 
 
-def test_machines_are_chosen_for_apart(tmp_path):
+def test_the_simulators_choice_is_judged_for_each_number_of_workers(tmp_path):
     for workers in (1, 2):
         for name in ("a", "b"):
             for kind in ("real", "simulated"):
@@ -53,5 +53,5 @@ def test_the_winner_leads_by_a_factor(tmp_path):
     assert found.first.cell.algorithm == "a" and found.lead.value == pytest.approx(3.0)
 
 
-def test_nobody_wins_alone(tmp_path):
+def test_there_is_no_winner_if_only_one_cell_has_a_time(tmp_path):
     assert winner(table(tmp_path, {"a": (1.0, None), "b": (None, None)}), "real") is None

@@ -25,12 +25,12 @@ def write_twins(folder, real, simulated, key="perf__time_per_epoch_s", **more):
     ("simulated", "verdict"),
     [((1.01, 1.02, 1.01), "within 5%"), ((1.2, 1.21, 1.2), "off"), ((0.9, 1.1, 1.0), "too few runs")],
 )
-def test_the_whole_interval_decides(tmp_path, simulated, verdict):
+def test_the_verdict_depends_on_the_whole_interval_of_the_error(tmp_path, simulated, verdict):
     write_twins(tmp_path, (1.0, 1.0, 1.0), simulated)
     assert errors(pair(tmp_path))["time_per_epoch"].verdict.startswith(verdict)
 
 
-def test_one_run_each_is_never_within(tmp_path):
+def test_one_run_on_each_clock_is_too_few_for_a_verdict(tmp_path):
     write_twins(tmp_path, (1.0,), (1.0,))
     assert errors(pair(tmp_path))["time_per_epoch"].verdict.startswith("too few runs")
 
@@ -41,7 +41,7 @@ def test_errors_are_signed_and_taken_seed_by_seed(tmp_path):
     assert error.signed == pytest.approx(-0.2) and error.ratio.high == pytest.approx(0.8)
 
 
-def test_parts_sum_to_the_error(tmp_path):
+def test_the_errors_by_activity_sum_to_the_total_error(tmp_path):
     for kind, time_s, shares in (("real", 1.3, (0.7, 0.1, 0.15, 0.05)), ("simulated", 1.7, (0.4, 0.5, 0.1, 0.0))):
         spent = {f"perf__{name}_frac": share for name, share in zip(SHARES, shares, strict=True)}
         write_run(tmp_path / kind, kind, perf__time_per_epoch_s=time_s, **spent)

@@ -32,6 +32,6 @@ def test_no_parameter_is_negative_where_speedups_are_superlinear():
     assert found.contention == found.crosstalk == 0
 
 
-def test_too_few_points_say_nothing():
+def test_no_law_is_fitted_to_too_few_numbers_of_workers():
     assert amdahl([1, 2, 2], [1, 2, 2.1]) is None and amdahl([], []) is None
     assert universal([1, 2, 4], [1, 2, 3]) is None

@@ -44,7 +44,7 @@ def test_speedup_is_throughput_times_statistical_efficiency_of_joined_seeds(tmp_
     assert whole == pytest.approx(throughput * statistical, rel=1e-9) and throughput < 3
 
 
-def test_clocks_are_ranked_apart(tmp_path):
+def test_real_and_simulated_runs_are_ranked_separately(tmp_path):
     for name, real, simulated in (("a", 2.0, 0.4), ("b", 3.0, 0.3)):
         write_run(tmp_path / name, algorithm=name, **reached(real))
         write_run(tmp_path / f"{name} too", "simulated", algorithm=name, **reached(simulated))

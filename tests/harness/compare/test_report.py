@@ -94,6 +94,6 @@ def test_the_tables_are_those_of_the_terminal_without_any_script(tmp_path):
 @pytest.mark.parametrize(
     ("seeds", "rows", "megabytes"), [(1, 500, 2.5), pytest.param(10, 500, 6, marks=pytest.mark.slow)]
 )
-def test_a_report_is_small(tmp_path, seeds, rows, megabytes):
+def test_the_html_report_stays_below_its_size_limit(tmp_path, seeds, rows, megabytes):
     study = write_study(tmp_path / "runs", ("all_reduce",), workers=(1, 2, 4, 8, 16), seeds=range(seeds), rows=rows)
     assert report(study, tmp_path / "report.html").stat().st_size < megabytes * 1e6

@@ -34,7 +34,7 @@ def test_intervals_hold_the_planted_mean_in_95_of_100_cases(seeds):
     assert 0.93 < share < 0.97  # 3.5 standard deviations of a share over so many trials
 
 
-def test_a_percentile_bootstrap_of_three_seeds_would_not():
+def test_a_percentile_bootstrap_of_three_seeds_covers_the_truth_too_seldom():
     rng = random.Random(0)
 
     def bootstrap():
@@ -72,13 +72,13 @@ def test_repetitions_of_two_real_machines_both_vary():
     assert 0.93 < coverage(lead, truth=1.0) < 0.97
 
 
-def test_one_run_has_no_interval_and_zero_no_logarithm():
+def test_one_run_has_no_interval_and_a_zero_gives_a_mean_of_zero():
     assert not geometric_mean([[2.0]]).is_known and spread([2.0]) is None
     assert geometric_mean([[2.0], [0.0]]).value == 0
 
 
 @pytest.mark.parametrize("freedom", [1, 2, 3, 4, 7, 30])
-def test_student_is_that_of_scipy(freedom):
+def test_student_quantiles_match_scipy(freedom):
     assert student(0.95, freedom) == pytest.approx(stats.t.ppf(0.975, freedom), rel=1e-9)
 
 
@@ -106,7 +106,7 @@ def test_one_run_never_settles_anything():
     assert missing_runs(geometric_mean([[1.0]]), 0.95, 1.05) > 0
 
 
-def test_kendall_is_that_of_scipy():
+def test_kendalls_tau_matches_scipy():
     rng = random.Random(2)
     pairs = [(rng.random(), rng.random()) for _ in range(9)]
     found = kendall([(Reach(first, True), Reach(second, True)) for first, second in pairs])

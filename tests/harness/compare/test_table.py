@@ -45,7 +45,7 @@ def test_runs_that_miss_the_target_are_ranked_by_the_loss_that_is_shown(tmp_path
     ]
 
 
-def test_nothing_to_compare_is_said(tmp_path):
+def test_a_comparison_without_runs_says_so(tmp_path):
     assert str(tmp_path) in printed(tmp_path)
 
 
@@ -97,7 +97,7 @@ def test_the_answer_names_no_winner_if_all_miss_the_target(tmp_path):
 
 
 @pytest.mark.parametrize("real_s", [[1.0], [1.0, 1.7]])
-def test_too_few_runs_is_said_once_and_not_of_bytes(tmp_path, real_s):
+def test_the_table_says_too_few_runs_once_and_not_for_bytes(tmp_path, real_s):
     for seed, time_s in enumerate(real_s):
         write_timed(tmp_path, "real", "a", time_s, seed)
         write_timed(tmp_path, "simulated", "a", 4.0, seed)
@@ -125,7 +125,7 @@ def test_names_stay_text_and_numbers_stay_numbers_in_csv(tmp_path, name):
     assert (row["algorithm"], row["time_to_target_error"]) == (f"'{name}", "-0.5")
 
 
-def test_a_twin_under_another_name_keeps_its_name(tmp_path):
+def test_a_simulated_twin_keeps_its_own_name_for_the_algorithm(tmp_path):
     write_run(tmp_path / "real")
     manifest = write_run(tmp_path / "simulated", "simulated") / "manifest.json"
     manifest.write_text(manifest.read_text().replace("hogwild", "preset"))

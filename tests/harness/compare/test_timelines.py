@@ -53,7 +53,7 @@ def test_steps_are_aligned_and_the_simulated_run_is_above(tmp_path, capsys):
     assert "step 1" in capsys.readouterr().out
 
 
-def test_kinds_add_up_to_the_step(tmp_path):
+def test_the_times_of_all_activities_add_up_to_the_step(tmp_path):
     real = run(tmp_path, "real", worker(2.0, 1.0), worker(1.0, 1.0, wait_s=1.0))
     pair = timelines.Pair.of([real, run(tmp_path, "simulated", worker(1.5, 0.5))])
     rows = {name: (each.first_s, each.second_s) for name, each in timelines.largest(pair)}
@@ -66,7 +66,7 @@ def test_kinds_add_up_to_the_step(tmp_path):
     }
 
 
-def test_ten_differences_and_the_others_add_up(tmp_path):
+def test_the_ten_largest_differences_and_the_rest_add_up_to_the_step(tmp_path):
     rng = np.random.default_rng(0)
 
     def messy():
@@ -89,18 +89,18 @@ def steps(*begins_us):
     return Steps([{"ph": "X", "cat": "step", "pid": 0, "ts": ts, "dur": 0.0} for ts in begins_us])
 
 
-def test_the_first_steady_step():
+def test_the_first_steady_step_skips_slow_early_steps():
     assert first_steady([steps(0, 1, 2, 3), steps(0, 1, 2, 3)]) == 1  # never the very first, if there is another
     assert first_steady([steps(0, 9, 10, 11, 12), steps(0, 1, 9, 10, 11, 12)]) == 2
     assert first_steady([steps(0, 9), steps(0, 1, 2)]) == 0
 
 
-def test_what_is_compared_are_steps_that_both_have():
+def test_only_steps_that_both_timelines_have_are_compared():
     whole, _ = differences(steps(0, 1, 2, 3, 99), steps(0, 2, 4, 6), 1)
     assert (whole.first_s, whole.second_s) == pytest.approx((1e-6, 2e-6))
 
 
-def test_runs_that_cannot_be_laid_over_each_other(tmp_path):
+def test_runs_without_usable_timelines_are_refused(tmp_path):
     fine, short = run(tmp_path, "real", worker(1.0, 1.0)), run(tmp_path, "real", worker(1.0, 1.0, steps=1))
     without, old, broken = (run(tmp_path, "real", worker(1.0, 1.0)) for _ in range(3))
     (without.directory / timeline.FILE).unlink()

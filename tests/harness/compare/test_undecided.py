@@ -61,7 +61,7 @@ def test_a_run_that_needs_to_know_its_length_gets_epochs(tmp_path, config):
 
 
 @pytest.mark.parametrize(("needs", "fastest"), [(20, "diloco(seconds=4.8,until_target=True)"), (99, "ddp")])
-def test_the_longer_run_decides_beside_the_short_one(race, needs, fastest):
+def test_a_longer_run_of_an_undecided_cell_decides_the_winner(race, needs, fastest):
     budget = {"budget": {"seconds": 4.8, "until_target": True}}
     write_trained(race.with_name("long"), "diloco", curve(needs, epoch_s=0.1, epochs=48), config=budget)
     text = repr(twinclock.compare(race.parent))

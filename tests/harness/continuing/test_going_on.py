@@ -83,7 +83,7 @@ def test_a_finished_run_goes_on_with_other_workers_as_if_it_had_been_long(typed,
 
 
 @pytest.mark.slow
-def test_another_number_of_ranks_takes_over_a_world(typed, tmp_path):
+def test_a_torchrun_run_resumes_on_another_number_of_ranks(typed, tmp_path):
     run, own = tmp_path / "run", [each for each in RUN if not each.startswith("hardware")]
     first = *own, "hardware=torchrun", "budget.steps=3", "checkpoint.keep=1", f"hydra.run.dir={run}"
     for size, arguments in ((2, (*first, f"runs_dir={tmp_path}")), (3, (f"resume={run}", "budget.steps=6"))):

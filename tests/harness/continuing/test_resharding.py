@@ -82,7 +82,7 @@ def test_every_optimizer_moves_through_all_data_parallel_layouts(optimizer, tmp_
 
 
 @pytest.mark.slow
-def test_a_flat_optimizer_moves_without_views(tmp_path):
+def test_a_flat_optimizers_state_is_resharded_between_data_parallel_layouts(tmp_path):
     check_chain(problem_of(Architecture()), tmp_path, DATA_PARALLEL)
 
 
@@ -179,7 +179,7 @@ def test_a_damaged_chunk_is_named_and_the_pickle_is_never_read(tmp_path):
         ("2 2 all_reduce", "3 2", "the global batch was 12, is 18"),
     ],
 )
-def test_what_cannot_move_is_refused(first, then, said, tmp_path):
+def test_a_checkpoint_that_cannot_be_resharded_is_refused(first, then, said, tmp_path):
     advanced(problem_of(Architecture()), tmp_path, 2, first)
     with pytest.raises(UserError, match=said):
         advanced(problem_of(Architecture()), tmp_path, 3, then + first[3:])

@@ -63,7 +63,7 @@ LAYOUTS = {
 
 
 @pytest.mark.parametrize("change", LAYOUTS.values(), ids=LAYOUTS)
-def test_layouts(tmp_path, change):
+def test_ratings_are_read_from_every_supported_file_layout(tmp_path, change):
     ratings = read(write(tmp_path, "ratings.csv", change(text("ratings.csv"))))
     assert ratings.users.tolist() == [1, 1, 7]
     assert ratings.items.tolist() == [31, 1029, 31]

@@ -14,7 +14,7 @@ POEM = "Übung 文\nmacht 🎓\n"
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_encodings_and_line_ends(tmp_path, encoding, end):
+def test_text_is_read_in_every_encoding_and_with_every_line_ending(tmp_path, encoding, end):
     (tmp_path / "poem").write_bytes(gzip.compress(POEM.replace("\n", end).encode(encoding)))
     assert "".join(pieces(tmp_path / "poem")) == POEM
 

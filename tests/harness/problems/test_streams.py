@@ -72,7 +72,7 @@ CHOSEN = [*zip(KINDS, itertools.cycle(["ddp", "sgd", "fsdp", "tensor_parallel", 
 @pytest.mark.parametrize(
     ("kind", "algorithm"), only([*CHOSEN, ("Sized", "all_reduce data=streamed")], itertools.product(KINDS, WORKERS))
 )
-def test_weights_are_those_of_a_plain_loop(kind, algorithm):
+def test_a_streamed_dataset_gives_the_weights_of_a_plain_loop(kind, algorithm):
     assert_equal(weights(composed(kind, algorithm)[0]), expected(kind))
 
 

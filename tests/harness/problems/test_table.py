@@ -70,7 +70,7 @@ def table(tmp_path):
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_forms_give_the_same_rows(table, form):
+def test_every_file_format_gives_the_same_rows(table, form):
     problem = table(FORMS[form])
     features, labels = problem.gather(torch.arange(problem.num_samples))
     assert features.tolist() == [[-1, 0, 0, 1], [0, 1, 1, 0], [1, 0, 0, 1]]  # size, its absence, Bonn, Köln
@@ -258,7 +258,7 @@ def test_only_readings_that_take_the_file_as_it_is_have_its_plain_stamp(table, t
         assert (table(text, label=label).data_version() == joined([stamp(tmp_path / "t.csv")])) == is_plain
 
 
-def test_names_are_compared_a_fixed_number_of_times_each(table, tmp_path, monkeypatch):
+def test_matching_column_names_takes_linear_time(table, tmp_path, monkeypatch):
     names, calls = [f"g{i}" for i in range(300)], []
     rows = [[*range(i, 300 + i), i] for i in range(3)]
     (tmp_path / "test.csv").write_text(text_of([[*map(str.upper, names), "kind"], *rows]))

@@ -54,7 +54,7 @@ def test_the_best_rate_of_the_grid_is_found_from_far_away(start, beyond):
     assert min(found.best.tried) < found.best.rate < max(found.best.tried)
 
 
-def test_hopeless_trials_are_given_up():
+def test_hopeless_trials_are_stopped_early():
     log = []
     found = driven(tuned(question(0.007)), machine(log=log))
     assert max(log) <= 3 * found.best.epochs and sum(log) <= 30 * found.best.epochs

@@ -80,7 +80,7 @@ def delta(compressor, vector):
     return getattr(compressor, "fraction", 1.0)
 
 
-def test_top_k_keeps_the_largest():
+def test_top_k_keeps_the_entries_of_largest_magnitude():
     said = coded(TopK(True, 0.4), torch.tensor([1.0, -5.0, 2.0, 0.0, -3.0]), torch.Generator())
     assert said.tolist() == [0.0, -5.0, 0.0, 0.0, -3.0]
 

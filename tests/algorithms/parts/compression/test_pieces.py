@@ -60,7 +60,7 @@ def test_flat_vectors_of_any_size_and_dtype_are_contracted(compressor):
 
 @pytest.mark.parametrize("compressor", NEW, ids=str)
 @pytest.mark.parametrize("value", [torch.nan, torch.inf])
-def test_divergence_reaches_the_receiver(compressor, value):
+def test_a_non_finite_element_is_still_non_finite_after_decoding(compressor, value):
     assert not coded(compressor, drawn().index_fill(0, torch.tensor([5]), value)).isfinite().all()
 
 
@@ -202,7 +202,7 @@ class Threshold(Sign):
         return super().encode(vector[vector.abs() > 0.1], generator)
 
 
-def test_a_compressor_that_needs_values_is_named():
+def test_a_compressor_that_reads_values_of_fake_tensors_is_named_in_the_error():
     composed = setup_of("algorithm=all_reduce", "problem.layers=1")
     composed = replace(composed, algorithm=replace(composed.algorithm, compression=Threshold(False)))
     failure = composed.machine.execute(composed.program(), lambda samples: None).failure

@@ -54,7 +54,7 @@ def test_full_rank_power_sgd_gives_the_mean():
         assert not residual.any()
 
 
-def test_vectors_are_sent_uncompressed():
+def test_power_sgd_sends_one_dimensional_parameters_uncompressed():
     vectors = drawn(WORKERS, 1, SIZE)
     ((mean, _), *_) = averages(PowerSGD(1, True, True), vectors)
     torch.testing.assert_close(mean[0, 108:115], vectors[:, 0, 108:115].mean(0), rtol=1e-12, atol=1e-13)

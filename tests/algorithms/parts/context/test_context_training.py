@@ -64,12 +64,12 @@ BUILT_IN = {
 
 
 @pytest.mark.parametrize("how", BUILT_IN.values(), ids=BUILT_IN)
-def test_the_built_in_transformer(how):
+def test_context_parallelism_trains_the_built_in_transformer_like_a_plain_loop(how):
     assert_equal(trained(problem := llama(), how), plain_loop(problem))
 
 
 @pytest.mark.slow
-def test_inner_steps_of_local_sgd():
+def test_context_parallelism_works_as_the_inner_step_of_local_sgd():
     outer = "algorithm=local_sgd", "algorithm/inner=parallel_3d", "algorithm.period=1", "algorithm.inner.mesh.context=2"
     found = by_twinclock(llama(), *outer, workers=4, replicas=2)
     assert_equal(found, by_twinclock(llama(), "algorithm=parallel_3d", workers=1))
@@ -112,7 +112,7 @@ DECODERS = {
 
 
 @pytest.mark.parametrize(("kind", "how", "more"), DECODERS.values(), ids=DECODERS)
-def test_a_decoder(tmp_path, kind, how, more):
+def test_context_parallelism_trains_a_hugging_face_decoder_like_a_plain_loop(tmp_path, kind, how, more):
     assert_equal(trained(problem := decoder(tmp_path, kind, *more), how), plain_loop(problem))
 
 
@@ -159,7 +159,7 @@ def own_llama():
 
 
 @pytest.mark.slow
-def test_padding_and_the_shifted_loss_of_transformers():
+def test_context_parallelism_handles_padding_and_the_shifted_loss_of_transformers():
     """The judge has the same micro-batches, since transformers computes its loss in float32."""
     own = f"+problem.model._target_={__name__}.own_llama", f"+problem.dataset._target_={__name__}.padded_samples"
     problem = unchecked("problem=custom", *own, "problem.loss=model", "problem.dtype=float64").problem
@@ -247,7 +247,7 @@ OWN = {
 
 
 @pytest.mark.parametrize(("make", "how"), OWN.values(), ids=OWN)
-def test_a_model_of_ones_own(make, how):
+def test_context_parallelism_trains_a_users_model_like_a_plain_loop(make, how):
     assert_equal(trained(problem := made(make, kind=Shifted), how), plain_loop(problem))
 
 

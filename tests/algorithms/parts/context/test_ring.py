@@ -15,7 +15,7 @@ from algorithms.parts.context.ring import Ring
 
 
 @pytest.mark.parametrize("size", [3, 4])
-def test_every_step_has_equal_work_and_keys_come_home(size, monkeypatch):
+def test_every_ring_step_has_equal_work_and_keys_return_to_their_rank(size, monkeypatch):
     monkeypatch.setattr(ring_module, "permute", lambda tensor, targets, group: targets)
     rings = [Ring(None, Chunks(size, rank, True)) for rank in range(size)]
     own = [torch.tensor(ring.chunks.numbers()).view(1, 1, 2, 1) for ring in rings]  # a position is its chunk's number

@@ -70,7 +70,7 @@ def cases(names, usual):
 
 
 @pytest.mark.parametrize("name", cases(LAYOUTS, ("zero1", "tensor alone", "fsdp without replicas")))
-def test_the_weights_are_those_of_the_plain_loop(name):
+def test_expert_parallelism_gives_the_weights_of_a_plain_loop(name):
     problem = made(mixtures, PLAN)
     found = LAYOUTS[name](by_twinclock, problem, *ADAMW, CLIPPED)
     assert_equal(found, by_pytorch(problem, "adamw", max_grad_norm=0.1))

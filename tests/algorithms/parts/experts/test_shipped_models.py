@@ -77,7 +77,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", [pytest.param(each, marks=ci if "3 seq" in each else slow) for each in CASES])
-def test_the_weights_are_those_of_the_plain_loop(case, problem_of):
+def test_hugging_face_mixtures_of_experts_get_the_weights_of_a_plain_loop(case, problem_of):
     problem = problem_of(case.split()[0])
     atol = IN_FLOAT32 if "deepseek" in case else 1e-10
     assert_equal(CASES[case](by_twinclock, problem, *ADAMW, CLIPPED), by_pytorch(problem), atol)

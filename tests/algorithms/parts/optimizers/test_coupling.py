@@ -89,7 +89,7 @@ def by_pytorch(problem, name):
         among=[*product(ROUTES, [LATE]), *product(WITH_MODES, [AVERAGING])],
     ),
 )
-def test_the_weights_are_those_of_a_plain_loop(route, name):
+def test_optimizers_that_couple_parameters_give_the_weights_of_a_plain_loop(route, name):
     problem = made(hard_chain, PLAN)
     assert_equal(ROUTES[route](by_twinclock, problem, *named(name), "budget.observations=3"), by_pytorch(problem, name))
 

@@ -117,7 +117,7 @@ def by_pytorch(optimizer, scheduler):
         ],
     ),
 )
-def test_the_weights_are_those_of_a_plain_loop(algorithm, optimizer, scheduler):
+def test_torch_schedulers_give_the_weights_of_a_plain_loop(algorithm, optimizer, scheduler):
     (name, options, plain), (settings, workers, replicas) = SCHEDULERS[scheduler], ALGORITHMS[algorithm]
     chosen = [f"algorithm={algorithm}", *settings, *own_models.OPTIMIZERS[optimizer], *typed(name, options)]
     assert_equal(by_twinclock(PROBLEM, *chosen, workers=workers, replicas=replicas), by_pytorch(optimizer, plain))
@@ -141,7 +141,7 @@ OTHERS += ["diloco", "streaming_diloco", "stochastic_gradient_push", "ad_psgd", 
 
 
 @pytest.mark.parametrize("algorithm", only(["ensemble"], among=OTHERS))
-def test_a_scheduler_that_counts_epochs_is_step_decay(algorithm):
+def test_exponential_lr_stepped_by_epoch_equals_step_decay(algorithm):
     chosen = [f"algorithm={algorithm}", *NEEDS.get(algorithm, "").split(), "budget.epochs=3"]
     torchs = [*typed(f"{TORCH}.ExponentialLR", "gamma:0.5"), "algorithm.schedule.interval=epoch"]
     ours = ["algorithm/schedule=step_decay", "algorithm.schedule.decay=0.5"]

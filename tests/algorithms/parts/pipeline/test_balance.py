@@ -44,7 +44,7 @@ def test_a_layer_without_parameters_stays_with_the_previous_one():
     assert [len(unit) for unit in units(nn.Sequential(nn.ReLU(), *model))] == [5, 1, 2]
 
 
-def test_flatten_begins_the_next_unit():
+def test_a_flatten_layer_begins_the_next_unit_of_layers():
     flatten, relu, first, second = nn.Flatten(), nn.ReLU(), nn.Linear(2, 3), nn.Linear(3, 1)
     found = units(nn.Sequential(first, relu, flatten, relu, second, flatten))
     assert [list(unit) for unit in found] == [[first, relu], [flatten, relu, second, flatten]]

@@ -101,7 +101,7 @@ def test_coordinate_locks_follow_the_memory_layout(hardware, layout, locking):
         ),
     ),
 )
-def test_two_workers_learn(hardware, layout, options):
+def test_two_workers_learn_in_every_memory_layout(hardware, layout, options):
     two = [f"hardware={hardware}", "hardware.num_workers=2", f"algorithm.layout={layout}"]
     found = weights(*two, *(f"algorithm.{option}" for option in options))
     problem = setup(*ROWS, *ONCE).problem
@@ -164,7 +164,7 @@ def test_workers_share_the_kernel_and_the_order_depends_on_the_seed():
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
-def test_a_regularised_kernel_keeps_its_rarities(layout):
+def test_a_regularised_kernel_makes_the_same_updates_in_every_memory_layout(layout):
     rows, labels = sparse_rows(60, 40, 5, 0.1, 0)
     kernel, samples = SparseLinearKernel(rows, labels, LOGISTIC, l2=0.1), torch.arange(60, dtype=torch.int32)
     found, expected = laid_out(kernel, layout, 8, seed=1), torch.linspace(-1, 1, 40, dtype=torch.float64)

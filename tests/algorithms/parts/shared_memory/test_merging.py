@@ -94,7 +94,7 @@ def test_a_merge_takes_time_on_hardware_without_kernels():
     assert merge_s(free, None, replace(COMPUTE, nonzero_s=None)) == pytest.approx(6 * SIZE * 4 / 1e9)
 
 
-def test_a_merge_is_free_only_where_operators_are():
+def test_a_merge_is_free_under_fixed_compute_without_a_memory_model():
     assert merge_s(shared_memory(), None, Fixed("none", False, 1.0)) == 0.0
 
 

@@ -36,7 +36,7 @@ def test_two_gpus_both_apply_their_gradients_of_the_same_weights(sharing):
     )
 
 
-def test_a_step_pays_for_two_copies_and_the_update():
+def test_a_gpu_step_is_charged_two_copies_and_the_update_of_the_shared_model():
     """The model has 32 bytes, and there are 4 steps."""
     slow = "hardware.compute.gpu.pageable_bytes_per_s=32 hardware.compute.gpu.host_memory_bytes_per_s=3.2"
     assert run(f"algorithm=hogwild {slow}").workers[0].comm_s == pytest.approx(4 * (2 * 1 + 3 * 10))

@@ -258,7 +258,7 @@ THREE += ["problem.synthetic_features=40", "problem.synthetic_nonzeros_per_sampl
 
 @pytest.mark.parametrize("hardware", ["cpu", "sim_numa2"])
 @pytest.mark.parametrize("sharing", ["shared", "replica_per_worker"])
-def test_more_workers_than_rows_share_them(hardware, sharing):
+def test_hogwild_trains_with_more_workers_than_samples(hardware, sharing):
     chosen = [f"hardware={hardware}", "hardware.num_workers=6", f"algorithm.sharing={sharing}"]
     done = execution("algorithm=hogwild", *THREE, *chosen)
     assert done.failure is None and done.observations[-1].samples == 2 * 3

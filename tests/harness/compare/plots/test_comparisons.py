@@ -76,7 +76,7 @@ def test_laws_are_not_fitted_to_too_few_numbers_of_workers(tmp_path):
     assert not lines_of(scaling.throughput_speedup(table), "law")
 
 
-def test_shares_of_time_sum_to_all_of_it(study):
+def test_the_bars_of_time_fractions_sum_to_100_percent(study):
     figure = causes.time_shares(study)
     assert np.sum([trace.x for trace in figure.data], axis=0) == pytest.approx(100)
     assert len(figure.layout.annotations) == len(figure.data[0].x) <= causes.MOST
@@ -89,7 +89,7 @@ def test_staleness_is_a_distribution(study):
     assert all(list(line.y) == sorted(line.y) for line in causes.cumulative_staleness(study).data)
 
 
-def test_nothing_beats_the_frontier(study):
+def test_no_point_lies_beyond_the_pareto_frontier(study):
     figure = tradeoffs.time_and_bytes(study)
     real = [point for line in lines_of(figure, "real") for point in points(line)]
     frontier = points(lines_of(figure, "frontier")[0])
@@ -104,7 +104,7 @@ def test_errors_are_those_of_the_table(study):
     assert dict(points(line)) == pytest.approx(errors, rel=1e-3)
 
 
-def test_predictions_stand_over_what_was_measured(study):
+def test_the_accuracy_plot_shows_predicted_over_measured_times(study):
     lines = [line for line in accuracy.predicted_and_measured(study).data if line.mode == "markers+text"]
     ratios = [simulated / real for line in lines for real, simulated in points(line)]
     assert len(ratios) == 12 and min(ratios) > 0.8 and max(ratios) < 1.05  # planted: 0.92

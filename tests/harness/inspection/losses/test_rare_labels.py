@@ -102,7 +102,7 @@ class WithAuxiliaryHead(nn.Linear):
         return (super().forward(inputs), inputs) if self.training else super().forward(inputs)
 
 
-def test_a_loss_may_take_another_line_in_eval_mode():
+def test_a_loss_may_run_another_line_of_code_in_eval_mode():
     def loss(outputs, labels):
         if isinstance(outputs, tuple):
             return F.cross_entropy(outputs[0], labels) + 0.4 * F.cross_entropy(outputs[1], labels)
@@ -124,7 +124,7 @@ def test_rejection_sampling_ends_in_the_trial():
     assert not problem_of(network(), TensorDataset(INPUTS, CLASSES), ranking).loss_terms.difference
 
 
-def test_noise_of_numpy_makes_no_sum_of_a_mean():
+def test_numpy_noise_does_not_make_a_mean_count_as_a_sum():
     def noisy(outputs, targets):
         return (
             (outputs - targets + 0.1 * torch.from_numpy(np.random.randn(len(targets), 4))) ** 2 / len(targets)

@@ -52,7 +52,7 @@ def test_a_split_batch_has_the_gradient_of_the_whole(loss, split):
 
 
 @pytest.mark.parametrize("examples", [6, pytest.param(80, marks=SLOW)])
-def test_drawn_masks_weights_and_splits(examples):
+def test_random_masks_class_weights_and_splits_train_as_a_whole_batch_does(examples):
     @settings(max_examples=examples, deadline=None)
     @given(
         st.lists(st.sampled_from([TOKENS, 0, 0, 1, 3]), min_size=SAMPLES, max_size=SAMPLES),

@@ -40,7 +40,7 @@ def job(model):
         pytest.param("llama", "fsdp", marks=pytest.mark.ci),
     ],
 )
-def test_the_weights_are_those_of_a_plain_loop(kind, split):
+def test_transformers_models_with_their_own_loss_get_the_weights_of_a_plain_loop(kind, split):
     torch.manual_seed(0)
     if kind == "t5":
         model = transformers.T5ForConditionalGeneration(transformers.T5Config(**T5))
