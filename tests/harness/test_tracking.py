@@ -303,7 +303,7 @@ def test_wandbs_other_names_of_modes_are_known(tmp_path, name, mode):
 
 
 @pytest.mark.parametrize("tracking", [Files(), Nothing(), WandB("p", None, "disabled", "nowhere")])
-def test_tracking_none_reports_nothing(tracking, tmp_path, monkeypatch):
+def test_tracking_without_a_service_reports_nothing(tracking, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with tracking.open(INFO) as tracker:
         tracker.log(ROWS)
