@@ -11,7 +11,7 @@ master_weights: true  # with problem.dtype=bfloat16, the optimizer updates a flo
 float32_gradients: true  # with problem.dtype=bfloat16, gradients are accumulated and reduced in float32 (accumulate_grad_in_fp32)
 distributed_optimizer: true  # shard master weights and optimizer state along the data axis (zero_stage: 1); false for zero_stage: 0
 checkpoint_early_stop: false  # activation checkpointing recomputes a block to its end, as recompute_layer does
-balance: flops  # stages have about the same flops of matmuls, of which the head has its share
+balance: flops  # stages have about the same matmul flops, counting those of the head
 max_grad_norm: 1.0  # clip the gradient of each step to this global norm; null for no clipping
 fused: partial  # simulated GPUs are timed with kernels for norms, rotary embeddings and the optimizer, and all else eager; no effect on values or real runs
 attention_kernel: flash  # the default of hardware.compute.kernels.attention: FlashAttention-2; null for the GPU's own choice

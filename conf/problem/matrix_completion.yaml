@@ -12,7 +12,7 @@ synthetic_ratings: 1000000  # known entries, held-out ones included, as in Movie
 synthetic_rank: 10  # rank of the planted matrix
 synthetic_noise: 0.3  # standard deviation of the noise; that of the planted entries is 1
 synthetic_user_exponent: 0.375  # the k-th most active user rates ~ k^-exponent; of 480,189 the first does 84 x the mean, as in Netflix
-synthetic_item_exponent: 0.44  # the same for items; of 17,770 the first has 41 x the mean, as in Netflix (konect.cc/networks/netflix)
+synthetic_item_exponent: 0.44  # the k-th most popular item is rated ~ k^-exponent; of 17,770 the first has 41 x the mean, as in Netflix (konect.cc/networks/netflix)
 seed: 0  # seed of the synthetic ratings and of what is held out; the initial model comes from the seed of the run
 dtype: float32  # dtype of model and data; or float64
 learning_rate: 0.03  # learning rate of per-sample SGD

@@ -29,7 +29,7 @@ AT_ONCE = 32  # packets accepted before the due ones are returned
 def open_device() -> int:
     """Make a network interface in the thread's namespace; return the open file that provides its packets.
 
-    Large packets stay whole, as they do on network cards: a few thousand in a second carry a gigabit.
+    Large packets stay whole, as they do on NICs: a few thousand in a second carry a gigabit.
     """
     device = os.open(DEVICE, os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", NAME.encode(), IFF_TUN | IFF_NO_PI | IFF_VNET_HDR))

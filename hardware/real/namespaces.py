@@ -50,7 +50,7 @@ class Links(Component):
     def burst_bytes(self) -> int:
         """The bytes that an idle link passes at once.
 
-        With a latency they are more, a tenth of what is under way, so that `delay_line` handles few large packets.
+        With a latency they are more, a tenth of what is in flight, so that `delay_line` handles few large packets.
         """
         return max(FRAMES * FRAME_BYTES, round(self.bandwidth_bytes_per_s * max(BURST_S, self.latency_s / 10)))
 

@@ -32,7 +32,7 @@ class Limit(NamedTuple):
         harness.errors.UserError: problem.layers asks for 1,000,000 layers, and the limit is 10,000: lower it
 
         Args:
-            cause: the setting or the place in a file that asks for so many.
+            cause: the setting or the place in a file that asks for this number.
         """
         if count > self.most:
             shown = f"{count:,}" if count < 10**18 else "more than 10^18"

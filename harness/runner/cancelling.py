@@ -24,7 +24,7 @@ class Cancelling:
         self._from_s, self._is_armed = math.inf, False
 
     def cancel(self, after_s: float = 0.0) -> None:
-        """Cancel the evaluation that runs after so many seconds, and all later ones. Called from anywhere."""
+        """Cancel the evaluation that runs after this many seconds, and all later ones. Called from anywhere."""
         self._from_s = time.perf_counter() + after_s
         if not after_s:
             self._wake()

@@ -11,7 +11,7 @@ class Load(NamedTuple):
         experts: the experts of the layer.
         groups, chosen_groups: a token's experts are all in `chosen_groups` of `groups` equal ranges, as DeepSeek-V3
             limits them (arXiv:2412.19437, section 2.1.2).
-        skew: the rows of the busiest worker, as a multiple of the mean. Every worker is given so many, since all wait
+        skew: the rows of the busiest worker, as a multiple of the mean. Every worker gets that many, since all wait
             for that one.
     """
 

@@ -1,2 +1,2 @@
-# 1F1B: forward and backward passes alternate once the pipeline is full, which saves activations (Narayanan et al., ICML 2021)
+# 1F1B: forward and backward passes alternate once the pipeline is full, which saves activation memory (Narayanan et al., ICML 2021)
 _target_: algorithms.parts.pipeline.schedules.OneFOneB

@@ -267,7 +267,7 @@ class Nccl(Protocol):
             long as its payload takes on a link.
         network_ramp_s: the same for a collective between hosts, for each doubling of its ranks; an all-reduce, which
             passes them twice, loses twice as much.
-        network_ramp_bytes: a payload of fewer bytes loses only its share of that.
+        network_ramp_bytes: a smaller payload loses only a proportional fraction of the ramp.
     """
 
     tree_below_bytes: NonNegative

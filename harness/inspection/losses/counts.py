@@ -58,7 +58,7 @@ def candidates(rows: Rows, samples: int, labelled: Labelled | None, guess: bool)
     """Yield the rules that a denominator may follow, the likeliest first.
 
     Args:
-        rows: those of a batch of so many `samples`.
+        rows: the rows of a batch with `samples` samples.
         labelled: the arguments of the loss, if it has `ignore_index`.
         guess: whether the loss may have selected its labels by a mask of its own.
     """

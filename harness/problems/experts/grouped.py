@@ -51,7 +51,7 @@ def through_experts(
 
     Args:
         chosen: the experts, counted from the first one here, shape (tokens, choices). Other numbers are left out.
-        expected_rows: the number of choices that are of experts here, if tensors have no values.
+        expected_rows: with fake tensors, the number of choices that fall on this worker's experts.
     """
     held = len(module.down_proj)
     experts = chosen.masked_fill((chosen < 0) | (chosen >= held), held)
