@@ -131,7 +131,7 @@ def test_a_run_with_loaders_resumes(tmp_path):
     assert_same(resumed, end_of(saving(SIMULATED), Attempt()))
 
 
-def test_a_checkpoint_that_names_no_seeds_goes_on_with_the_stream_of_its_rank(tmp_path, monkeypatch):
+def test_an_old_checkpoint_resumes_augmentation_from_the_random_stream_of_its_rank(tmp_path, monkeypatch):
     """Earlier versions wrote these, and their augmentations drew from that stream."""
     init, state_dict, executions = IndexSampler.__init__, IndexSampler.state_dict, []
 

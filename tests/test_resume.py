@@ -187,7 +187,7 @@ TIMED = [
 
 
 @pytest.mark.parametrize("case", in_ci([*TIMED, *(each for each in VARIANTS if each.split()[0] in TIMED[1:4])]))
-def test_one_asynchronous_worker_misses_nothing_of_its_state(case, tmp_path):
+def test_one_asynchronous_worker_resumes_to_the_same_weights(case, tmp_path):
     """With one worker timing decides nothing, so that a checkpoint must lead to the same weights here too."""
     assert_same(*saved_and_resumed(composed(case, workers=1), tmp_path))
 

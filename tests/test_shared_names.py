@@ -72,7 +72,7 @@ def test_both_halves_of_a_package_import_in_either_order_and_once(tmp_path, firs
     assert script(tmp_path, files, code) == ["init", "mine", "1", "True", str(tmp_path / "harness/__init__.py")]
 
 
-def test_a_users_module_with_one_of_our_old_names_is_the_users(tmp_path):
+def test_a_users_module_wins_over_an_old_module_name_of_ours(tmp_path):
     code = "import twinclock; twinclock.require; from harness.data import own; from harness.models.net import net"
     files = {"harness/data.py": "own = 1", "harness/models/net.py": "net = 2"}
     assert script(tmp_path, files, code + "; print(own, net)") == ["1", "2"]
@@ -143,7 +143,7 @@ def test_a_launched_script_has_its_own_packages(tmp_path, hardware):
     assert done.returncode == 0 and json.dumps([True] * len(names)) in done.stdout, done.stderr
 
 
-def test_a_launched_script_is_refused_a_module_that_its_rank_needs(tmp_path):
+def test_a_launched_script_may_not_hide_a_module_that_its_rank_needs(tmp_path):
     done = launched(tmp_path, {"hardware/base.py": "", "train.py": "import hardware.base"}, "sim_ethernet")
     assert done.returncode == 1 and f"or rename your folder {tmp_path}/hardware/" in done.stderr.splitlines()[-1]
     assert "Traceback" not in done.stderr

@@ -33,7 +33,7 @@ def test_an_untried_version_gets_a_note(monkeypatch, version, noted):
     assert any(f"torch {version} was not tried" in note for note in checked("algorithm=ddp", *SMALL)[1]) == noted
 
 
-def test_without_a_name_of_ddp_other_algorithms_still_run(drop):
+def test_if_torch_lacks_a_private_name_for_ddp_other_algorithms_still_run(drop):
     drop(dist, "_register_builtin_comm_hook")
     assert execution("algorithm=all_reduce", *SMALL).failure is None
     assert "needs torch.distributed._register_builtin_comm_hook" in str(execution("algorithm=ddp", *SMALL).failure)

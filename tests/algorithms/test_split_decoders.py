@@ -143,7 +143,7 @@ def assert_trains_as_in_plain_pytorch(problem, name, optimizer):
     assert_equal(found, expected)
 
 
-def test_a_decoder_keeps_its_vocabulary_whole_for_an_old_checkpoint_or_its_own_loss(tmp_path):
+def test_a_decoders_vocabulary_is_not_split_for_an_old_checkpoint_or_its_own_loss(tmp_path):
     usual, own = decoder(tmp_path, "llama"), decoder(tmp_path, "llama", own_loss=True)
     assert usual.tensor_plan()["lm_head"] == "column"
     assert "lm_head" not in usual.with_old_shards().without_data().tensor_plan() | own.tensor_plan()

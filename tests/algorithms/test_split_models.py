@@ -127,7 +127,7 @@ def test_a_pipeline_fails_if_a_stage_input_gets_no_gradient(split):
     assert "stage 1 no gradient" in str(setup.machine.execute(setup.program(), lambda samples: None).failure)
 
 
-def test_zero_bubble_with_a_weight_that_one_stage_uses_twice():
+def test_zero_bubble_trains_a_weight_that_one_stage_uses_twice():
     def make():
         model = nn.Sequential(*(nn.Linear(4, 4) for _ in range(4)))
         model[3].weight = model[2].weight

@@ -74,7 +74,7 @@ def test_parameter_writes_that_the_optimizer_would_miss_are_refused(habit, algor
         checked(problem_of(Unusual(habit=habit)), f"algorithm={algorithm}")
 
 
-def test_a_constraint_in_place_equals_an_assignment_in_the_plain_loop():
+def test_an_in_place_weight_constraint_trains_like_an_assignment_in_the_plain_loop():
     found = by_twinclock(problem_of(Unusual(habit="copies")), "algorithm=ddp")
     assert_equal(found, by_pytorch(problem_of(Unusual(habit="assigns")), "sgd"))
 

@@ -88,7 +88,7 @@ def test_with_migration_a_reader_owns_the_written_line():
 
 
 @pytest.mark.parametrize("migrates", [False, True])
-def test_a_line_that_others_took_between_read_and_write_clashes(migrates):
+def test_a_write_clashes_if_another_core_took_the_line_since_the_read(migrates):
     lines = caches(migrates=migrates)
     update(lines, 0)
     read(lines, 0)

@@ -68,7 +68,7 @@ else:
 
 
 @pytest.mark.skipif(CoreWatch([0]).usage() is None, reason="needs Linux's scheduler statistics")
-def test_the_workers_of_a_scripts_fork_server_are_no_other_programs():
+def test_workers_of_a_scripts_fork_server_do_not_count_as_other_programs():
     watch = _Cores([0])
     with subprocess.Popen([sys.executable, "-c", BUSY_GRANDCHILD], stdin=-1, stdout=-1, text=True) as server:
         server.stdout.readline()

@@ -40,7 +40,7 @@ def test_workers_that_share_a_core_do_not_count_as_other_programs(group):
     assert threading.active_count() == before  # nothing adapts the policy
 
 
-def test_those_of_a_later_group_are_placed_like_the_others(group, monkeypatch):
+def test_gloo_threads_of_a_later_group_get_the_same_policy_and_cores(group, monkeypatch):
     arranged = os.SCHED_BATCH, {min(os.sched_getaffinity(0))}
     monkeypatch.setattr(gloo_threads, "_arranged", arranged)
     monkeypatch.setattr(gloo_threads, "_released", threading.Event())

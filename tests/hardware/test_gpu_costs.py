@@ -50,7 +50,7 @@ def test_a_matmul_is_as_fast_as_the_alignment_of_its_rows_allows():
     assert rate == pytest.approx(odd, rel=0.06)
 
 
-def test_a_grouped_matmul_costs_what_a_batch_of_its_groups_does():
+def test_a_grouped_matmul_costs_as_much_as_the_equal_batched_matmul():
     rows, weights = meta(8 * 2048, 4096), meta(8, 4096, 1024)
     grouped = h100().operator_s(aten._grouped_mm.default, (rows, weights, meta(8)), {}, meta(8 * 2048, 1024))
     assert grouped == h100().operator_s(aten.bmm.default, (meta(8, 2048, 4096), weights), {}, meta(8, 2048, 1024))
@@ -102,7 +102,7 @@ ALWAYS_FUSED = {
 
 
 @pytest.mark.parametrize("name", ALWAYS_FUSED)
-def test_what_cuda_fuses_is_one_kernel_with_the_values_of_the_cpu(name):
+def test_operators_that_cuda_fuses_are_charged_as_one_kernel_and_keep_their_values(name):
     forward, shapes, count = ALWAYS_FUSED[name]
     of_fakes, (of_values, _, gradients) = passes(forward, shapes, h100())[0], passes(forward, shapes, h100(), False)
     assert sum(of_values) == pytest.approx(sum(of_fakes), rel=0.01)  # statistics of rows are not counted with values
@@ -172,7 +172,7 @@ def test_partial_fusion_ends_with_the_function_that_names_a_kernel():
     assert kernels == pytest.approx([2, 2, 2, 3, 2, 2, 3])  # backward: silu, the rotation, a cosine and its product
 
 
-def test_a_function_can_say_by_its_name_that_it_is_one_kernel():
+def test_a_function_whose_name_marks_it_as_fused_is_charged_as_one_kernel():
     def fused_swiglu(gate, up):
         return functional.silu(gate) * up
 

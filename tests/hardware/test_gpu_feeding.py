@@ -72,7 +72,7 @@ class Weighted(Own):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("accumulate", [1, 2])
-def test_counts_that_stay_on_the_gpu_weigh_as_those_on_cpus(accumulate, monkeypatch):
+def test_label_counts_on_the_gpu_weight_the_loss_as_counts_on_the_cpu_do(accumulate, monkeypatch):
     pretend(monkeypatch.setattr)
     run = partial(
         executed, problem_of(Architecture(), kind=Weighted), "algorithm=ddp", f"algorithm.accumulate={accumulate}"

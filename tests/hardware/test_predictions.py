@@ -92,7 +92,7 @@ def test_the_known_error_is_that_of_the_gpu(gpu, ending):
     assert "waited for its host" in known_error(devices, (), host_frac=0.5)["predicted/error_basis"]
 
 
-def test_the_known_error_says_what_the_measured_steps_lacked():
+def test_the_known_error_names_features_that_the_measured_steps_lacked():
     assert beyond_dense(setup_of(*SHARDED).program()) == ""
     assert beyond_dense(setup_of(*SHARDED, "algorithm.float8=true").program()) == "float8"
     found = known_error([setup_of(*SHARDED).hardware.compute], (), 0.0, beyond="float8")

@@ -133,7 +133,7 @@ def test_a_worker_that_cannot_be_ended_is_left_behind(algorithm, who):
 
 
 @pytest.mark.usefixtures("stuck")
-def test_a_worker_that_waits_for_the_lock_of_one_that_is_left_behind_leaves():
+def test_a_worker_that_waits_for_a_stuck_workers_lock_still_ends():
     failure = machine(2).execute(program(StuckWithLock), no_progress).failure
     assert lacks(failure, "activity of worker 1 raised ZeroDivisionError: by design", "worker 1 did not stop") == []
 

@@ -172,7 +172,7 @@ def test_a_labelled_library_phase_has_its_overhead(label, cost):
     assert results(body, 1, compute=compute) == [cost]
 
 
-def test_a_backward_pass_has_an_overhead_and_the_first_a_larger_one():
+def test_every_backward_pass_has_an_overhead_and_the_first_one_a_larger_overhead():
     def body(worker):
         times = [worker.clock.now()]
         for _ in range(3):
@@ -330,7 +330,7 @@ def test_matmuls_run_at_the_rate_of_the_chosen_precision(device):
         assert run_s(lambda: a + a, chosen) == run_s(lambda: a + a, compute)
 
 
-def test_float8_matmuls_run_at_its_rate_for_any_output_dtype():
+def test_float8_matmuls_run_at_the_float8_rate_for_any_output_dtype():
     compute = Roofline("none", False, {"float8": 4 * PEAK, "bfloat16": PEAK, "float32": PEAK}, 1e30, 0.0, None)
     with FakeTensorMode():
         a, scale = torch.ones(64, 64).to(torch.float8_e4m3fn), torch.ones(())

@@ -261,7 +261,7 @@ def test_fully_sharded_layers_prefetch(gather_s):
 
 
 @pytest.mark.parametrize("gather_s", [0.5, 2.0, 3.0, 4.5, 6.0, 20.0])
-def test_fully_sharded_layers_that_wait_for_the_network_take_the_time_of_its_queue(gather_s):
+def test_a_network_bound_fsdp_step_takes_as_long_as_its_queued_collectives(gather_s):
     """All-gathers and reduce-scatters are of one group: they queue up in the order in which they are issued."""
 
     def body(worker):

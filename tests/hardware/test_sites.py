@@ -60,7 +60,7 @@ def test_each_gpu_of_sim_edges_has_the_bandwidth_inside_its_host():
     assert "shared by the 8 workers" in shared.network.unusual_meanings["inside_bandwidth_bytes_per_s"]
 
 
-def test_a_run_notes_a_key_of_another_meaning_only_if_the_user_has_chosen_its_value(monkeypatch):
+def test_a_network_setting_with_an_unusual_meaning_is_noted_only_if_the_user_set_it(monkeypatch):
     run = "algorithm=all_reduce", "problem=digits_mlp", "hardware=sim_fat_tree", "tracking=none"
     assert not [each for each in checked(*run)[1] if "latency_s" in each]
     monkeypatch.setattr("harness.settings.invocation.Invocation.overrides", ["hardware.network.latency_s=1e-3"])

@@ -162,7 +162,7 @@ def test_locks_are_granted_by_arrival_then_by_rank():
     assert late_first == [(0.0, 1.0), (2.0, 3.0), (1.0, 2.0), (3.0, 4.0)]
 
 
-def test_a_lock_that_nobody_holds_costs_nothing_to_its_last_holder():
+def test_a_free_lock_costs_its_last_holder_no_time():
     def body(worker):
         for _ in range(10):
             with worker.lock("it"):

@@ -34,7 +34,7 @@ def settings(advised):
 
 
 @given(st.floats(0.05, 1.0), st.floats(0.1, 0.7), st.booleans())
-def test_a_curve_that_keeps_its_law_is_continued_to_the_target(rate, part, is_power):
+def test_a_loss_curve_that_follows_a_law_is_extrapolated_to_the_target(rate, part, is_power):
     """`part` is how far on its way to the target the run ended."""
     loss = (lambda epoch: epoch**-rate) if is_power else (lambda epoch: math.exp(-rate * epoch))
     needed, epochs = 10 / part, [5 + each / 4 for each in range(21)]
@@ -79,7 +79,7 @@ TRAINED = sorted({*options("algorithm")} - {"primitives", *LINEAR})
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", [1, 2, 4, 16])
 @pytest.mark.parametrize("algorithm", TRAINED)
-def test_every_algorithm_reaches_the_target_of_digits_or_says_what_would(algorithm, workers):
+def test_every_algorithm_reaches_the_target_of_digits_or_advises_settings_that_do(algorithm, workers):
     chosen = (*DIGITS, "hardware=sim_ethernet", f"algorithm={algorithm}", f"hardware.num_workers={workers}")
     if algorithm not in SPLIT:
         chosen += ("hardware/compute=fixed",)

@@ -44,7 +44,7 @@ def test_an_algorithm_that_is_its_own_baseline_has_nothing_parallel_in_it():
     assert in_sequence(run).algorithm == run.algorithm
 
 
-def test_baseline_has_the_runs_own_batches_where_there_is_none():
+def test_without_a_native_kernel_the_baseline_has_the_runs_batch_size():
     run = setup("algorithm=all_reduce", *SMALL[:1], "problem=digits_mlp", "algorithm.batch_size=8")
     assert sequential(run).algorithm == SGD(run.problem.minibatch_learning_rate, 8, 1, PlainSGD(0.0), CONSTANT)
 

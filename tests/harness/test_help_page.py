@@ -112,7 +112,7 @@ def test_values_keep_their_quotes_and_lists_stand_in_a_line():
     }
 
 
-def test_a_misspelt_option_is_refused_with_those_there_are():
+def test_a_misspelt_option_is_refused_with_the_list_of_options():
     outcome = command("hardware=cpus", "--help")
     assert outcome.returncode == 1 and not outcome.stdout
     assert "hardware=cpus" in outcome.stderr and "numa2" in outcome.stderr

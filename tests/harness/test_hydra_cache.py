@@ -83,7 +83,7 @@ def test_an_optional_file_that_appears_is_noticed(own, tmp_path):
         composing.composed([*CHOICES, "experiment=mine"], tmp_path)
 
 
-def test_an_option_that_the_environment_chooses_follows_it(own, tmp_path, monkeypatch):
+def test_a_cached_composition_follows_an_option_that_the_environment_chooses(own, tmp_path, monkeypatch):
     own("algorithm/mine.yaml", "defaults:\n  - optimizer: ${oc.env:OPTIMIZER}")
     for name in ("adam", "sgd"):
         monkeypatch.setenv("OPTIMIZER", name)

@@ -149,7 +149,7 @@ def test_resnet20_has_its_layers_and_parameters():
     assert round((sum(weight.numel() for weight in model.parameters()) + 2 * 16 * 9) / 1e6, 2) == 0.27
 
 
-def test_a_batch_s_gradient_is_the_mean_of_its_parts_and_nothing_but_parameters_is_learnt():
+def test_the_resnet_gradient_of_a_batch_is_the_mean_over_its_halves():
     p = small("resnet20", channels=4, groups=2)
     model = p.build_model(CPU, seed=0)
     samples = torch.arange(12)

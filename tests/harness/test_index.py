@@ -38,7 +38,7 @@ def test_the_newest_finished_run_is_found(index):
     assert [entry.name for entry in index.entries()] == ["name-a", "name-b", "name-c", "name-d"]
 
 
-def test_a_baseline_keeps_all_its_keys_and_another_run_only_its_last(index):
+def test_the_index_keeps_all_keys_of_a_baseline_but_only_the_last_key_of_another_run(index):
     baseline, longer = recorded(index.root / "baselines", "a"), recorded(index.root, "b")
     for name, record in {"measured": baseline, "tuned": baseline, "short": longer, "long": longer}.items():
         index.add(name, record)

@@ -160,7 +160,7 @@ def test_a_baseline_whose_pace_is_too_slow_is_ended_and_measured_briefly(job, mo
     assert "speedup/throughput" in summary and len([*(job.root / "baselines").iterdir()]) == 2
 
 
-def test_a_resume_trains_no_baseline_again_and_claims_only_what_they_support(job, tmp_path, monkeypatch):
+def test_a_resume_reuses_its_baselines_and_reports_only_the_speedups_that_they_support(job, tmp_path, monkeypatch):
     job(SIMULATED, SAVES)
     first = job.outcome.summary
     assert job.trained == WHOLE and first.keys() >= AT_TARGET

@@ -185,7 +185,7 @@ def test_runs_that_reach_the_target_are_compared_up_to_it():
     assert "speedup/self" not in found
 
 
-def test_where_one_missed_the_target_whole_runs_are_compared():
+def test_if_one_run_missed_the_target_the_throughput_of_whole_runs_is_compared():
     baseline = summary_of([(0, 0, 2), (10, 100, 0)])
     run = summary_of([(0, 0, 2), (4, 160, 1.5)], workers=2)
     found = compare(run, baseline, self_baseline=summary_of([(0, 0, 2), (10, 200, 0)]))

@@ -53,7 +53,7 @@ def test_servers_that_take_the_place_of_workers_are_noted(settings, workers):
     assert all(workers in each and "give those hardware.num_workers=15" in each for each in noted)
 
 
-def test_servers_that_fit_beside_all_workers_are_noted_with_how():
+def test_if_servers_reduce_the_workers_a_note_says_how_to_keep_all_workers():
     _, notices = checked("algorithm=parameter_server", "problem=digits_mlp", "hardware=cpu")
     cores = setup("hardware=cpu", "problem=digits_mlp").hardware.workers_offered
     noted = [each for each in notices if each.startswith("hardware.num_workers=null")]
@@ -255,7 +255,7 @@ def test_held_out_rows_that_are_unlike_the_others_are_noted(tmp_path, labels, no
     assert any(not lacks(each, "problem.test_fraction=0.2", "100%", "6%") for each in notices) == noted
 
 
-def test_a_model_as_long_as_its_largest_feature_is_noted_and_refused_before_it_is_made(tmp_path, monkeypatch):
+def test_a_model_sized_by_a_huge_feature_index_is_noted_or_refused_before_it_is_built(tmp_path, monkeypatch):
     monkeypatch.setattr("harness.runner.check.free_bytes", lambda: 3e9)
     _, notices = checked(*rows(tmp_path, [1, -1] * 10, feature=110_000_000))
     assert any(not lacks(each, "110,000,000 features", "2.2 GB") for each in notices)  # 5 times 4 bytes a feature

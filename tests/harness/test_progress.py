@@ -109,7 +109,7 @@ def test_showing_progress_starts_no_thread(clock, terminal):
         assert threading.active_count() == before
 
 
-def test_nothing_done_and_nothing_known_is_no_division_by_zero(clock):
+def test_a_phase_with_a_total_of_zero_does_not_divide_by_zero(clock):
     out = console(False)
     run(Progress(out, clock), clock, [(0.0, 0), (5.0, 0)], total=0)
     assert out.file.getvalue().splitlines()[-1] == "run: 0 of 0 samples, done in 5 s"

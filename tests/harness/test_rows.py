@@ -165,7 +165,7 @@ def test_moving_the_data_of_matrix_completion_is_refused(algorithm, words):
         setup("problem=matrix_completion", f"algorithm={algorithm}", "hardware=cpu", "data=sharded_per_node")
 
 
-def test_rows_of_a_kernel_that_keeps_them_are_refused_by_the_worker_too():
+def test_the_worker_also_refuses_to_move_rows_that_a_kernel_cannot_copy():
     unchecked = setup(*ROWS, *ONCE, "algorithm=dual_coordinate_descent", "problem.l2=0.1", "hardware=sim_numa2")
     done = unchecked.hardware.execute(replace(unchecked, data=Partitioned("permuted")).program(), lambda samples: None)
     assert isinstance(done.failure, UserError)
@@ -174,7 +174,7 @@ def test_rows_of_a_kernel_that_keeps_them_are_refused_by_the_worker_too():
 
 @pytest.mark.parametrize("sharing", ["shared", "replica_per_worker"])
 @pytest.mark.parametrize(("locking", "known"), [("none", False), ("atomic", True)])
-def test_coordinate_descent_may_lose_what_it_adds_beyond_its_model(sharing, locking, known):
+def test_lost_updates_are_unknown_where_coordinate_descent_adds_outside_its_model(sharing, locking, known):
     done = run(
         "algorithm=dual_coordinate_descent",
         "problem.l2=0.1",

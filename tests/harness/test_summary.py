@@ -55,7 +55,7 @@ def test_a_rising_loss_is_reported(losses, said):
 
 
 @pytest.mark.parametrize(("mfu", "said"), [(1.06, "MFU 106% (above 100%: what causal"), (0.4, "MFU 40%, bubble 20%")])
-def test_a_share_above_one_says_why_and_a_measured_bubble_stands_beside_its_closed_form(capsys, mfu, said):
+def test_the_summary_explains_an_mfu_above_one_and_shows_measured_and_closed_form_bubbles(capsys, mfu, said):
     found = {"predicted/step_s": 2e3, "predicted/tokens_per_s_per_device": 11008.6, "predicted/mfu": mfu}
     found |= {"predicted/bubble_frac": 0.2, "predicted/peak_memory_bytes_max": 2**34, "pipeline/bubble_frac": 0.111}
     show(Console(width=300), "sim-pipeline-dgx-w4-s0", {**TIMED, "time/clock": "virtual", **found}, "", "")

@@ -31,7 +31,7 @@ conclude(Path("runs/sweeps/one"))
 """
 
 
-def test_summaries_agree_with_the_table_and_lose_what_was_said_of_the_old_baseline(tmp_path):
+def test_rebased_summaries_agree_with_the_table_and_drop_notes_on_the_old_baseline(tmp_path):
     sweep = write_sweep(tmp_path, {0.1: [2], 0.2: [8]}, speedup__self=1.5, **STALE)
     table, before = records(read_runs([sweep])[0]), [Record(job).summary() for job in sorted(sweep.iterdir())]
     conclude(sweep)

@@ -235,7 +235,9 @@ def rows_on(server):
     ("trouble", "when"),
     only([("slow", "start"), ("429", "finish")], product(("down", "slow", "429"), ("start", "finish"))),
 )
-def test_a_server_in_trouble_costs_no_row_and_one_warning(tmp_path, monkeypatch, caplog, server, trouble, when):
+def test_a_failing_wandb_server_loses_no_row_and_causes_one_warning(
+    tmp_path, monkeypatch, caplog, server, trouble, when
+):
     monkeypatch.setattr(wandb_runs, "INIT_TIMEOUT_S", 0.5 if when == "start" else 60.0)
     monkeypatch.setattr(wandb_runs, "FINISH_TIMEOUT_S", 0.5 if when == "finish" else 60.0)
     monkeypatch.setattr(wandb_tracker, "START_WAIT_S", 0.0 if when == "start" else None)

@@ -78,7 +78,7 @@ def test_assert_within_accepts_only_differences_up_to_its_fraction(tmp_path, cap
 
 
 @pytest.mark.parametrize(("epoch_s", "status"), [(1.07, 0), (1.2, 1)])
-def test_an_error_of_the_simulator_departs_as_the_time_that_it_predicts(tmp_path, capsys, epoch_s, status):
+def test_assert_within_compares_predicted_times_and_not_the_simulators_errors(tmp_path, capsys, epoch_s, status):
     """From 1% to 7% is a change of 6% in what is predicted, not of six times."""
     for sweep, simulated_s in (("then", 1.01), ("now", epoch_s)):
         for kind, time_s in (("real", 1.0), ("simulated", simulated_s)):

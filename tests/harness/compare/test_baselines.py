@@ -25,7 +25,7 @@ def baseline_epochs(folder):
     return {run.directory.name: round(each, 6) for run, each in zip(runs, epochs, strict=True)}
 
 
-def test_a_rate_that_harms_its_baseline_gains_nothing_and_no_file_changes(tmp_path):
+def test_a_learning_rate_that_harms_its_own_baseline_gets_no_extra_speedup(tmp_path):
     sweep = write_sweep(tmp_path, {0.1: [2], 0.2: [8], 0.4: [99]})  # the last baseline misses the target
     before = files(tmp_path)
     assert baseline_epochs(sweep) == {"0.1-0": 2, "0.2-0": 2, "0.4-0": 2}

@@ -123,7 +123,7 @@ def test_a_run_from_before_a_setting_existed_repeats_one_with_its_default(tmp_pa
     assert sorted(len(cell.runs) for cell in cells(read_runs([tmp_path])[0])) == [1, 2]
 
 
-def test_loaders_tell_real_runs_apart_and_earlier_runs_had_none(tmp_path):
+def test_runs_with_other_loader_settings_are_separate_cells(tmp_path):
     write_run(tmp_path / "earlier")
     write_run(tmp_path / "usual", config={"loader": {"num_workers": 0, "prefetch_factor": 2}})
     write_run(tmp_path / "ahead", config={"loader": {"num_workers": 4, "prefetch_factor": 2}})

@@ -59,7 +59,7 @@ def weights(run):
 
 
 @pytest.mark.slow
-def test_a_finished_run_goes_on_with_other_workers_as_if_it_had_been_long(typed, tmp_path):
+def test_a_finished_run_resumes_on_other_workers_like_a_run_that_was_longer_from_the_start(typed, tmp_path):
     """Its last batch had 4 of 12 samples, so that it goes on from the checkpoint before."""
     run, scaled = tmp_path / "run", "algorithm.linear_scaling=true"
     started(typed, "run", scaled, "budget.epochs=1", "checkpoint.keep=1")
@@ -203,7 +203,7 @@ def test_an_unfinished_run_gives_its_weights(typed, tmp_path):
 
 
 @pytest.mark.slow
-def test_frozen_parameters_stay_while_the_run_that_gave_them_goes_on(typed, tmp_path):
+def test_frozen_parameters_stay_the_same_while_their_source_run_trains_on(typed, tmp_path):
     (tmp_path / "tuned.py").write_text(FINE_TUNING)
     own = ["--config-dir=.", "problem=custom", "+problem.model._target_=tuned.model", "checkpoint.keep=1"]
     own += ["+problem.dataset._target_=tuned.dataset", "+problem.loss._target_=torch.nn.MSELoss"]

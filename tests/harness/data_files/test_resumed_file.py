@@ -34,7 +34,7 @@ def parts(called, ending=None):
         (".progress-file", b"4 1", [*range(6)]),
     ],
 )
-def test_the_next_process_computes_only_what_is_not_known_to_be_there(tmp_path, name, content, again):
+def test_an_interrupted_file_is_completed_without_recomputing_its_recorded_parts(tmp_path, name, content, again):
     with pytest.raises(KeyboardInterrupt):
         complete_file(tmp_path / "file", parts([], KeyboardInterrupt))
     assert not (tmp_path / "file").exists()

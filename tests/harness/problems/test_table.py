@@ -253,7 +253,7 @@ def test_a_rare_class_of_the_test_file_gets_a_note(table, tmp_path):
     assert "1 of 121 test rows" in table(NAMED, test_path=str(tmp_path / "test.csv")).notices()[-1]
 
 
-def test_only_readings_that_take_the_file_as_it_is_have_its_plain_stamp(table, tmp_path):
+def test_a_tables_data_version_is_the_files_stamp_only_if_it_is_read_unchanged(table, tmp_path):
     for text, label, is_plain in [(NAMED, "kind", True), (BARE, 2, False), (FORMS["units"], "kind", False)]:
         assert (table(text, label=label).data_version() == joined([stamp(tmp_path / "t.csv")])) == is_plain
 
@@ -267,7 +267,7 @@ def test_matching_column_names_takes_linear_time(table, tmp_path, monkeypatch):
     assert problem.outer_sizes == (200, 3) and len(calls) < 10 * len(names)
 
 
-def test_a_year_that_is_no_position_names_its_column_among_similar_numbers(table):
+def test_a_year_as_label_names_a_column_and_is_not_taken_for_a_position(table):
     rows = [[1000 + 37 * i, 3000 - 29 * i, 1500 + 31 * i] for i in range(60)]
     expected = table(text_of([["a", "b", "kind"], *rows])).train
     assert all(map(torch.equal, table(text_of([[2010, 2015, 2019], *rows]), label=2019).train, expected))

@@ -101,7 +101,7 @@ def test_bins_follow_the_published_rule(bits):
     torch.testing.assert_close(coded(Bins(False, 1.0, bits), vector), expected, rtol=0, atol=1e-12)
 
 
-def test_the_mean_over_workers_counts_those_that_did_not_send_an_entry():
+def test_the_mean_over_workers_divides_also_by_workers_that_sent_no_entry():
     def body(worker):
         vectors = [torch.tensor([[4.0, 1.0], [2.0, 1.0], [1.0, 6.0]][worker.rank]) for _ in range(2)]
         for over, vector in zip(("workers", "senders"), vectors, strict=True):
@@ -149,7 +149,7 @@ def test_error_feedback_in_place_loses_nothing(compressor):
 
 @pytest.mark.usefixtures("large")
 @pytest.mark.parametrize("compressor", [*LARGE[:4], Half(True, "float16")], ids=str)
-def test_a_large_vector_is_averaged_as_its_messages_decode(compressor):
+def test_the_average_of_a_large_vector_is_the_mean_of_its_decoded_messages(compressor):
     expected = sum(coded(compressor, drawn(seed=rank), torch.Generator().manual_seed(rank)) for rank in range(3)) / 3
     atol = 2e-3 if isinstance(compressor, Half) else 1e-12  # it sums in float16
     torch.testing.assert_close(means(compressor), expected, rtol=0, atol=atol)

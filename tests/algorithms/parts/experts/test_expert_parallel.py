@@ -79,7 +79,7 @@ def test_expert_parallelism_gives_the_weights_of_a_plain_loop(name):
 @slow
 @pytest.mark.parametrize("name", ["replicas", "fsdp", "tensor"])
 @pytest.mark.parametrize("optimizer", ["sgd", "adafactor"])
-def test_gradients_have_their_scale_and_an_optimizer_may_need_whole_tensors(name, optimizer):
+def test_expert_parallelism_matches_plain_pytorch_with_each_optimizer(name, optimizer):
     problem = made(mixtures, PLAN)
     assert_equal(LAYOUTS[name](by_twinclock, problem, *OPTIMIZERS[optimizer]), by_pytorch(problem, optimizer))
 

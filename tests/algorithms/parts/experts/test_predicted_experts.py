@@ -57,7 +57,7 @@ def executed(run, **settings):
 
 
 @pytest.mark.parametrize(("groups", "chosen", "span"), [(1, 1, 4), (4, 2, 1), (4, 2, 3), (4, 2, 6), (2, 1, 6)])
-def test_the_share_of_tokens_that_reach_a_worker_is_that_of_all_possible_choices(groups, chosen, span):
+def test_the_probability_of_reaching_a_worker_matches_counting_all_expert_choices(groups, chosen, span):
     ranges = torch.arange(12).view(groups, -1).tolist()
     ways = [each for some in combinations(ranges, chosen) for each in combinations(chain(*some), 3)]
     assert Load(12, groups, chosen).reached(span, 3) == pytest.approx(

@@ -102,7 +102,7 @@ def test_optimizers_of_other_packages_train_a_pipeline_with_a_frozen_stage(name)
 
 
 @pytest.mark.slow
-def test_pipedream_takes_the_same_steps_with_the_whole_optimizer():
+def test_pipedream_takes_the_same_steps_whether_or_not_the_optimizer_is_split_by_stage():
     """Before it couples, the optimizer may get the parameters of one stage."""
     problem, chosen = made(frozen_start), (*named(LATE), "+algorithm.optimizer.options.begin=99")
     apart = PIPEDREAM(by_twinclock, problem, *chosen, "algorithm.optimizer.per_tensor=true")

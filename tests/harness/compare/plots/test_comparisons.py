@@ -61,7 +61,7 @@ def test_curves_are_means_of_seeds_at_the_same_epochs(tmp_path):
     assert [*found.low[1], *found.high[1]] == pytest.approx([4, 1, 4, 4 + 2 * 2 / 3])
 
 
-def test_speedups_are_those_of_the_table_with_the_laws_that_made_them(study):
+def test_the_speedup_plot_shows_the_tables_speedups_and_the_fitted_laws(study):
     figure = scaling.throughput_speedup(study)
     (line,) = lines_of(figure, "hogwild, real")
     group = [look for look in looks(study) if look.series == line.name]

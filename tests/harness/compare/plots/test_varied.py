@@ -46,7 +46,7 @@ def test_numbers_that_divide_the_tables_are_drawn_once(tmp_path):
     assert results(tmp_path) == {"target_loss": [("a", (0.4, 3), (0.5, 2))]}
 
 
-def test_trials_of_an_optimizer_are_points_and_unrelated_runs_are_none(tmp_path):
+def test_a_sweepers_trials_are_plotted_as_points_and_unrelated_runs_are_not(tmp_path):
     for number in (1, 2):
         config = {"algorithm": {"learning_rate": number / 10, "period": number}}
         write_trained(tmp_path / f"{number}", "a", curve(number), config=config)
