@@ -156,7 +156,7 @@ def _described(result: Any, recording: Recording) -> Any:
     """Return the descriptions of the tensors in a result, in tuples like its own; None for anything else."""
     if isinstance(result, torch.Tensor):
         if not (is_fake(result) and recording.hand_over(storage_key(result))):
-            recording.spoil("it returns a tensor that it has not made")
+            recording.spoil("the pass returns a tensor that it did not allocate")
             return None
         return Like.of(result)
     return tuple(_described(each, recording) for each in result) if isinstance(result, tuple) else None

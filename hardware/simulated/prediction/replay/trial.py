@@ -148,7 +148,7 @@ class Trial:
     def _hand_over(self, tensor: torch.Tensor) -> None:
         end_before(tensor)
         if not self._recording.hand_over(storage_key(tensor)):
-            raise NotRepeatable("it returns a tensor that it has not made, or one tensor twice")
+            raise NotRepeatable("the block returns a tensor that it did not allocate, or one tensor twice")
 
     def _cut(self, handover: Handover | None) -> None:
         if self._found is not None:
