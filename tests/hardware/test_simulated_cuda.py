@@ -2,6 +2,7 @@
 
 import re
 import shutil
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -17,17 +18,28 @@ OPTIONS = {  # script -> its ranks, and settings of sim_dgx
     "stores": (2, []),
     "stand_ins": (1, []),
     "large_attention": (1, ["--fake"]),
+    "triton_values": (1, []),
+    "triton_times": (1, ["--fake"]),
 }
 REPORTED = {"times": ("sort", "note: flex_attention is timed as"), "names": ("several ranks had tensors on one GPU",)}
 REPORTED["stand_ins"] = ("FlashAttention-2 was replaced", "FlashAttention-3 was replaced", "layer_norm_fn was replaced")
+REPORTED["triton_values"] = ("Triton's kernel matmul was interpreted", "triton.autotune measured nothing")
 pytestmark = [
     pytest.mark.skipif(shutil.which("g++") is None, reason="needs a C++ compiler, g++"),
     pytest.mark.filterwarnings("ignore"),  # ranks inherit the filters
 ]
 
 
-@pytest.mark.parametrize("script", OPTIONS)
-def test_all_checks_pass_in_all_ranks(script, tmp_path, capsys):
+def marked(script):
+    if not script.startswith("triton"):
+        return script
+    missing = pytest.mark.skipif(find_spec("triton") is None, reason="needs triton, which has wheels for Linux")
+    return pytest.param(script, marks=[pytest.mark.ci, missing])
+
+
+@pytest.mark.parametrize("script", [marked(each) for each in OPTIONS])
+def test_all_checks_pass_in_all_ranks(script, tmp_path, capsys, monkeypatch):
+    monkeypatch.setenv("TRITON_INTERPRET", str(int(script == "triton_times")))
     path, (num_ranks, settings) = CHECKS / f"{script}.py", OPTIONS[script]
     options = ["--hardware", "sim_dgx", "--num-workers", str(num_ranks), "--log-rank", "all", "tracking=none"]
     status = main([*options, *settings, str(path), str(tmp_path)])

@@ -12,6 +12,7 @@ and the CPU's kernels compute them. The rest is Python:
     patches.py    changes other places of torch that have to know of the GPUs
     kernels/      computes what torch has for CUDA alone: fused attention, norms, recurrent cells
     stand_ins/    replaces flash_attn, attention kernels of the Hugging Face Hub, and nvidia-smi
+    triton_kernels/  interprets Triton's kernels, and counts their bytes and flops
     metering.py   decides whether the GPU, its host or the link between them is charged for an operator
 
 Only the launcher uses this folder. docs/reference/simulated_cuda.md says what a script finds.

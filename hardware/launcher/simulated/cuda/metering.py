@@ -52,6 +52,7 @@ class Costs(Operators):
         use: whether the rank has used a GPU, read at each operator.
 
     Attributes:
+        roofline: the costs of the GPU.
         meter: charges the operators of the GPU.
         regions: the functions that the script has compiled.
         memory: counts what these functions write, once the rank has GPUs.
@@ -65,7 +66,7 @@ class Costs(Operators):
         super().__init__()
         self.use, self.sync_debug_mode = use, 0
         self.explain: Callable[[Any, Exception], Exception] = lambda operator, error: error
-        self._device, self._roofline, self._gpu = device, roofline, gpu
+        self._device, self.roofline, self._gpu = device, roofline, gpu
         self._launch_s, self._latency_s = roofline.operator_overhead_s, roofline.kernel_latency_s
         self.meter = cast(GpuMeter, roofline.watch(device.charge, self.wait, _never, self._made))
         self.memory: FusedMemory | None = None
@@ -96,7 +97,7 @@ class Costs(Operators):
                 return self._flex_attention(func, args)
             elif func in flash_time.SECONDS:
                 output = func(*args)
-                self.launch(flash_time.SECONDS[func](self._roofline, args, output), args)
+                self.launch(flash_time.SECONDS[func](self.roofline, args, output), args)
                 return output
             elif self.use.value and not types and func.namespace not in _TORCHS:
                 return self._custom(func, args, kwargs or {})
@@ -165,7 +166,7 @@ class Costs(Operators):
         given: tuple = query, key, value
         if func is flex.BACKWARD:
             given = args[6], *given, args[6], args[7], None, None, query.size(2), key.size(2), 0.0, False, None, None
-        whole_s = self._roofline.operator_s(_FLASH[func], given, {}, tuple(output[:3]))
+        whole_s = self.roofline.operator_s(_FLASH[func], given, {}, tuple(output[:3]))
         density = flex.density(key, blocks, call) or 1.0  # a mask of fake tensors lists no blocks
         self._device.charge(self._launch_s, self._latency_s + density * (whole_s - self._latency_s))
         note("flex_attention is timed as torch.compile fuses it: as flash attention over the blocks of its mask")

@@ -23,6 +23,7 @@ from hardware.launcher.simulated.cuda.driver import CUDA_VERSION, NCCL_VERSION, 
 from hardware.launcher.simulated.cuda.library import NoGpus, library
 from hardware.launcher.simulated.cuda.metering import Costs
 from hardware.launcher.simulated.cuda.stand_ins import nvidia_smi, packages
+from hardware.launcher.simulated.cuda.triton_kernels import hooks
 from hardware.launcher.simulated.ranks.device import RankAccelerator, RankHost
 from hardware.launcher.simulated.ranks.engine import in_main_thread
 from hardware.launcher.simulated.timing import compiling
@@ -115,6 +116,7 @@ class Opening:
         )
         refusals.refuse_all()
         packages.install()
+        hooks.install(costs)
         nvidia_smi.install(cache_folder(), driver.description(torch.version.cuda or CUDA_VERSION))
         compiling.regions = costs.regions
         REPLACEMENTS.thread.meter = costs.meter  # collectives end its fused kernel

@@ -1,0 +1,184 @@
+"""Extends the builder of Triton's interpreter, which computes the operations of one program with NumPy.
+
+The interpreter holds bfloat16 and float8 as integers, and would add and multiply their bits. Here they are rounded
+float32 values, which become bits only in memory.
+"""
+# mypy: allow-untyped-defs
+# ruff: noqa: D102 - the methods are those of triton's builder
+
+from collections import Counter
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+import torch
+import triton.language as tl
+from triton.runtime import interpreter
+from triton.runtime.interpreter import InterpreterBuilder, TensorHandle
+
+from hardware.launcher.simulated.cuda.refusals import refused
+from hardware.launcher.simulated.cuda.triton_kernels import floats, libdevice
+from hardware.launcher.simulated.cuda.triton_kernels.floats import NARROW
+from hardware.launcher.simulated.cuda.triton_kernels.traffic import Traffic
+from hardware.launcher.simulated.fake import values
+
+ELEMENTWISE = "elementwise"  # the key of flops outside matmuls
+_RATES = {"fp64": "float64", "fp32": "float32", "fp16": "float16", "bf16": "bfloat16"}  # all others are float8
+_MOST_POLLS = 10_000
+_INSTEAD = "use other operations of triton.language, or torch's operators"
+_stored_as = interpreter._get_np_dtype
+
+
+def _held_as(dtype: Any) -> np.dtype:
+    return np.dtype(np.float32) if dtype.scalar.name in NARROW else _stored_as(dtype)
+
+
+def _round(handle: TensorHandle) -> None:
+    if handle.data.dtype == bool:
+        handle.dtype = tl.int1  # the interpreter gives a comparison the type of its operands
+    elif (name := handle.dtype.scalar.name) in NARROW:
+        handle.data = floats.rounded(handle.data, name)
+
+
+def _bits(handle: TensorHandle) -> np.ndarray:
+    return floats.to_bits(handle.data, name) if (name := handle.dtype.scalar.name) in NARROW else handle.data
+
+
+def _of_bits(bits: np.ndarray, dtype: Any) -> TensorHandle:
+    return TensorHandle(floats.from_bits(bits, dtype.name) if dtype.name in NARROW else bits, dtype)
+
+
+class Builder(InterpreterBuilder):
+    """Computes and counts the operations of programs.
+
+    Attributes:
+        traffic: the memory of the launch.
+        flops: those of matmuls by the name of their rate, and all others.
+        reads_integers: whether the launch has loaded integers that have values, on which its work may depend.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.options = replace(self.options, sanitize_overflow=False, supported_fp8_dtypes=("fp8e4nv", "fp8e5"))
+        self.grid_idx: tuple[int, ...] | None = None
+        self.begin(Traffic(()))
+
+    def install(self) -> None:
+        """Let the interpreter use this builder, permanently."""
+        interpreter.interpreter_builder = interpreter.interpreter_semantic.builder = self
+        interpreter._get_np_dtype, TensorHandle.__post_init__ = _held_as, _round
+
+    def begin(self, traffic: Traffic) -> None:
+        """Begin to count a launch."""
+        self.traffic, self.flops, self.reads_integers = traffic, Counter[str](), False
+        self._polled, self._num_polls = 0, 0
+
+    def __getattr__(self, name: str) -> Any:
+        refused(f"Triton's operation {name.removeprefix('create_')}", _INSTEAD)()
+
+    def get_bf16(self, value):
+        return TensorHandle(np.array([value]), tl.bfloat16)
+
+    def cast_impl(self, source, dtype):
+        return TensorHandle(source.data.astype(_held_as(dtype)), dtype.scalar)
+
+    def create_fp_to_fp(self, source, dtype, rounding):
+        if rounding == interpreter._ir.ROUNDING_MODE.RTZ:
+            source = TensorHandle(floats.truncated(source.data, dtype.scalar.name), tl.float32)
+        return self.cast_impl(source, dtype)
+
+    def create_bitcast(self, source, dtype):
+        return _of_bits(_bits(source).view(_stored_as(dtype)), dtype.scalar)
+
+    def create_int_to_ptr(self, source, dtype):
+        self.traffic.makes_pointers = True
+        return self.create_bitcast(source, dtype)
+
+    def binary_op(self, left, right, operation):
+        result = operation(left.data, right.data)
+        self.flops[ELEMENTWISE] += result.size if result.dtype.kind == "f" else 0
+        is_wider = result.itemsize > left.data.itemsize
+        return TensorHandle(result.astype(left.data.dtype) if is_wider else result, left.dtype.scalar)
+
+    def unary_op(self, argument, operation):
+        self.flops[ELEMENTWISE] += argument.data.size
+        return super().unary_op(argument, operation)
+
+    def ternary_op(self, first, second, third, operation):
+        return TensorHandle(operation(first.data, second.data, third.data).astype(third.data.dtype), third.dtype.scalar)
+
+    def create_fabs(self, argument):
+        return self.unary_op(argument, np.abs)
+
+    def create_dot(self, left, right, total, precision, _):
+        name = left.dtype.scalar.name
+        is_tf32 = name == "fp32" and precision == interpreter._ir.INPUT_PRECISION.TF32
+        self.flops["tf32" if is_tf32 else _RATES.get(name, "float8")] += 2 * total.data.size * left.data.shape[-1]
+        wide = np.promote_types(total.data.dtype, np.float32) if total.data.dtype.kind == "f" else total.data.dtype
+        result = left.data.astype(wide, copy=False) @ right.data.astype(wide, copy=False) + total.data
+        return TensorHandle(result.astype(total.data.dtype, copy=False), total.dtype.scalar)
+
+    def create_dot_scaled(self, *arguments):
+        refused("tl.dot_scaled", "scale the operands, and call tl.dot")()
+
+    def create_extern_elementwise(self, library, path, symbol, arguments, dtype, is_pure):
+        result = libdevice.computed(symbol, [each.data for each in arguments])
+        self.flops[ELEMENTWISE] += result.size
+        return TensorHandle(result.astype(_held_as(dtype)), dtype.scalar)
+
+    def create_inline_asm(self, *arguments):
+        refused("inline assembly in a Triton kernel", _INSTEAD)()
+
+    def create_masked_load(self, pointers, mask, other, *arguments, **named):
+        dtype = pointers.get_element_ty()
+        stored = _stored_as(dtype)
+        region, seen = self._touch(pointers, mask, writes=False)
+        rest = np.zeros(pointers.data.shape, stored) if other is None else _bits(other).view(stored)
+        if region.state == values.UNWRITTEN:
+            made_up = values.stand_in(torch.float32 if dtype.is_floating() else torch.int64)
+            rest_values = _of_bits(rest, dtype).data
+            return TensorHandle(np.where(seen, made_up, rest_values).astype(rest_values.dtype), dtype)
+        self.reads_integers |= not dtype.is_floating()
+        return _of_bits(interpreter._interpreter.load(pointers.data, seen, rest, stored), dtype)
+
+    def create_masked_store(self, pointers, value, mask, *arguments):
+        _, seen = self._touch(pointers, mask, writes=True)
+        if self.traffic.has_values:
+            interpreter._interpreter.store(pointers.data, _bits(value), seen)
+
+    def create_atomic_cas(self, pointers, expected, value, *arguments):
+        old = self.create_load(pointers, None, None, False)
+        self.create_masked_store(pointers, value, TensorHandle(_bits(old) == _bits(expected), tl.int1))
+        return old
+
+    def create_atomic_rmw(self, operation, pointers, value, mask, *arguments):
+        old = self.create_masked_load(pointers, mask, None)
+        self._touch(pointers, mask, writes=True)
+        if not self.traffic.has_values:
+            return old
+        if (name := value.dtype.scalar.name) not in NARROW:
+            return super().create_atomic_rmw(operation, pointers, value, mask, *arguments)
+        if operation != interpreter._ir.ATOMIC_OP.FADD:
+            refused(f"an atomic operation on {name} other than tl.atomic_add", "use float32")()
+        return self._add_atomically(pointers, value, mask.data.copy(), old)
+
+    def _add_atomically(self, pointers, value, left, old):
+        """Add in rounds, in each of which an address occurs once. `left` is the mask of what has yet to be added."""
+        native, name, stored = interpreter._interpreter, value.dtype.scalar.name, _stored_as(value.dtype)
+        while (places := np.flatnonzero(left)).size:
+            now = np.zeros(left.shape, bool)
+            now.flat[places[np.unique(pointers.data.ravel()[places], return_index=True)[1]]] = True
+            before = floats.from_bits(native.load(pointers.data, now, np.zeros(now.shape, stored), stored), name)
+            native.store(pointers.data, floats.to_bits(before + value.data, name), now)
+            old.data[now], left = before[now], left & ~now
+        return old
+
+    def _touch(self, pointers, mask, writes):
+        """Count an access, and refuse a loop that waits for a value: no other program runs meanwhile."""
+        seen = mask.data if isinstance(mask, TensorHandle) else mask  # that of a tensor descriptor is an array
+        place = hash((self.grid_idx, pointers.data.item())) if pointers.data.size == 1 else 0
+        self._polled, self._num_polls = place, self._num_polls + 1 if place and place == self._polled else 0
+        if self._num_polls > _MOST_POLLS:
+            refused("a Triton program that waits for another", "split the kernel into two launches")()
+        size = _stored_as(pointers.get_element_ty()).itemsize
+        return self.traffic.touch(pointers.data, np.broadcast_to(seen, pointers.data.shape).astype(bool), size, writes)

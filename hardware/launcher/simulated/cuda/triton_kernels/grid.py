@@ -1,0 +1,171 @@
+"""Runs the programs of a launch one after the other, and charges the launch for their bytes and flops.
+
+With fake tensors nothing is stored, so a sample of the programs is enough to count the work of all.
+"""
+
+import inspect
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import product
+from math import prod
+from typing import Any
+
+import numpy as np
+import torch
+import triton.language as tl
+from triton.runtime import interpreter
+from triton.runtime.jit import TensorWrapper
+from triton.tools.tensor_descriptor import TensorDescriptor
+
+from hardware.launcher.simulated.cuda.metering import Costs
+from hardware.launcher.simulated.cuda.refusals import refused
+from hardware.launcher.simulated.cuda.triton_kernels import source
+from hardware.launcher.simulated.cuda.triton_kernels.builder import ELEMENTWISE, Builder
+from hardware.launcher.simulated.cuda.triton_kernels.traffic import Traffic
+from hardware.launcher.simulated.timing.notes import note
+from hardware.simulated.costs.compute import Roofline
+from harness.environment.torch_private import FakeTensor, _disable_current_modes
+
+_FEWEST, _MOST = 8, 64  # the programs of a sample: the fewest if they all do the same work
+_STEPS = (0.6180339887, 0.4142135624, 0.7320508076)  # irrational, so that samples are even and follow no period
+_builder = Builder()
+_builder.install()
+source.patch_language()
+
+
+@dataclass(frozen=True)
+class _Sampled:
+    """The seconds of a launch with fake tensors, and the bytes that its sample stored in each region."""
+
+    run_s: float
+    written_bytes: Sequence[int]
+
+
+_sampled: dict[tuple, _Sampled] = {}
+
+
+def call(function: Any, given: tuple, named: Mapping[str, Any]) -> Any:
+    """Call a Triton function from a kernel."""
+    if _builder.grid_idx is None:
+        raise RuntimeError("Cannot call @triton.jit'd outside of the scope of a kernel")
+    return source.rewritten(function.fn)(*given, **named)
+
+
+def launch(costs: Costs, kernel: Any, grid: Any, given: tuple, named: Mapping[str, Any]) -> None:
+    """Run a kernel, and charge it."""
+    for hook in kernel.pre_run_hooks:
+        hook(*given, **named)
+    signature = inspect.signature(kernel.fn)
+    bound = signature.bind(*given, **{name: named[name] for name in named if name in signature.parameters})
+    bound.apply_defaults()
+    sizes = (*map(int, grid(bound.arguments) if callable(grid) else grid), 1, 1)[:3]
+    tensors = list(_tensors(tuple(bound.arguments.values())))
+    _check(tensors, takes_cpu=isinstance(kernel, interpreter.InterpretedFunction))
+    note(f"Triton's kernel {kernel.fn.__name__} was interpreted, and timed by its bytes and flops at full rates")
+    if prod(sizes):
+        with _disable_current_modes(), torch.device("cpu"), np.errstate(all="ignore"):
+            run_s = _run(costs.roofline, kernel.fn, bound, sizes, Traffic(tensors))
+        costs.launch(run_s, tensors)
+
+
+def _tensors(thing: Any) -> Iterator[torch.Tensor]:
+    if isinstance(thing, torch.Tensor):
+        yield thing
+    elif isinstance(thing, TensorWrapper | TensorDescriptor):
+        yield from _tensors(thing.base)
+    elif isinstance(thing, tuple):
+        for each in thing:
+            yield from _tensors(each)
+
+
+def _check(tensors: Sequence[torch.Tensor], takes_cpu: bool) -> None:
+    for tensor in tensors:
+        if isinstance(tensor, FakeTensor):
+            refused("a Triton kernel under FakeTensorMode", "launch the script with --fake instead")()
+        if not (tensor.is_cuda or (tensor.is_cpu and (takes_cpu or tensor.is_pinned()))):
+            raise ValueError("Pointer argument cannot be accessed from Triton (cpu tensor?)")
+
+
+def _run(roofline: Roofline, function: Any, bound: inspect.BoundArguments, sizes: tuple, traffic: Traffic) -> float:
+    """Run the programs that are needed, and return the seconds of all."""
+    key = None if traffic.has_values else (function, sizes, _described(tuple(bound.arguments.values()), traffic))
+    if key is not None and key in _sampled:
+        for region, written_bytes in zip(traffic.regions, _sampled[key].written_bytes, strict=True):
+            region.written_bytes = written_bytes
+        traffic.mark_results()
+        return _sampled[key].run_s
+    _builder.begin(traffic)
+    _builder.set_grid_dim(*sizes)
+    program, count, parameters = source.rewritten(function), 0, bound.signature.parameters
+    arguments = {name: _converted(value, parameters[name].annotation) for name, value in bound.arguments.items()}
+    try:
+        for index in product(*map(range, sizes)) if traffic.has_values or prod(sizes) <= _MOST else _sample(sizes):
+            _builder.set_grid_idx(*index)
+            program(**arguments)
+            count += 1
+    finally:
+        _builder.grid_idx = None
+    run_s = _seconds(roofline, prod(sizes), prod(sizes) / count)
+    if key is not None and not _builder.reads_integers:
+        _sampled[key] = _Sampled(run_s, [region.written_bytes for region in traffic.regions])
+    traffic.mark_results()
+    return run_s
+
+
+def _described(thing: Any, traffic: Traffic) -> Any:
+    """Return what the work of a launch may depend on. Floats, such as a learning rate, are taken not to change it."""
+    if isinstance(thing, torch.Tensor):
+        begin = thing.untyped_storage().data_ptr()
+        number, region = next(each for each in enumerate(traffic.regions) if each[1].begin == begin)
+        return thing.dtype, thing.shape, thing.stride(), number, region.state
+    if isinstance(thing, TensorWrapper):
+        return thing.dtype, _described(thing.base, traffic)
+    if isinstance(thing, TensorDescriptor):
+        return _described((thing.base, thing.shape, thing.strides, thing.block_shape), traffic)
+    if isinstance(thing, tuple | list):
+        return tuple(_described(each, traffic) for each in thing)
+    return bool(thing) if isinstance(thing, float) else repr(thing)
+
+
+def _converted(value: Any, annotation: Any) -> Any:
+    """Return an argument as a program sees it: a number is a scalar of the annotated type, or of 32 bits."""
+    if "constexpr" in str(annotation):
+        return value
+    dtype = getattr(tl, annotation.rpartition(".")[2], None) if isinstance(annotation, str) else annotation
+    if isinstance(value, int | float) and isinstance(dtype, tl.dtype):
+        return interpreter.interpreter_semantic.scalar_constant(value, dtype)
+    if isinstance(value, float):
+        return interpreter.interpreter_semantic.scalar_constant(value, tl.float32)
+    return interpreter._implicit_cvt(value)
+
+
+def _sample(sizes: tuple[int, ...]) -> Iterator[tuple[int, ...]]:
+    """Yield the indices of programs that are spread over a grid."""
+    done, works = 0, set()
+    for number in range(_MOST):
+        if number == _FEWEST and len(works) == 1:
+            return
+        yield tuple(int((0.5 + number * step) % 1 * size) for step, size in zip(_STEPS, sizes, strict=True))
+        total = _builder.flops.total() + sum(each.read_bytes + each.written_bytes for each in _builder.traffic.regions)
+        works.add(total - done)
+        done = total
+
+
+def _seconds(roofline: Roofline, num_programs: int, scale: float) -> float:
+    """Return the time of `scale` times the counted work: that of its bytes, its matmuls or its other flops.
+
+    A program computes on one multiprocessor, so a small grid leaves some idle.
+    """
+    assert roofline.gpu is not None
+    slowdown = scale * max(1.0, roofline.gpu.num_multiprocessors / num_programs)
+    flops = dict(_builder.flops)
+    elementwise_s = flops.pop(ELEMENTWISE, 0) / roofline.reached(torch.float32, None)
+    matmuls_s = sum(count / _matmul_rate(roofline, name) for name, count in flops.items())
+    moved_bytes = sum(region.moved_bytes(scale) for region in _builder.traffic.regions)
+    return max(moved_bytes / roofline.memory_bytes_per_s, slowdown * matmuls_s, slowdown * elementwise_s)
+
+
+def _matmul_rate(roofline: Roofline, name: str) -> float:
+    """Return a matmul's flops per second. A GPU without tf32 or float8 has the rate of the next wider type."""
+    rates, wider = roofline.flops_per_s, {"tf32": "float32", "float8": "float16", "bfloat16": "float32"}
+    return rates.get(roofline.matmul_precision or name) or roofline.reached(getattr(torch, wider.get(name, name)), None)

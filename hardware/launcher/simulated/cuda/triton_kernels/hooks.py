@@ -1,0 +1,97 @@
+"""Let the package triton find the simulated GPU, and interpret its kernels instead of compiling them."""
+# mypy: allow-untyped-defs
+
+from collections.abc import Callable
+from functools import partial
+from types import MethodType, ModuleType
+from typing import Any
+
+import torch
+
+from hardware.launcher.common.importing import after_import
+from hardware.launcher.simulated.cuda.metering import Costs
+from hardware.launcher.simulated.cuda.refusals import refused
+from hardware.launcher.simulated.timing.notes import note
+
+_VERSIONS = ("3.7", "3.8")  # whose interpreters were tried
+_SHARED_KIB = {(7, 0): 96, (7, 5): 64, (8, 0): 163, (9, 0): 227, (10, 0): 227}  # of a block, by capability; else 99
+_CLEARED_BYTES = 2**28  # what `do_bench` writes before each call, to clear the cache
+
+
+def install(costs: Costs) -> None:
+    """Change triton, permanently, as soon as it is imported."""
+    after_import("triton", partial(_change, costs))
+
+
+def _change(costs: Costs, triton: Any) -> None:
+    if not hasattr(triton, "JITFunction"):  # a module of the script has this name
+        return
+
+    def run(kernel, *arguments, grid, warmup, **named):
+        if not warmup:
+            _grid(triton).launch(costs, kernel, grid, arguments, named)
+        return _Compiled()
+
+    def bind(function, owner, kind=None):
+        return MethodType(function, owner) if isinstance(owner, triton.language.core.base_value) else function
+
+    def replace_in(kind: Any) -> None:
+        kind.run, kind.__get__ = run, bind
+        kind.__call__ = lambda function, *given, **named: _grid(triton).call(function, given, named)
+
+    replace_in(triton.JITFunction)
+    after_import("triton.runtime.interpreter", lambda module: replace_in(module.InterpretedFunction))
+    after_import("triton.backends.nvidia.driver", _replace_driver)
+    tuner = triton.runtime.Autotuner
+    tuner._bench, tuner.check_disk_cache = _equally_fast, lambda tuner, key, configs, bench: bench()
+    triton.testing.do_bench = partial(_bench, costs, triton.testing._summarize_statistics)
+
+
+def _grid(triton: ModuleType) -> Any:
+    if not triton.__version__.startswith(tuple(f"{each}." for each in _VERSIONS)):
+        refused(f"a kernel of triton {triton.__version__}", f"install triton {' or '.join(_VERSIONS)}")()
+    from hardware.launcher.simulated.cuda.triton_kernels import grid  # noqa: PLC0415 - triton is optional
+
+    return grid
+
+
+class _Compiled:
+    """What a launch returns in place of the compiled kernel."""
+
+    def __getattr__(self, name: str) -> Any:
+        refused(f"the attribute {name} of a compiled Triton kernel", "launch it as kernel[grid](...)")()
+
+
+class _Device:
+    """Stands for triton's `CudaUtils`, which needs NVIDIA's driver."""
+
+    def get_device_properties(self, device: int) -> dict[str, int]:
+        found = torch.cuda.get_device_properties(device)
+        shared_bytes = 1024 * _SHARED_KIB.get((found.major, found.minor), 99)
+        same = {"max_num_regs": 2**16, "warpSize": 32}
+        return {"multiprocessor_count": found.multi_processor_count, "max_shared_mem": shared_bytes, **same}
+
+
+def _replace_driver(module: Any) -> None:
+    module.CudaUtils, module.CudaDriver.is_active = _Device, staticmethod(lambda: True)
+
+
+def _equally_fast(*arguments: Any, **named: Any) -> list[float]:
+    note("triton.autotune measured nothing, and took the first configuration that it had not pruned")
+    return [0.0] * 3
+
+
+def _bench(
+    costs: Costs, summary: Callable, fn, warmup=25, rep=100, grad_to_none=None, quantiles=None, return_mode="mean"
+):
+    """Return the virtual milliseconds of a function's second call. Thousands of equal calls would add nothing."""
+    start, end = torch.cuda.Event(enable_timing=True), torch.cuda.Event(enable_timing=True)
+    fn()
+    for tensor in grad_to_none or ():
+        tensor.grad = None
+    costs.launch(_CLEARED_BYTES / costs.roofline.memory_bytes_per_s, ())  # the host runs ahead meanwhile
+    start.record()
+    fn()
+    end.record()
+    torch.cuda.synchronize()
+    return summary([start.elapsed_time(end)], quantiles, return_mode)

@@ -1,0 +1,111 @@
+"""Rewrite a Triton function so that Python runs it as Triton's compiler reads it.
+
+The compiler makes tensors of assigned numbers and of loop variables, and applies `and`, `or`, `not`, `min` and `max`
+to each element. Triton's own interpreter does only the first.
+"""
+# mypy: allow-untyped-defs
+
+import ast
+import inspect
+import textwrap
+from collections.abc import Callable, Iterator
+from functools import cache, partial, reduce
+from types import FunctionType
+from typing import Any
+
+import triton.language as tl
+from triton.language.extra import cuda, libdevice
+from triton.runtime import interpreter
+from triton.runtime.interpreter import interpreter_semantic as semantic
+
+
+def patch_language() -> None:
+    """Let the functions of `triton.language` compute with the interpreter, permanently."""
+    interpreter._patch_lang(FunctionType((lambda: None).__code__, {"tl": tl, "core": tl.core}))
+    cuda.gdc_wait = cuda.gdc_launch_dependents = lambda: None  # kernels run one after the other
+    for module in (cuda, cuda.libdevice, libdevice):
+        vars(module).update({name: _interpreted(value) for name, value in vars(module).items()})
+
+
+def _interpreted(thing: Any) -> Any:
+    """Return what a name in a kernel stands for: a function of the language needs the interpreter."""
+    if not isinstance(thing, FunctionType):
+        return thing
+    if thing.__module__ == libdevice.__name__:  # an empty function, for which the compiler takes the GPU's
+        return _interpreted(getattr(cuda.libdevice, thing.__name__, None))
+    if thing.__module__ == f"{cuda.__name__}.gdc":
+        return getattr(cuda, thing.__name__)
+    return partial(thing, _semantic=semantic) if tl.core.is_builtin(thing) else thing
+
+
+@cache
+def rewritten(function: FunctionType) -> Callable[..., Any]:
+    """Return the function to call for one that `triton.jit` has decorated."""
+    lines, first_line = inspect.getsourcelines(function)
+    tree = ast.parse(textwrap.dedent("".join(lines)))
+    definition: Any = tree.body[0]
+    definition.decorator_list, definition.returns, definition.args.defaults = [], None, []
+    for argument in definition.args.args:
+        argument.annotation = None
+    tree = ast.increment_lineno(ast.fix_missing_locations(_Rewriter().visit(tree)), first_line - 1)
+    known = function.__globals__ | dict(inspect.getclosurevars(function).nonlocals)
+    names = _BUILTINS | {name: _interpreted(value) for name, value in known.items()}
+    made: dict[str, Any] = {}
+    exec(compile(tree, function.__code__.co_filename, "exec"), names, made)
+    made[definition.name].__defaults__ = function.__defaults__
+    return made[definition.name]
+
+
+def _call(name: str, *arguments: ast.expr) -> ast.Call:
+    return ast.Call(ast.Name(f"_twinclock_{name}", ast.Load()), list(arguments), [])
+
+
+class _Rewriter(ast.NodeTransformer):
+    def visit_Assign(self, node):
+        node.value = _call("assigned", self.visit(node.value))
+        return node
+
+    def visit_BoolOp(self, node):
+        nothing = ast.arguments([], [], None, [], [], None, [])
+        later = [ast.Lambda(nothing, self.visit(each)) for each in node.values]
+        return _call("logical", ast.Constant(isinstance(node.op, ast.Or)), *later)
+
+    def visit_UnaryOp(self, node):
+        return _call("not", self.visit(node.operand)) if isinstance(node.op, ast.Not) else self.generic_visit(node)
+
+    def visit_For(self, node):
+        if isinstance(node.iter, ast.Call) and ast.unparse(node.iter.func).rpartition(".")[2] == "range":
+            node.iter.func = _call("range").func
+        return self.generic_visit(node)
+
+
+def _logical(is_or: bool, *operands: Callable[[], Any]) -> Any:
+    """Return `and` or `or` of some operands. Only a constant keeps the later ones from being evaluated."""
+    tensors = []
+    for operand in operands:
+        if isinstance(value := operand(), tl.tensor):
+            tensors.append(value)
+        elif bool(value) == is_or:
+            return value
+    return reduce(semantic.logical_or if is_or else semantic.logical_and, tensors) if tensors else value
+
+
+def _range(arg1: Any, arg2: Any = None, step: Any = None, *hints: Any, **named_hints: Any) -> Iterator[Any]:
+    bounds = *((0, arg1) if arg2 is None else (arg1, arg2)), 1 if step is None else step
+    dtype = reduce(semantic.integer_promote_impl, (semantic.to_tensor(each).dtype for each in bounds))
+    return (semantic.scalar_constant(index, dtype) for index in range(*bounds))
+
+
+def _extreme(of_constants: Callable, name: str, *operands: Any) -> Any:
+    has_tensors = any(isinstance(each, tl.tensor) for each in operands)
+    return reduce(getattr(tl, name), operands) if has_tensors else of_constants(*operands)
+
+
+_BUILTINS: dict[str, Any] = {
+    "_twinclock_assigned": lambda value: semantic.to_tensor(value, False),
+    "_twinclock_logical": _logical,
+    "_twinclock_not": lambda value: value == 0 if isinstance(value, tl.tensor) else not value,
+    "_twinclock_range": _range,
+    "min": partial(_extreme, min, "minimum"),
+    "max": partial(_extreme, max, "maximum"),
+}

@@ -1,0 +1,108 @@
+"""Finds the tensor that each load or store of a kernel touches, and counts the bytes that go to and from memory."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from math import inf
+
+import numpy as np
+import torch
+
+from hardware.launcher.simulated.fake import values
+from hardware.launcher.simulated.timing.notes import note
+
+
+@dataclass(eq=False)
+class Region:
+    """The storage of some of a kernel's arguments.
+
+    Args:
+        tensor: one of these arguments; None for memory of which the kernel has only been given an address.
+        begin, end: the addresses of the storage.
+        given_bytes: the size of the largest of these arguments.
+
+    Attributes:
+        read_bytes, written_bytes: the size of all loads, and of all stores.
+        lowest, highest: the first and the last address that was touched.
+    """
+
+    tensor: torch.Tensor | None
+    begin: int
+    end: int
+    given_bytes: int = 0
+    read_bytes: int = field(default=0, init=False)
+    written_bytes: int = field(default=0, init=False)
+    lowest: float = field(default=inf, init=False)
+    highest: float = field(default=0, init=False)
+
+    @property
+    def state(self) -> int:
+        """The state of its values under `--fake`."""
+        return values.TRUE if self.tensor is None else values.state(self.tensor)
+
+    def moved_bytes(self, scale: float) -> float:
+        """Return the bytes that pass the cache if a kernel does `scale` times as much: each byte once each way."""
+        distinct = max(self.given_bytes, self.highest - self.lowest)
+        return min(scale * self.read_bytes, distinct) + min(scale * self.written_bytes, distinct)
+
+
+class Traffic:
+    """The memory of one launch.
+
+    Attributes:
+        regions: the storages of its arguments, and last all other memory.
+        has_values: whether loads and stores happen; they do not if an argument is a large fake tensor.
+        makes_pointers: whether the kernel has made pointers of integers, which may lead to any tensor.
+    """
+
+    def __init__(self, tensors: Iterable[torch.Tensor]) -> None:
+        found: dict[int, Region] = {}
+        for tensor in tensors:
+            begin = (storage := tensor.untyped_storage()).data_ptr()
+            region = found.setdefault(begin, Region(tensor, begin, begin + storage.nbytes()))
+            region.given_bytes = max(region.given_bytes, min(tensor.nbytes, storage.nbytes()))
+        self.regions, self.makes_pointers = [*found.values(), Region(None, 0, 2**64)], False
+        self.has_values = all(region.state != values.UNWRITTEN for region in self.regions)
+
+    def touch(self, addresses: np.ndarray, mask: np.ndarray, size: int, writes: bool) -> tuple[Region, np.ndarray]:
+        """Count an access to elements of `size` bytes, and return its region and the part of the mask that is in it.
+
+        Raises:
+            torch.AcceleratorError: if it writes outside all tensors.
+        """
+        chosen, elsewhere = addresses[mask], self.regions[-1]
+        if not chosen.size:
+            return elsewhere, mask
+        lowest, highest = int(chosen.min()), int(chosen.max()) + size
+        region = next(each for each in self.regions if each.begin <= lowest and highest <= each.end)
+        if region is elsewhere and not self.makes_pointers:
+            return self._touch_inside(addresses, mask, size, writes)
+        region.lowest, region.highest = min(region.lowest, lowest), max(region.highest, highest)
+        region.read_bytes += 0 if writes else chosen.size * size
+        region.written_bytes += chosen.size * size if writes else 0
+        return region, mask
+
+    def _touch_inside(
+        self, addresses: np.ndarray, mask: np.ndarray, size: int, writes: bool
+    ) -> tuple[Region, np.ndarray]:
+        """Count an access that spans several storages, or leaves them, which would crash this process."""
+        parts = [mask & (each.begin <= addresses) & (addresses + size <= each.end) for each in self.regions[:-1]]
+        inside = np.logical_or.reduce([np.zeros_like(mask), *parts])
+        if self.has_values and (inside != mask).any():
+            if writes:
+                raise torch.AcceleratorError(
+                    "CUDA error: an illegal memory access was encountered (a Triton kernel stores outside its "
+                    "tensors: check its mask)"
+                )
+            note("a Triton kernel loaded from outside its tensors, and got zeros where a GPU gives any values")
+        touched = [self.touch(addresses, part, size, writes)[0] for part in parts if part.any()]
+        return max(touched, key=lambda each: each.state, default=self.regions[-1]), inside
+
+    def mark_results(self) -> None:
+        """Mark the tensors that the kernel has written as fake tensors, if it has read any."""
+        is_made_up = any(each.read_bytes and each.state != values.TRUE for each in self.regions)
+        for region in self.regions:
+            if region.tensor is not None and region.written_bytes:
+                if not self.has_values:
+                    values.skipped(region.tensor)
+                elif is_made_up:
+                    values.mark(region.tensor, values.STAND_IN)
