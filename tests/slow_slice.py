@@ -43,6 +43,7 @@ LONG_S = {
     r"\[(sgd|sgld|hogwild|svrg)-sim_pcie": 20,  # on GPUs autograd takes the thousands of steps of a native kernel
     "test_control_variates_remove_the_drift": 15,
     "test_gpu_scripts.py": 15,
+    r"\[partitioner\]": 10,
     "test_replayed_steps_give|test_every_family_is_predicted|test_the_period_of_a_script": 8,
     "test_torchrun.py": 10,
     "test_interrupts.py": 10,

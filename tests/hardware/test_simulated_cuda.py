@@ -15,6 +15,7 @@ OPTIONS = {  # script -> its ranks, and settings of sim_dgx
     "times": (1, ["hardware.compute.memory_bytes_per_s=1e9"]),
     "names": (2, ["hardware.compute.memory_bytes=1e7"]),
     "memory": (1, ["hardware.compute.memory_bytes=1e15"]),
+    "partitioner": (1, []),
     "stores": (2, []),
     "stand_ins": (1, []),
     "large_attention": (1, ["--fake"]),
@@ -31,6 +32,8 @@ pytestmark = [
 
 
 def marked(script):
+    if script == "partitioner":
+        return pytest.param(script, marks=pytest.mark.slow)
     if not script.startswith("triton"):
         return script
     missing = pytest.mark.skipif(find_spec("triton") is None, reason="needs triton, which has wheels for Linux")

@@ -29,7 +29,7 @@ from hardware.launcher.simulated import debugger, dtensor_speed, patches
 from hardware.launcher.simulated.cuda.advice import advice
 from hardware.launcher.simulated.cuda.driver import VISIBLE
 from hardware.launcher.simulated.cuda.opening import has_gpus
-from hardware.launcher.simulated.fake import torch_mode
+from hardware.launcher.simulated.fake import block_masks, torch_mode
 from hardware.launcher.simulated.fake.mode import SkipsLargeOperators
 from hardware.launcher.simulated.fake.reads import Reads
 from hardware.launcher.simulated.ranks.arena import Arena, leave_note
@@ -120,6 +120,7 @@ class Life:
         if has_gpus(self.simulation.machine.compute):
             torch_mode.reserve_nothing()
         reads.watch()
+        block_masks.sample(reads)
         return SkipsLargeOperators(reads)
 
     def _compute(self, engine: RankEngine, device: RankHost, costs: ScriptCosts, reads: Reads, rank: int) -> None:

@@ -74,6 +74,20 @@ def test_reads_of_fake_values_are_reported_and_those_of_real_values_are_not(laun
 
 
 @pytest.mark.ci
+def test_a_block_mask_too_large_to_compute_has_its_true_blocks(launch):
+    text = """\
+    import torch
+    from torch.nn.attention.flex_attention import create_block_mask
+    documents = torch.arange(2**15, device="cuda") // 2048
+    mask = create_block_mask(lambda b, h, q, k: (q >= k) & (documents[q] == documents[k]), None, None, 2**15, 2**15)
+    print(mask.kv_num_blocks.sum().item(), mask.full_kv_num_blocks.sum().item(), mask.full_q_num_blocks.sum().item())
+    """
+    done = launch(text, f"{GPUS} 1 --fake")
+    below_diagonals = 16 * (16 * 15 // 2)  # 16 documents of 16 blocks
+    assert done.lines == [f"[rank0] 256 {below_diagonals} {below_diagonals}"], done.words
+
+
+@pytest.mark.ci
 def test_a_scripts_own_fake_tensors_take_memory_and_their_dtensors_communicate(launch):
     text = f"""{START}
     from torch._subclasses.fake_tensor import FakeTensorMode

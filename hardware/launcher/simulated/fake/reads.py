@@ -21,6 +21,7 @@ from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError
 
 _PACKAGES = os.path.join(sysconfig.get_path("purelib"), "")
+_STANDARD = sysconfig.get_path("stdlib")
 _UNNAMED = (*(os.path.join(each, "") for each in (Path(torch.__file__).parent, Path(__file__).parents[3])), "<")
 _SAVING = {  # module -> the functions in it that write tensors to files
     "safetensors.torch": ("save_file",),
@@ -88,7 +89,7 @@ def _place(frame: FrameType | None) -> str:
         path = frame.f_code.co_filename
         if path.startswith(_PACKAGES) and not path.startswith(_UNNAMED):
             library = library or f"{path.removeprefix(_PACKAGES)}:{frame.f_lineno}"
-        elif not path.startswith((*_UNNAMED, sysconfig.get_path("stdlib"))):
+        elif not path.startswith((*_UNNAMED, _STANDARD)):
             own = f"{os.path.relpath(path)}:{frame.f_lineno}"
             return f"{library}, called at {own}," if library else own
         if frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") == "__main__":

@@ -51,9 +51,11 @@ def prepare(operator: Any, args: Sequence[Any], tensors: Sequence[torch.Tensor])
 
 def _are_scores(tensor: torch.Tensor, is_ordered: bool) -> bool:
     """Return whether a tensor's order is made up. A short list that is sorted may hold indices as floats."""
+    if not tensor.is_floating_point() or not tensor.dim():
+        return False
     if (state := values.state(tensor)) == STAND_IN:
-        return tensor.is_floating_point() and not _is_derived(tensor) and tensor.dim() > is_ordered
-    return state == UNWRITTEN and tensor.dim() > 0
+        return not _is_derived(tensor) and not (is_ordered and tensor.dim() == 1)
+    return state == UNWRITTEN
 
 
 def _is_derived(tensor: torch.Tensor) -> bool:

@@ -1,0 +1,52 @@
+"""Find the blocks of a `flex_attention` mask that is too large to compute, since they decide the time of attention.
+
+The mask is evaluated on a grid of positions in each block, its corners included. That is exact for causal masks,
+sliding windows and packed causal documents.
+"""
+
+import inspect
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import wraps
+from typing import Any
+
+import torch
+from torch.nn.attention import flex_attention
+
+from hardware.launcher.simulated.fake import values
+from hardware.launcher.simulated.fake.reads import Reads
+
+_GRID = 4  # positions along each side of a block
+
+
+def sample(reads: Reads) -> None:
+    """Let `create_block_mask` list the blocks of masks without values, for good. It costs what it does with values."""
+    create = flex_attention.create_block_mask
+
+    @wraps(create)
+    def created(*arguments: Any, **options: Any) -> flex_attention.BlockMask:
+        mask = create(*arguments, **options)
+        if values.state(mask.kv_num_blocks) != values.TRUE:
+            reads.note(f"a block mask from {_GRID} x {_GRID} positions of each block")
+            given = inspect.signature(create).bind(*arguments, **options).arguments
+            with ThreadPoolExecutor(1) as thread:  # other threads compute with values, and at no cost
+                thread.submit(_list_blocks, mask, create, given).result()
+        return mask
+
+    flex_attention.create_block_mask = created
+
+
+def _list_blocks(mask: flex_attention.BlockMask, create: Callable[..., Any], given: dict[str, Any]) -> None:
+    """Write the blocks of a smaller mask, whose blocks are the grids, into a mask."""
+    device = mask.kv_num_blocks.device
+    rows, columns = (_grid(*sizes, device) for sizes in zip(mask.seq_lengths, mask.BLOCK_SIZE, strict=True))
+    smaller = {"Q_LEN": len(rows), "KV_LEN": len(columns), "BLOCK_SIZE": _GRID, "device": device, "_compile": False}
+    smaller["mask_mod"] = lambda batch, head, query, key: mask.mask_mod(batch, head, rows[query], columns[key])
+    for name, listed in vars(create(**given | smaller)).items():
+        if isinstance(listed, torch.Tensor):
+            values.written(getattr(mask, name).data.copy_(listed))
+
+
+def _grid(length: int, block: int, device: torch.device) -> torch.Tensor:
+    offsets = torch.arange(_GRID, device=device) * (block - 1) // (_GRID - 1)
+    return (torch.arange(0, length, block, device=device)[:, None] + offsets).flatten().clamp(max=length - 1)
