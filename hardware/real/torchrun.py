@@ -262,5 +262,5 @@ def _ranks(number: int) -> str:
 
 
 def _command(launcher: str, ranks: int) -> str:
-    start = f"srun -n {ranks} python" if launcher == SRUN else f"torchrun --nproc-per-node {ranks}"
-    return f"`{start} run.py ... hardware=torchrun`"
+    start = f"srun -n {ranks}" if launcher == SRUN else f"torchrun --nproc-per-node {ranks} --no-python"
+    return f"`{start} twinclock run ... hardware=torchrun`"

@@ -1,24 +1,30 @@
 """Commands as the user types them, for messages. It imports nothing heavy."""
 
+import shlex
+import shutil
 import sys
+import sysconfig
 from pathlib import Path
 
 import twinclock_imports
 from harness.environment.working_directory import typed_in
 
 ROOT = Path(twinclock_imports.ROOT)
+SCRIPT = Path(sysconfig.get_path("scripts"), "twinclock")  # where pip installs the command
 IS_TWINCLOCK = Path(sys.argv[0]).name == "twinclock"  # read now: running a command replaces sys.argv[0]
-_MODULES = {  # the other commands are harness.<word>
-    "dashboard": "harness.commands.dashboard",
-    "launch": "harness.scripts",
-    "tune": "harness.commands.tune",
-    "lecture": "experiments.lectures",
-}
 
 
 def typed(word: str) -> str:
-    """Return a command as the user types it here: `twinclock run`, or `python run.py` in a clone of the project."""
-    file = typed_in() / "run.py"
-    if IS_TWINCLOCK or not (file.is_file() and file.samefile(ROOT / file)):
-        return f"twinclock {word}"
-    return "python run.py" if word == "run" else f"python -m {_MODULES.get(word, f'harness.{word}')}"
+    """Return a command in a form that works in the user's shell, which is usually `twinclock WORD`.
+
+    An environment in the working directory that is not activated, as after `make run`, gives `.venv/bin/twinclock`.
+    A clone that is not installed has only `python run.py` and `python -m`.
+    """
+    here = typed_in()
+    if SCRIPT.is_file():
+        if SCRIPT.is_relative_to(here) and shutil.which("twinclock") != str(SCRIPT):
+            return f"{shlex.quote(str(SCRIPT.relative_to(here)))} {word}"
+    elif not IS_TWINCLOCK and (here / "run.py").is_file() and (here / "run.py").samefile(ROOT / "run.py"):
+        module = "experiments.lectures" if word == "lecture" else f"harness.commands.{word}"
+        return "python run.py" if word == "run" else f"python -m {module}"
+    return f"twinclock {word}"

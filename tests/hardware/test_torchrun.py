@@ -186,7 +186,7 @@ def test_a_world_that_does_not_fit_is_refused(ranks, arguments, sentence):
 
 
 def test_starting_without_a_launcher_explains_how_to_use_one():
-    with pytest.raises(UserError, match=r"`torchrun --nproc-per-node 2 run\.py"):
+    with pytest.raises(UserError, match="`torchrun --nproc-per-node 2 --no-python twinclock run"):
         setup("algorithm=all_reduce", "problem=digits_mlp", "tracking=none", "hardware=torchrun")
 
 

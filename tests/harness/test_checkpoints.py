@@ -27,6 +27,7 @@ from harness.records.record import Record
 from harness.runner.check import check
 from harness.runner.lock import alone_in
 from harness.state.stateful import plain
+from harness.terminal.commands import typed
 
 CPU, SAVING = torch.device("cpu"), "checkpoint.every_epochs=0.4"
 
@@ -235,7 +236,7 @@ def assert_ends_as_without_checkpoints(tmp_path, run, hardware):
 def test_sigterm_saves_first_and_the_run_resumes_in_its_folder(hardware, tmp_path):
     run = tmp_path / "run"
     status, said = signalled(tmp_path, "SIGTERM", hardware, "checkpoint.every_s=1000", f"hydra.run.dir={run}")
-    assert status == 130 and "after a last checkpoint" in said and said.endswith(f"run.py resume={run}\n")
+    assert status == 130 and "after a last checkpoint" in said and said.endswith(f"{typed('run')} resume={run}\n")
     identity, other = Record(run).summary()["run/id"], command(f"resume={run}", "algorithm.optimizer.momentum=0.5")
     assert other.returncode == 1 and "algorithm.optimizer.momentum was 0.9, is 0.5" in other.stderr
     assert command(f"resume={run}", "checkpoint.every_s=2000").returncode == 0

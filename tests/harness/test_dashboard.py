@@ -10,6 +10,7 @@ from run_folders import write_run, write_twins
 
 from harness.commands.dashboard import dashboard
 from harness.errors import UserError
+from harness.terminal.commands import typed
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # of pydantic, about wandb-workspaces
 
@@ -24,7 +25,7 @@ def test_an_offline_dashboard_is_a_file_that_pairs_the_twins(tmp_path):
     real, simulated = write_twins(tmp_path / "runs")
     said = "\n".join(dashboard([str(tmp_path / "runs")]))
     file = tmp_path / f"runs/wandb/dashboard-{real['id']}.json"
-    assert str(file) in said and f"WANDB_MODE=online python -m harness.commands.dashboard {tmp_path / 'runs'}" in said
+    assert str(file) in said and f"WANDB_MODE=online {typed('dashboard')} {tmp_path / 'runs'}" in said
     section = json.loads(file.read_text())["spec"]["section"]
     (run_set,) = section["runSets"]
     assert real["id"] in base64.b64decode(run_set["baselineRunId"]).decode()

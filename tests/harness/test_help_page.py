@@ -17,6 +17,7 @@ from harness.kernels.access import LOCKING
 from harness.rules import hints_of
 from harness.sampling.policies import DataPolicy
 from harness.settings.commented_yaml import settings
+from harness.terminal.commands import typed
 
 OWN = """# Mine: an algorithm of my own.
 defaults:
@@ -44,7 +45,7 @@ def test_the_first_screen_fits_and_lists_all_options():
 
 
 def test_commands_on_the_first_screen_give_other_pages():
-    asked = re.findall(r"^  python run.py (.*--help)", help_page(["--help"]), re.M)
+    asked = re.findall(rf"^  {typed('run')} (.*--help)", help_page(["--help"]), re.M)
     assert len({help_page(each.split()) for each in asked}) == len(asked) == 5
 
 
@@ -126,3 +127,17 @@ def test_help_imports_nothing_heavy():
         [sys.executable, "-c", f"{code} assert not {heavy} & {{*sys.modules}}"], cwd=ROOT, capture_output=True
     )
     assert checked.returncode == 0, checked.stderr
+
+
+def test_hints_name_the_command_in_a_form_that_works_in_the_users_shell(tmp_path, monkeypatch):
+    script = tmp_path / ".venv/bin/twinclock"
+    monkeypatch.setattr("harness.terminal.commands.SCRIPT", script)
+    monkeypatch.chdir(ROOT)
+    assert (typed("run"), typed("tune")) == ("python run.py", "python -m harness.commands.tune")  # not installed
+    script.parent.mkdir(parents=True)
+    script.touch(0o755)
+    monkeypatch.chdir(tmp_path)
+    assert typed("tune") == ".venv/bin/twinclock tune"
+    assert max(map(len, help_page(["--help"]).splitlines())) <= WIDTH
+    monkeypatch.setenv("PATH", str(script.parent))
+    assert typed("tune") == "twinclock tune"

@@ -18,6 +18,7 @@ from harness.commands.calibrate import main
 from harness.errors import UserError
 from harness.records import stored_calibration
 from harness.settings.resolvers import calibrated
+from harness.terminal.commands import typed
 
 STORED = Path(os.environ[stored_calibration.VARIABLE])
 HERE = ["hardware=sim_here", "algorithm=all_reduce", "problem=digits_mlp"]
@@ -68,7 +69,7 @@ def test_other_hardware_needs_no_calibration(uncalibrated):
 
 
 def test_settings_without_a_calibration_say_how_to_make_one(uncalibrated):
-    with pytest.raises(UserError, match=r"`python -m harness\.calibrate`"):
+    with pytest.raises(UserError, match=f"`{typed('calibrate')}`"):
         calibrated("compute.nonzero_s")
 
 

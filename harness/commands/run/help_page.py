@@ -28,11 +28,11 @@ USUAL = ("budget.epochs", "target.loss")
 FIRST = """\
 twinclock: parallel and distributed training, for real and in virtual time.
 
-  {run} algorithm=hogwild hardware=numa2                on the cores of this machine
-  {run} algorithm=hogwild hardware=sim_numa2            the same code in virtual time
+  {run} algorithm=hogwild hardware=numa2                on this machine's cores
+  {run} algorithm=hogwild hardware=sim_numa2            the same in virtual time
   {run} -m algorithm=sgd,hogwild hardware=cpu,sim_cpu   every combination
-  {compare:<62}which is faster, and why
-  {tune:<62}which is fastest, if tuned
+  {compare:<{column}}which is faster, and why
+  {tune:<{column}}which is fastest, if tuned
 
 One option of each group; the first is the default, and sim_... is simulated:
 {groups}
@@ -41,10 +41,10 @@ Settings of every run, with their defaults:
 {settings}
 
 More help:
-  {run} algorithm --help       what each algorithm is; likewise every group, and loader
-  {run} algorithm=ddp --help   the settings of ddp; likewise for any options
-  {run} budget --help          steps, tokens, seconds, until the target; other metrics
-  {run} checkpoint --help      saving and loading weights, checkpoints, resume=, faults
+  {run} algorithm --help       all algorithms; likewise every group, and loader
+  {run} algorithm=ddp --help   the settings of ddp; likewise for any option
+  {run} budget --help          steps, tokens, seconds, until the target; metrics
+  {run} checkpoint --help      weights, checkpoints, resume=, faults
   {run} all --help             every option of every group
 --config-dir DIR adds options of your own, to these pages too."""
 WIDTH = 100  # columns
@@ -82,7 +82,8 @@ def _first_screen() -> str:
     commands["tune"] = f"{typed('tune')} algorithm=ddp,gossip"
     apart = LIMITS + LASTING + LOADING
     usual = {name: row for name, row in _own(("",)).items() if name in USUAL or not name.startswith(apart)}
-    return FIRST.format(groups=_table(groups), settings=_table(usual), **commands)
+    column = len(commands["run"]) + 49  # where the descriptions of the first commands begin
+    return FIRST.format(groups=_table(groups), settings=_table(usual), column=column, **commands)
 
 
 def _own(sections: tuple[str, ...]) -> Rows:
