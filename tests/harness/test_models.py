@@ -108,7 +108,7 @@ def test_parameters_that_cannot_be_trained_are_refused(layers, message):
 
 def test_the_guide_names_a_torch_optimizer_in_yaml(tmp_path):
     write_study("docs/guides/optimizers.md", tmp_path)
-    line, *_ = shown("docs/guides/optimizers.md")
+    (line,) = shown("docs/guides/optimizers.md#Optimizers")
     outcome = command(*arguments(line, tmp_path), "budget.epochs=0.1", "tracking=files", runs_dir=tmp_path / "runs")
     assert outcome.returncode == 0, outcome.stderr
     assert "optimizer=radam" in outcome.stdout and "speedup" in outcome.stdout, outcome.stdout
