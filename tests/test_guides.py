@@ -121,10 +121,11 @@ parser.parse_args()
 dist.init_process_group()
 dist.all_reduce(torch.ones(1000))
 """
+LAUNCHES = page("docs/guides/launcher.md") + page("docs/guides/full_size.md")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("line", re.findall(r"^twinclock launch ([^#\n]*)", page("docs/guides/launcher.md"), re.M))
+@pytest.mark.parametrize("line", re.findall(r"^twinclock launch ([^#\n]*)", LAUNCHES, re.M))
 def test_the_guides_own_script_runs(tmp_path, line):
     (tmp_path / "train.py").write_text(SCRIPT)
     words = line.replace("train.py", str(tmp_path / "train.py"))

@@ -202,7 +202,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--config-dir", type=Path, metavar="DIR", help="DIR/hardware/mine.yaml is --config-dir DIR --hardware mine")
     add("--num-workers", metavar="N", help="number of ranks, or a list (default: that of the hardware's file)")
     add("--fake", action="store_true", help="predict time and memory at full size: large tensors are fake tensors")
-    add("--steps", type=int, metavar="N", help=f"stop after N optimizer steps (default: {FAKE_STEPS} with --fake)")
+    add("--steps", type=int, metavar="N", help=f"stop after N steps (default: {FAKE_STEPS} with --fake)")
     add(
         "--scaling",
         choices=("weak", "strong"),
