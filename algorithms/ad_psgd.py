@@ -7,9 +7,9 @@
 
 As in the paper, each edge joins an active and a passive worker (its section 3.3), so that workers cannot deadlock.
 Edges between two active or two passive workers are left out of the graph. Odd ranks are active and even ones passive;
-if that would cut the graph, odd and even distances from rank 0 are. Gradients are taken at the model as it was after
-the worker's last step. Passive workers that have done their part continue to answer until all active ones have done
-theirs.
+if that would disconnect the graph, the parity of the distance from rank 0 decides. Gradients are taken at the model as
+it was after the worker's last step. Passive workers that have finished training continue to answer until all active
+ones have finished too.
 """
 
 from dataclasses import dataclass
@@ -35,7 +35,7 @@ from harness.problems.base import Problem
 from harness.rules import optional
 from harness.state.watched_parameters import Kind
 
-REQUEST, ANSWER = 1, 2  # tags
+REQUEST, ANSWER = 1, 2  # message tags
 
 
 @dataclass(frozen=True)
@@ -43,9 +43,9 @@ class ADPSGD(GradientAlgorithm):
     """Each worker averages its model with one neighbour at a time, without waiting for others that compute.
 
     Args:
-        mixing: the graph of workers. A neighbour's chance to be drawn is its weight.
+        mixing: the graph of workers. A neighbour is drawn with the probability of its edge's weight.
         optimizer: updates the model of each worker.
-        schedule: the learning rate schedule, by the samples that all workers have taken.
+        schedule: the learning rate schedule, which advances with the samples of all workers together.
     """
 
     synchronous: ClassVar[bool] = False
@@ -131,7 +131,7 @@ class Averager:
             work.wait()
 
     def move(self, known: torch.Tensor) -> None:
-        """Finish the average: add half the difference between the neighbour's weights and those sent to it."""
+        """Finish the average: add half the difference between the neighbour's weights and the weights sent to it."""
         if self._asked:
             self.weights.add_(self._answer - known, alpha=0.5)
 

@@ -35,7 +35,7 @@ from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.rules import BelowOne, Count, Positive
 
-HEADER_BYTES = 16  # two int64: the samples behind a pseudogradient, and whether it is the replica's last one
+HEADER_BYTES = 16  # two int64: a pseudogradient's number of samples, and whether it is the replica's last
 
 
 @dataclass(frozen=True)
@@ -43,13 +43,13 @@ class AsyncDiLoCo(OuterAlgorithm):
     """Replicas send their pseudogradients to a server, each at its own pace.
 
     Args:
-        period: the steps of a replica between two exchanges, H.
+        period: H, the number of steps that a replica takes between two exchanges with the server.
         outer_learning_rate: the learning rate of the server, eta.
-        outer_momentum: its momentum, beta.
-        buffer_size: the pseudogradients between two updates of the momentum, N; None for the number of replicas.
+        outer_momentum: the momentum of the server, beta.
+        buffer_size: N, the number of pseudogradients per update of the momentum; None for the number of replicas.
         compression: how pseudogradients are compressed.
         optimizer: updates the model of each replica.
-        schedule: the learning rate schedule of these steps.
+        schedule: the learning rate schedule of the inner steps.
     """
 
     synchronous: ClassVar[bool] = False
@@ -86,7 +86,8 @@ class AsyncDiLoCo(OuterAlgorithm):
                     nothing = partial(common.new_zeros, compressor.num_bytes(common), dtype=torch.uint8)
                     payload = sender.encode(common - weights) if samples else nothing()
                     header = torch.tensor([samples, leaves], device=worker.device)
-                    answer = dist.irecv(common, server) if samples else None  # gloo only sends to waiting ranks
+                    # Gloo sends only after the receiver has posted its receive.
+                    answer = dist.irecv(common, server) if samples else None
                     dist.send(announce(buffers.attach(joined(header, payload)), samples, leaves), server)
                     if answer is not None:
                         answer.wait()

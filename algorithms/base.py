@@ -15,7 +15,7 @@
                 gradient.zero_()
                 worker.observe(weights, samples=len(batch))
 
-It needs `synchronous`, perhaps `decentralised`, its settings and `train`. Everything else has a default.
+An algorithm needs `synchronous`, perhaps `decentralised`, its settings and `train`. Everything else has a default.
 """
 
 from __future__ import annotations
@@ -49,18 +49,19 @@ Baseline = Literal["sgd", "itself", "nothing"]
 
 @dataclass(frozen=True)
 class KnownSettings:
-    """The settings that mean the same in every algorithm that has them. An algorithm that lacks one gets its default.
+    """Settings that mean the same in every algorithm. An algorithm that lacks a setting gets the default here.
 
     Args:
-        optimizer, schedule: the sequential baseline takes these too.
-        accumulate, micro_batches: into how many passes a batch is cut, by gradient accumulation and by a pipeline.
-        linear_scaling: whether the learning rate grows with the number of workers; None if it cannot.
+        optimizer, schedule: the sequential baseline uses the same optimizer and schedule.
+        accumulate, micro_batches: the number of micro-batches per batch, of gradient accumulation and of a pipeline.
+        linear_scaling: whether the learning rate grows with the number of workers; None if the algorithm has no such
+            setting.
         param_dtype: the dtype of gathered parameters, if it is not the problem's.
         balance: how the stages of a pipeline are chosen.
         partition: how the algorithm itself divides the samples among its clients.
         sharing, locking: how workers share a model in shared memory.
         inner: how the workers of one replica train it.
-        evaluate: "outer" if workers observe outer weights, which are equal on all, in place of their own models.
+        evaluate: "outer" if the outer weights, which are equal on all workers, are evaluated instead of local models.
     """
 
     optimizer: Optimizer | None = None
@@ -92,16 +93,17 @@ class Algorithm(EarlierHooks, ABC):
     needs_shared_memory: ClassVar[bool] = False  # whether workers call `worker.memory.shared`
     supports_fake_tensors: ClassVar[bool] = False  # whether steps can be predicted with fake tensors
     why_no_fake_tensors: ClassVar[str] = "it does not set supports_fake_tensors, and so may read values"
-    is_sgd: ClassVar[bool] = True  # whether one worker alone does what sequential SGD does with the same settings
+    is_sgd: ClassVar[bool] = True  # whether a run with one worker equals sequential SGD with the same settings
     max_workers: ClassVar[int | None] = None
-    tracks_state: ClassVar[bool] = False  # whether `worker.state.track` gets all its state; this is not inherited
-    # whether it takes plain steps of one model and calls `worker.state.track_model`, so that a resume may reshard
+    tracks_state: ClassVar[bool] = False  # whether all state is registered with `worker.state.track`; not inherited
+    # whether the algorithm takes plain steps of one model and calls `worker.state.track_model`, so that a resume may
+    # reshard
     reshards: ClassVar[bool] = False
-    # whether it plans the run from the budget and the learning rate, so that a resume cannot change them
+    # whether the algorithm plans the run from the budget and the learning rate, so that a resume cannot change them
     plans_by_budget: ClassVar[bool] = False
     observes_optimizer: ClassVar[bool] = False  # whether only `optimizer` changes the weights that are evaluated
-    starts_from_zeros: ClassVar[bool] = False  # whether it ignores the initial model, so that `weights.load` is refused
-    instead_on_gpus: ClassVar[str] = ""  # the nearest algorithm, if this one exists only as a native kernel
+    starts_from_zeros: ClassVar[bool] = False  # whether the initial model is ignored; `weights.load` is then refused
+    instead_on_gpus: ClassVar[str] = ""  # the algorithm to suggest on GPUs, if this one is only a native kernel
     takes: ClassVar[Takes] = "batches"
     """How workers get their samples.
 
@@ -119,7 +121,7 @@ class Algorithm(EarlierHooks, ABC):
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
         cls.tracks_state = vars(cls).get("tracks_state", False)  # a subclass may have more state
-        cls.reshards = vars(cls).get("reshards", False)  # or take other steps
+        cls.reshards = vars(cls).get("reshards", False)  # a subclass may take its steps differently
 
     @property
     def known_settings(self) -> KnownSettings:
@@ -128,7 +130,7 @@ class Algorithm(EarlierHooks, ABC):
 
     @property
     def loses_writes_to(self) -> tuple[Kind, ...]:
-        """The kinds of parameters that a forward pass must not begin to change, since other copies would miss it."""
+        """The kinds of parameters that a forward pass must not modify, since their other copies would not change."""
         if self.splits_model:
             return "trainable", "frozen"
         return ("frozen",) if self.servers() else ()
@@ -137,8 +139,8 @@ class Algorithm(EarlierHooks, ABC):
     def observes_together(self) -> bool:
         """Whether all workers call `observe` after the same step and may wait there for each other.
 
-        They can then evaluate a large model themselves. Each must observe all trainable parameters of its model, or
-        its shard with `observed_part` as `part`.
+        The workers can then evaluate a large model themselves. Each must observe all trainable parameters of its model,
+        or its shard with `observed_part` as `part`.
         """
         return self.synchronous and not self.servers() and is_ours(type(self).train.__module__)
 
@@ -161,9 +163,9 @@ class Algorithm(EarlierHooks, ABC):
         """Train on one worker until `worker.batches` ends, and call `worker.observe` after every update."""
 
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        """Refuse what cannot work with these settings, and return what is known before the run starts.
+        """Refuse settings that cannot work, and return the facts about the run that are known before it starts.
 
-        It is called once per run. It must always accept a single worker, which is run for comparison.
+        The harness calls this once per run. It must always accept a single worker, which is run for comparison.
 
         Raises:
             Unfit: if the algorithm cannot train the problem. The command line adds which problems it can train.
@@ -184,7 +186,7 @@ class Algorithm(EarlierHooks, ABC):
         return [seed]
 
     def warm_up(self, problem: Problem) -> None:
-        """Compile what `train` will run. This is not timed."""
+        """Compile the kernels that `train` will run. This is not timed."""
 
     def releases_gil(self, problem: Problem) -> bool:
         """Return whether the inner loop is a native kernel, so that threads can be workers."""

@@ -6,9 +6,9 @@
     s_i  <-  s_i + sum_j W[i, j] q_j                   = sum_j W[i, j] u_j, kept without keeping the u_j
     w_i  <-  w_i + gamma * (s_i - u_i)
 
-What Q leaves out of one difference is in the next one, so that nothing is lost: u_i follows w_i. W must be symmetric,
-doubly stochastic, and the same at every step; then the average of the w_i is that of their steps alone, whatever Q
-does. We deviate in that u_i and s_i begin as the initial model, which all have, not as zero.
+The compression error of one difference is part of the next one, so that nothing is lost: u_i follows w_i. W must be
+symmetric, doubly stochastic, and the same at every step; then only gradient steps change the average of the w_i, for
+any Q. We deviate in that u_i and s_i begin as the initial model, which all workers have, not as zero.
 """
 
 from dataclasses import dataclass
@@ -35,7 +35,7 @@ class ChocoSGD(GradientAlgorithm):
     """Gossip whose messages are compressed.
 
     Args:
-        consensus_step: gamma; the stronger the compression, the smaller it has to be.
+        consensus_step: the step size gamma of the averaging; stronger compression needs a smaller one.
         compression: Q, which must be a contraction; its error feedback is not used.
         mixing: the graph of workers.
         optimizer: updates the model of each worker.

@@ -1,16 +1,16 @@
-"""Coordinate descent on regularised linear models, dual and primal; steps and sources in harness/kernels.
+"""Coordinate descent on regularised linear models, dual and primal; harness/kernels has steps and citations.
 
     dual     for sample i:   move a_i to the maximum of the dual along it;  w <- w + change * x_i
     primal   for feature j:  w_j <- w_j - g_j / L_j;  margins <- margins + change * column j
 
-The dual one, on weights that all workers share, is PASSCoDe (Hsieh, Yu, Dhillon, ICML 2015), whose three
+Dual coordinate descent, on weights that all workers share, is PASSCoDe (Hsieh, Yu, Dhillon, ICML 2015), whose three
 variants are ways of locking: PASSCoDe-Wild is `none`, -Atomic is `atomic`, -Lock is `per_coordinate`. Deviation: the
 paper's -Lock holds the locks of w while it reads, too; ours only while it writes (`global_spin` locks both). Without
-locks additions to w are lost, so that w is no longer the sum of a_i x_i: the paper shows that what is solved then
-has a perturbed regulariser. On small dense problems `none` can therefore end 1e-4 (relative) above the optimum.
+locks additions to w are lost, so that w is no longer the sum of a_i x_i: the paper shows that the problem that is then
+solved has a perturbed regulariser. On small dense problems `none` can therefore end 1e-4 (relative) above the optimum.
 
-An epoch is a pass over all nonzeros in either: where d features stand for n samples, sample i of the order in which
-samples are drawn stands for the features from floor(i d / n) up to, but excluding, floor((i + 1) d / n).
+In both methods an epoch is a pass over all nonzeros. The primal method maps the n samples to the d features: the i-th
+sample that is drawn stands for the features from floor(i d / n) up to, but excluding, floor((i + 1) d / n).
 """
 
 from dataclasses import dataclass
@@ -36,7 +36,7 @@ from harness.problems.base import Problem
 class DualCoordinateDescent(SharedModelAlgorithm):
     """Workers maximise the dual along one sample after the other, and share the weights.
 
-    `learning_rate` is the fraction of the way to the maximum that a step goes, in (0, 1].
+    `learning_rate` is the fraction of the exact step to the maximum, in (0, 1].
     """
 
     is_sgd: ClassVar[bool] = False

@@ -5,7 +5,7 @@
         start  g[bucket] <- 1/P sum_i g_i[bucket]             all-reduce, in the background
     wait for all buckets;  w <- w - eta g                     on every worker
 
-It computes what `all_reduce` does, but each bucket is sent as soon as the backward pass has filled it, so that
+DDP gives the result of `all_reduce`, but each bucket is sent as soon as the backward pass has filled it, so that
 communication overlaps the backward pass of earlier layers (section 3.2.3). Torch's wrapper starts these all-reduces
 from autograd hooks, and waits for them before `backward()` returns. A single worker needs no wrapper.
 """
@@ -38,7 +38,7 @@ class DDP(DataParallel, Float8Settings):
     """Average the gradients of all workers at every step, in buckets that are all-reduced during the backward pass.
 
     Args:
-        bucket_bytes: the size at which a bucket is full. A layer is never split.
+        bucket_bytes: the size of a gradient bucket in bytes. A layer is never split across buckets.
     """
 
     tracks_state: ClassVar[bool] = True
@@ -55,7 +55,7 @@ class DDP(DataParallel, Float8Settings):
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         answer = super().preflight(problem, num_workers, epochs)
         notes = check_hook(self.compression, problem, self.bucket_bytes, num_workers)
-        if isinstance(self.compression, PowerSGD):  # its first compressed step also allocates its state
+        if isinstance(self.compression, PowerSGD):  # the first compressed step also allocates PowerSGD's state
             answer = replace(answer, period=1, startup_steps=WHOLE_STEPS + 1)
         return self.with_float8(replace(answer, notes=[*answer.notes, *notes]), problem)
 
@@ -98,7 +98,7 @@ class DDP(DataParallel, Float8Settings):
 
 
 def _agree_on_buckets_again(parallel: DistributedDataParallel, worker: Worker) -> None:
-    """Let a resumed run's summary leave out the broadcast of the buckets' order, which precedes the second step."""
+    """Keep DDP's broadcast of the bucket order, which precedes the second step, out of a resumed run's summary."""
     torch_private.require("a resumed run of DistributedDataParallel")
 
     def rebuild(*_: object) -> None:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from algorithms.base import Algorithm
     from harness.problems.base import Problem
 
-ATTRIBUTES: dict[str, tuple[bool, str, str]] = {  # an earlier attribute, its value, and today's attribute and value
+ATTRIBUTES: dict[str, tuple[bool, str, str]] = {  # old attribute: (its value, the new attribute, the new value)
     "has_kernel": (True, "takes", "samples"),
     "visits_rows": (True, "takes", "rows"),
     "deals_samples": (True, "takes", "own"),
@@ -41,7 +41,7 @@ class EarlierHooks(Component):
             cls.__annotations__["batch_size"] = Natural
 
     def share(self, rank: int, num_workers: int) -> tuple[int, int]:
-        """Return which batch of a step a worker trains on, and how many there are."""
+        """Return the index of this worker's batch within a step, and the number of batches in the step."""
         return rank, num_workers
 
     def alike(self, num_workers: int) -> Sequence[Axis]:
@@ -63,7 +63,7 @@ class EarlierHooks(Component):
         return []
 
     def without_effect(self) -> dict[str, str]:
-        """Return settings that change nothing, and why."""
+        """Return the settings that have no effect, each with the reason."""
         return {}
 
     def computes_in(self, dtype: str) -> str:

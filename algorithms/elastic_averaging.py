@@ -4,13 +4,13 @@
                x_i <- step along the gradient at x
 
 Springs of strength alpha = beta / P (section 3) pull the workers' models x_i and the centre c towards each other. A
-server has the centre, which is the model of the run. With a momentum optimizer this is EAMSGD (section 4). A worker
+server holds the centre, which is the model of the run. With a momentum optimizer this is EAMSGD (section 4). A worker
 pulls the centre once more before it leaves, so that what it has learnt since its last exchange is not lost.
 
 Workers may send x_i as compressed differences. The centre then knows u_i instead of x_i, and the spring moves both ends
-by their known distance: x is u_i, and u_i moves too. The pull is sent uncompressed. This is our own. Qsparse-local-SGD
-(Basu et al., NeurIPS 2019, Algorithm 2) is similar, without springs. The rest x_i - u_i comes from the worker's own
-steps, as in error feedback, and no spring moves it. What is left of it at the end is lost.
+by their known distance: x is u_i, and u_i moves too. The pull is sent uncompressed. This variant is our own.
+Qsparse-local-SGD (Basu et al., NeurIPS 2019, Algorithm 2) is similar, without springs. The residual x_i - u_i comes
+from the worker's own steps, as in error feedback, and no spring moves it. The residual at the end of the run is lost.
 
 With one worker this is not sequential SGD, unlike other algorithms: the worker is on a spring, too, and the model that
 is evaluated is the centre, which follows it at a distance.
@@ -47,10 +47,10 @@ class ElasticAveraging(OuterAlgorithm):
     """Workers train their own models, which are pulled towards a centre model on a server.
 
     Args:
-        period: the steps of a worker between two exchanges with the centre, tau.
+        period: tau, the number of steps that a worker takes between two exchanges with the centre.
         elasticity: beta; a spring moves both its ends by beta / P of their distance.
         compression: how messages to the centre are compressed, by a contraction; its error feedback is not used. The
-            centre then keeps a copy of what it knows of every worker.
+            centre then keeps an estimate of every worker's model.
         optimizer: updates the model of each worker.
         schedule: the learning rate schedule.
     """
@@ -146,7 +146,7 @@ class ElasticAveraging(OuterAlgorithm):
 def _message(
     payload: torch.Tensor, buffers: SentBuffers, like: torch.Tensor, samples: int, leaves: bool
 ) -> torch.Tensor:
-    """Return a message whose header has the samples since the last message, and whether it is the last one."""
+    """Return a message for the server. Its header holds the samples since the previous message, and `leaves`."""
     # a 16-bit float would round the number of samples
     header = like.new_tensor([samples, leaves], dtype=wide(like.dtype))
     return announce(buffers.attach(joined(header, payload)), samples, leaves)

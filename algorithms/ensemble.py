@@ -31,7 +31,7 @@ from harness.state.random_streams import RandomStream
 from harness.state.stateful import Stateful
 
 _ORDER = 5_915_587  # a salt that separates this random stream from others with the same seed
-_SEEDS = 1_000_000_007  # the distance between the seeds of two members, more than any seed of a run
+_SEEDS = 1_000_000_007  # the distance between the seeds of two members; larger than any run's seed
 
 
 @dataclass(frozen=True)
@@ -41,7 +41,7 @@ class Ensemble(GradientAlgorithm):
     Args:
         members: the number of models, M.
         optimizer: updates each member.
-        schedule: multiplies the learning rate, by epochs of a member.
+        schedule: the learning rate schedule, which advances with the epochs of each member.
     """
 
     synchronous: ClassVar[bool] = False  # no worker waits for another
@@ -88,7 +88,7 @@ class Ensemble(GradientAlgorithm):
                 worker.observe(weights, sum(len(batch) for _, batch in own_batches), updates=len(own_batches))
                 if worker.state.is_due():
                     break
-        if worker.state.is_resumed:  # its members may have finished before the checkpoint
+        if worker.state.is_resumed:  # this worker's members may have finished before the checkpoint
             worker.observe(weights, samples=0, updates=0)
 
 

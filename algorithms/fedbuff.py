@@ -45,8 +45,8 @@ class FedBuff(WithClients):
     """The server takes a step for every K client updates, however stale they are.
 
     Args:
-        buffer_size: the number of changes for each step of the server, K.
-        staleness_exponent: a; 0 gives all changes the same weight.
+        buffer_size: K, the number of client updates per step of the server.
+        staleness_exponent: a in the weight 1 / (1 + staleness)^a; 0 gives all client updates the same weight.
     """
 
     tracks_state: ClassVar[bool] = True
@@ -61,7 +61,7 @@ class FedBuff(WithClients):
         rule = "must be false with algorithm=fedbuff: feedback needs per-client state, and a client may change workers"
         remembers = self.compression.remembers
         require(not remembers, "algorithm.compression.error_feedback", rule, remembers)
-        changes = epochs * self.num_clients / self.local_epochs  # if all clients have equally many samples
+        changes = epochs * self.num_clients / self.local_epochs  # assumes that all clients have equally many samples
         rounds = Rounds(self.mean_work(problem), self.buffer_size)
         if changes >= self.buffer_size:
             return Preflight(period=num_workers, rounds=rounds)
@@ -84,7 +84,7 @@ class FedBuff(WithClients):
 
 
 class Server(Stateful):
-    """The server: its model, its buffer, and which worker trains which client.
+    """The FedBuff server, which holds the model and the buffer, and assigns clients to workers.
 
     Args:
         weights: the initial weights, shape (parameters,).
@@ -112,7 +112,8 @@ class Server(Stateful):
         change_bytes = algorithm.compressor.num_bytes(weights) + self._model_buffers.nbytes
         change = torch.empty(change_bytes, dtype=torch.uint8, device=weights.device)
         self._workers = Correspondence(worker, change)
-        self._left, self._number, self._version = worker.sampler.budget, 0, 0  # samples; tasks given; steps taken
+        # Samples left in the budget; tasks handed out; server steps taken.
+        self._left, self._number, self._version = worker.sampler.budget, 0, 0
         # each busy rank's task, and the version of the model that it was sent
         self._training: dict[int, tuple[Task, int]] = {}
 

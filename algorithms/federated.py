@@ -12,10 +12,10 @@
               (Karimireddy et al., ICML 2020, Algorithm 1, option II); the paper weights clients equally
 
 A round's clients are assigned to the workers round-robin, and each worker trains its clients one after the other.
-Clients that remember something (c_k, errors of compression) are always trained by the same worker. The server sums in
-the order of clients, so that the weights depend neither on the number of workers nor on which one was first. The
-changes x - y_k are compressed. The corrections d_k are sent uncompressed, and follow from what a client did, not from
-its compressed message. A client that drops out is sent nothing. The last round ends where the budget does.
+Clients with state (c_k, compression errors) are always trained by the same worker. The server sums in the order of
+clients, so that the weights depend neither on the number of workers nor on which one was first. The changes x - y_k are
+compressed. The corrections d_k are sent uncompressed, and are computed from a client's exact change, not from its
+compressed message. A client that drops out is sent nothing. The last round ends where the budget does.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -50,8 +50,8 @@ class Federated(WithClients):
     """Rounds of local training by a sample of the clients.
 
     Args:
-        participation: the fraction of clients that a round samples, at least one.
-        dropout: the probability that a sampled client does not take part after all. One always does.
+        participation: the fraction of the clients that is sampled in a round; at least one client is.
+        dropout: the probability that a sampled client drops out. At least one client always takes part.
         control_variates: whether clients correct their drift, as in SCAFFOLD. This needs a plain `optimizer`.
     """
 
@@ -64,7 +64,7 @@ class Federated(WithClients):
 
     @property
     def sampled(self) -> int:
-        """The number of clients that a round samples, if as many are available."""
+        """The number of clients that are sampled in a round, if enough are available."""
         return max(1, round(self.participation * self.num_clients))
 
     def sample(self, available: np.ndarray, number: int, seed: int) -> list[int]:
@@ -127,7 +127,7 @@ class Server(Stateful):
     """The server of a federation, which samples clients and takes a step after each round.
 
     Attributes:
-        model: x, and with SCAFFOLD also c, shape (1 or 2, parameters).
+        model: the global model x, and with SCAFFOLD also the control variate c, shape (1 or 2, parameters).
     """
 
     stateful = ("model", "_flat_optimizer", "_buffers")
@@ -154,7 +154,7 @@ class Server(Stateful):
         self._control.copy_(state.get("control", self.model[1:]))
 
     def message(self) -> torch.Tensor:
-        """Return what every client of a round is sent: `model` and the buffers."""
+        """Return the message that every client of a round receives: `model` and the buffers."""
         return self._buffers.attach(self.model.view(-1))
 
     def tasks(self, number: int, left: int) -> list[Task]:
@@ -162,7 +162,7 @@ class Server(Stateful):
 
         Args:
             number: the number of the round.
-            left: the samples that remain of the budget.
+            left: the number of samples that remain in the budget.
         """
         tasks, unspent, available = list[Task](), left, self._clients.owners
         if (timetable := self._clients.timetable) is not None:

@@ -31,10 +31,12 @@ def flatten_(
     `zero_grad()` of the model or of a torch optimizer.
 
     Args:
-        weights: the vector to use, shape (parameters,), whose values the model takes on; None for a copy of its own.
+        weights: the vector to use, shape (parameters,), whose values the model takes on; None to copy the model's
+            parameters into a new vector.
         gradient: the vector to use for gradients; None for new zeros.
-        layout: the slot of each trainable parameter; None for one after the other. Give it if vectors are padded.
-        guard: whether hooks undo what `zero_grad()` does to the views, and refuse a replaced `grad` or `data`
+        layout: the slot of each trainable parameter; None for consecutive slots. Pass a layout if the vectors are
+            padded.
+        guard: whether hooks restore the gradient views after `zero_grad()`, and refuse a replaced `grad` or `data`
             (`parts/step/guard.py`). They cost microseconds per parameter and step.
 
     Returns:

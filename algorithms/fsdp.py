@@ -1,9 +1,9 @@
 """Fully sharded data parallel SGD by torch's FSDP2 (Zhao et al., VLDB 2023; ZeRO-3 of Rajbhandari et al., SC 2020).
 
-It computes what `all_reduce` does, but each worker keeps only a shard of the parameters, gradients and optimizer state.
-A block is gathered before its forward pass and again before its backward pass. Its gradients are summed and scattered
-to the workers that keep them (reduce-scatter). For a model of n bytes that S workers shard, each of them sends in a
-step:
+FSDP gives the result of `all_reduce`, but each worker keeps only a shard of the parameters, gradients and optimizer
+state. A block is gathered before its forward pass and again before its backward pass. Its gradients are summed and
+scattered to the workers that keep them (reduce-scatter). For a model of n bytes that S workers shard, each of them
+sends in a step:
 
     n / S                                     in the all-gather of the forward pass
     n / S, if layers are resharded            in that of the backward pass, which includes the last layer
@@ -12,7 +12,7 @@ step:
 
 On the links of a ring these are n (S - 1) / S, the same, n (S - 1) / S and 2 n (R - 1) / (R S) bytes. With R = 1 the
 sum is 1.5 times the 2 n (P - 1) / P of an all-reduce, or as much if layers are not resharded. gloo carries out a
-reduce-scatter as an all-reduce, so that it is twice as much, or 1.5 times.
+reduce-scatter as an all-reduce, which raises these factors to 2 and 1.5.
 
 Torch pads shards: a worker keeps and sends r / S rows, rounded up, of a tensor with r rows, and the last workers may
 keep fewer rows or none. A single worker sends nothing. `parts/fsdp/blocks.py` chooses the blocks of a model.
@@ -76,7 +76,8 @@ class FSDP(GradientAlgorithm, Float8Settings):
             replicated across groups. 0 for all workers.
         prefetch: the number of layers that are gathered ahead of the one that computes. 0 for torch's own choice: one
             in the backward pass, and in the forward pass as far as the host is ahead of its device.
-        checkpointing: whether to use activation checkpointing, or a kind of `parts/fsdp/selective.py`.
+        checkpointing: whether to use activation checkpointing, or the name of a selective policy
+            (`parts/fsdp/selective.py`).
         param_dtype: the dtype of all-gathered parameters and of computation; None for the problem's.
         reduce_dtype: the dtype in which gradients are reduced; None for `param_dtype`.
         optimizer: updates the parameters that a worker holds.
@@ -131,7 +132,7 @@ class FSDP(GradientAlgorithm, Float8Settings):
         """Return the number of workers that shard a model. With a single worker, `shard_size` is ignored.
 
         Raises:
-            UserError: if it does not divide the number of workers.
+            UserError: if `shard_size` does not divide the number of workers.
         """
         size = self.shard_size if self.shard_size and num_workers > 1 else num_workers
         rule = f"must divide hardware.num_workers={num_workers}, or be 0 for all of them"

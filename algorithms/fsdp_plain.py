@@ -1,6 +1,6 @@
 """Fully sharded data parallel SGD in its textbook form: ZeRO-3 (Rajbhandari et al., SC 2020, section 5.3), by layers.
 
-It computes what `fsdp` does, with two kinds of collectives and without hooks. A worker keeps 1/P of every layer.
+This gives the result of `fsdp`, with two kinds of collectives and without hooks. A worker keeps 1/P of every layer.
 
     for each layer:              all-gather it;  compute its outputs;  free it
     for each layer, backwards:   all-gather it;  compute its gradient g_i;  reduce-scatter g_i;  free both
@@ -92,7 +92,7 @@ class PlainFSDP(GradientAlgorithm):
 
 
 def _forward(model: "ShardedModel[Layer]", batch: Samples, outputs: list[torch.Tensor]) -> torch.Tensor:
-    """Return the loss. The outputs of the last layer, at which its backward pass ends, are appended to `outputs`."""
+    """Return the loss, and append the last layer's outputs to `outputs`. The loss's backward pass ends there."""
     if not model.layers:  # the model is not a chain of layers, so the root holds all parameters
         return model.problem.loss(model.root.module, batch)
     passed, targets = (rows.to(model.gradient.device) for rows in model.problem.rows_of(batch))
@@ -107,7 +107,7 @@ class Layer(LayerShard):
     """A layer of which this worker keeps a shard. The unsharded layer is in memory from `gather` to `free`."""
 
     def forward(self, inputs: torch.Tensor, in_place: bool = False) -> torch.Tensor:
-        """Return the layer's outputs. `in_place` says that the layer overwrites its inputs."""
+        """Return the layer's outputs. `in_place` is true if the layer overwrites its inputs."""
         self.gather()
         self.inputs = inputs.detach().requires_grad_(inputs.requires_grad)
         self.outputs = self.module(self.inputs.clone() if in_place else self.inputs)

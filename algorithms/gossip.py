@@ -11,15 +11,15 @@ whose messages are in flight while the gradient is computed, or, as in Koloskova
 which on the complete graph with uniform weights is all-reduce SGD. W must be doubly stochastic. With
 `algorithm/inner` a group of workers takes the place of worker i, and each of them averages its shard.
 
-`StochasticGradientPush` needs only its columns to sum to 1, as any directed graph allows (Assran et al., ICML 2019,
-Algorithm 1): it averages a sum x_i and its weight p_i together, and takes gradients at their ratio z_i:
+`StochasticGradientPush` needs only the columns of W to sum to 1, as any directed graph allows (Assran et al., ICML
+2019, Algorithm 1): it averages a sum x_i and its weight p_i together, and takes gradients at their ratio z_i:
 
     g <- gradient at z_i;  x_i <- x_i - eta g;  (x_i, p_i) <- sum_j W[i, j] (x_j, p_j);  z_i <- x_i / p_i
 
 with overlap=true moving the gradient's step behind the averaging, as above. Messages delayed by whole steps (their
 tau-overlap) are not supported. With compression the sums are averaged by compressed differences, and the weights by the
-same W_gamma = (1 - gamma) I + gamma W (Taheri, Mokhtari, Hassani and Pedarsani, ICML 2020, Algorithm 2, where
-gamma = 1; `compression/gossip.py`); models themselves must not be compressed, as averages of these do not converge.
+same W_gamma = (1 - gamma) I + gamma W (Taheri, Mokhtari, Hassani and Pedarsani, ICML 2020, Algorithm 2, where gamma =
+1; `compression/gossip.py`); models themselves must not be compressed, as averages of compressed models do not converge.
 """
 
 from collections.abc import Callable
@@ -52,7 +52,7 @@ class Gossip(OuterAlgorithm):
     """D-PSGD: each worker averages its model with those of its neighbours.
 
     Args:
-        overlap: whether to average while the gradient is computed, and then step; else to step, and then average.
+        overlap: True to average while the gradient is computed and step afterwards; False to step and then average.
         mixing: the graph of replicas.
         optimizer: updates the model of each replica.
         schedule: the learning rate schedule.
@@ -95,8 +95,8 @@ class StochasticGradientPush(GradientAlgorithm):
     """Push-sum: each worker mixes a weighted model and its weight with those of its neighbours.
 
     Args:
-        overlap: whether to average while the gradient is computed, and then step; else to step, and then average.
-        consensus_step: gamma of compressed messages; the stronger the compression, the smaller it has to be.
+        overlap: True to average while the gradient is computed and step afterwards; False to step and then average.
+        consensus_step: the step size gamma of compressed averaging; stronger compression needs a smaller one.
         compression: how messages are compressed, by a contraction; its error feedback is not used.
         mixing: the graph of workers, which must be the same at every step if messages are compressed.
         optimizer: updates the model of each worker.
@@ -164,7 +164,7 @@ class StochasticGradientPush(GradientAlgorithm):
 
 
 class _Rows(Stateful):
-    """A worker's row of the mixing matrix of each step."""
+    """Provides a worker's row of the mixing matrix for each step."""
 
     stateful = ("_step",)
 

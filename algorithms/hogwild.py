@@ -3,9 +3,9 @@
     loop: sample e; read the shared x_e; compute G_e(x); for v in e: x_v <- x_v - gamma * b_v^T G_e(x)
 
 No lock is ever taken; where samples are sparse, workers seldom touch the same coordinate. Locks of all kinds, replicas
-and rounded models are options (`shared_memory/shared_model.py`): what Hogwild! avoids can be measured. Deviations:
-samples come from a shuffled queue instead of with replacement, and the learning rate is constant unless `schedule`
-changes it.
+and rounded models are options (`shared_memory/shared_model.py`), so that the costs that Hogwild! avoids can be
+measured. Deviations: samples come from a shuffled queue instead of with replacement, and the learning rate is constant
+unless `schedule` changes it.
 
 On GPUs the model is in the host's shared memory. A worker copies it to its GPU, computes a gradient there, and copies
 that back for the CPU to subtract.

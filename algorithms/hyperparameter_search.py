@@ -9,10 +9,10 @@
     asha                the same, but no worker waits for others (Li et al., MLSys 2020, Algorithm 2)
 
 A trial is minibatch SGD with settings of its own. All trials begin with the same model and get samples in the same
-order. They are compared by their mean loss on held-out samples, and the time to measure it counts. The budget is that
-of all trials together, so that a search on one worker does the same sequentially. The result depends only on the seed,
-and not on the number of workers, except with `asha`, where it depends on which trials end first. A trial that diverges
-is a result, too. Deviation: a trial continues from its weights, but with a new optimizer.
+order. They are compared by their mean loss on held-out samples, and the time to measure it counts. The budget covers
+all trials together, so that a search on one worker runs the same trials sequentially. The result depends only on the
+seed, and not on the number of workers, except with `asha`, where it depends on which trials end first. A trial that
+diverges is a result, too. Deviation: a trial continues from its weights, but with a new optimizer.
 """
 
 import math
@@ -43,7 +43,7 @@ from harness.rules import Count, Positive, ProperFraction, Several
 
 Strategy = Literal["grid", "random", "successive_halving", "asha"]
 OWN = ("learning_rate", "batch_size")  # settings of a trial that are not part of its optimizer
-USED_BY = {  # which strategies use a setting
+USED_BY = {  # the strategies that use each setting
     "trials": ("random", "successive_halving"),
     "grid_points": ("grid",),
     "reduction": ("successive_halving", "asha"),
@@ -58,15 +58,15 @@ class HyperparameterSearch(GradientAlgorithm):
     """Workers train models with different settings, and a server keeps the best one.
 
     Args:
-        optimizer: updates the model of each trial. Searched settings replace its own.
-        space: the values of each searched setting (`search/space.py`), by name: learning_rate, batch_size, or a number
-            of the optimizer. None for a setting that is not searched.
+        optimizer: updates the model of each trial. Searched settings override the optimizer's own.
+        space: the values of each searched setting (`search/space.py`), by name: learning_rate, batch_size, or a numeric
+            setting of the optimizer. None for a setting that is not searched.
         strategy: how trials are chosen and stopped.
         trials: the number of trials of random and successive_halving.
         grid_points: the number of values that a grid takes from a range.
-        reduction: eta of successive_halving and asha.
-        min_epochs: the epochs of a new trial of asha.
-        max_epochs: the epochs of its longest trial, at least `min_epochs`.
+        reduction: eta of successive_halving and asha: the best 1 / eta of the trials continue.
+        min_epochs: the number of epochs that asha gives a new trial.
+        max_epochs: the most epochs that asha gives a trial, at least `min_epochs`.
         validation_fraction: the fraction of the training set that is held out.
     """
 
@@ -165,7 +165,7 @@ class HyperparameterSearch(GradientAlgorithm):
         """Return the jobs of a search.
 
         Raises:
-            UserError: if a trial of the first rung would have no sample.
+            UserError: if a trial of the first rung would get no samples.
         """
         if self.strategy == "asha":
             least, most = (max(1.0, epochs * num_samples) for epochs in (self.min_epochs, self.max_epochs))

@@ -3,7 +3,7 @@
     twinclock run algorithm=diloco algorithm/inner=fsdp algorithm.inner.num_workers=8
 
 runs FSDP inside each group of 8 workers, and DiLoCo across the groups (Jaghouar et al., arXiv:2412.01152). The result
-is that of the outer algorithm on one worker for each replica, with that replica's whole batch.
+is the same as if each replica were one worker that trains on the replica's whole batch.
 """
 
 import re
@@ -47,10 +47,10 @@ class Group(Inner):
 
     @abstractmethod
     def _algorithm(self, **shared: Any) -> FSDP | Parallel3D:
-        """Return the algorithm whose step the workers take, given the settings that the outer algorithm decides."""
+        """Return the algorithm of the inner step, built with the settings that the outer algorithm decides."""
 
     def algorithm(self, outer: GradientAlgorithm) -> FSDP | Parallel3D:
-        """Return the algorithm whose step the workers take."""
+        """Return the algorithm that implements the inner step of this group."""
         shared = {each.name: getattr(outer, each.name) for each in fields(GradientAlgorithm)}
         optimizer = outer.known_settings.optimizer or PlainSGD(0.0)
         return self._algorithm(**shared, optimizer=optimizer, schedule=Constant(0.0, 1.0))

@@ -17,7 +17,7 @@ groups average uncompressed models.
 
 The model that is evaluated is the mean of all w_i. The harness computes it with the clock stopped; the algorithm sends
 nothing for it, and no worker has it. `stat/consensus_distance` tells how far the models are apart. With evaluate=outer
-it is x of the last round, as in DiLoCo's papers.
+the evaluated model is x of the last round, as in DiLoCo's papers.
 
 With `algorithm/inner` a group of workers takes the place of worker i, and each of them averages its shard.
 
@@ -48,18 +48,18 @@ class LocalSGD(OuterAlgorithm):
     """Average the models of all workers after every `period` steps.
 
     Args:
-        period: the steps of a worker between two averages, H.
+        period: H, the number of local steps between two averagings.
         growth: the number of steps by which every period is longer than the one before.
-        all_reduce_epochs: the epochs at the beginning in which every step is averaged.
+        all_reduce_epochs: the number of initial epochs in which models are averaged after every step.
         group_size: the number of neighbouring replicas that average among themselves; 1 for no groups. The
             last group may be smaller.
-        group_rounds: every n-th average is over all workers; the others are within groups.
+        group_rounds: every `group_rounds`-th average is over all workers; the others are within groups.
         compression: how the changes that all workers average are compressed.
         optimizer: updates the model of each worker.
-        schedule: multiplies the learning rate of these steps as training goes on.
+        schedule: the learning rate schedule of the inner steps.
         outer: the optimizer that updates x with the pseudogradient, which is the average change.
-        outer_learning_rate: its learning rate; 1 gives the average if `outer` is plain SGD.
-        evaluate: whether the mean of the replicas is evaluated, or x.
+        outer_learning_rate: the learning rate of `outer`; 1 gives the average if `outer` is plain SGD.
+        evaluate: which model is evaluated: the mean of the replicas, or the outer weights x.
     """
 
     synchronous: ClassVar[bool] = True
@@ -86,11 +86,11 @@ class LocalSGD(OuterAlgorithm):
         return averages and self.evaluate == "mean"
 
     def steps(self, rounds: int, epoch: float) -> int:
-        """Return the steps until the next average, H.
+        """Return H, the number of local steps until the next averaging.
 
         Args:
-            rounds: the number of averages so far, without those of `all_reduce_epochs`.
-            epoch: the epochs that all workers have done before.
+            rounds: the number of averagings so far, not counting those during `all_reduce_epochs`.
+            epoch: the number of epochs that all workers together have completed.
         """
         return 1 if epoch < self.all_reduce_epochs else self.period + self.growth * rounds
 
@@ -121,7 +121,7 @@ class LocalSGD(OuterAlgorithm):
             replica.observe(batch, common if self.evaluate == "outer" else None)
 
     def _group(self, replica: Replica) -> dist.ProcessGroup | None:
-        """Return the workers that hold this worker's shard in its group of replicas; None without groups."""
+        """Return the process group in which this worker's shard is averaged within its group; None without groups."""
         if self.group_size == 1:
             return None
         first = replica.index - replica.index % self.group_size

@@ -29,7 +29,7 @@ class ModelParallel(GradientAlgorithm):
     """Each worker holds one stage of the model, and only one stage computes at a time.
 
     Args:
-        balance: the cost of layers by which stages are balanced.
+        balance: the measure of a layer's cost that is used to balance the stages.
         optimizer: updates the parameters that a worker holds.
         schedule: the learning rate schedule.
     """

@@ -9,7 +9,8 @@ Each axis of the mesh is a way to divide the work among the workers along it:
                passes of a batch, by a distributed optimizer (`master_parameters.py`), or with `shard_data` by
                torch's FSDP2 (Zhao et al., VLDB 2023)
 
-Among the workers of a stage, `mesh.expert` divide the experts of each layer (`parts/experts/dispatch.py`).
+Among the workers of a stage, groups of `mesh.expert` workers divide the experts of each layer
+(`parts/experts/dispatch.py`).
 """
 
 from collections.abc import Callable, Sequence
@@ -78,16 +79,16 @@ class Parallel3D(GradientAlgorithm, Float8Settings):
         sequence_parallel: whether activations outside of split layers are sharded along the sequence; "auto" for
             wherever the model allows it.
         shard_data: whether the model is sharded along the data axis (FSDP2), and not replicated.
-        checkpointing: whether to use activation checkpointing, which repeats collectives too, or a kind of
-            `parts/fsdp/selective.py`.
+        checkpointing: whether to use activation checkpointing, which repeats collectives too, or the name of a
+            selective policy (`parts/fsdp/selective.py`).
         micro_batches: the number of micro-batches of a batch.
-        balance: the cost of layers by which stages are balanced.
+        balance: the measure of a layer's cost that is used to balance the stages.
         pipeline_schedule: the order of forward and backward passes.
         optimizer: updates the parameters that a worker holds.
         schedule: the learning rate schedule.
-        context_attention: how attention reaches the positions of other workers along the context axis.
+        context_attention: how attention gets the keys and values of other workers along the context axis.
         expert_dispatch: whether a token is sent once to each host and worker, or once for each of its experts.
-        expert_skew: in a prediction, the rows of the busiest worker's experts, as a multiple of the mean.
+        expert_skew: for predictions, the number of tokens of the busiest worker's experts, as a multiple of the mean.
         shard_frozen: whether frozen parameters are sharded too, and so gathered in every pass.
         tensor_overlap: which collectives of tensor parallelism overlap matmuls; see `parts/tensor_parallel/overlap.py`.
         distributed_optimizer: whether the optimizer state is sharded along the data axis (ZeRO-1).

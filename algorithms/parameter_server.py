@@ -12,10 +12,10 @@
     bounded_staleness  as asynchronous, but a worker more than s pushes ahead of the slowest waits for its answer (SSP;
                        Ho et al., NIPS 2013, section 2)
 
-A push and the next pull are one exchange here, so every gradient is of the weights that its worker pulled last. Each
-server decides alone: with several, and unless synchronous, shards of w may have seen different pushes. Pushes may be
-compressed, each server's shard by itself; pulls are not. With `max_grad_norm` the servers clip the average of a round,
-and without rounds each worker clips its push.
+A push and the next pull are one exchange here, so every gradient is computed at the weights that its worker pulled
+last. Each server decides alone: with several, and unless synchronous, shards of w may have seen different pushes.
+Pushes may be compressed, each server's shard by itself; pulls are not. With `max_grad_norm` the servers clip the
+average of a round, and without rounds each worker clips its push.
 
 With `algorithm/inner` a group of workers takes the place of worker r. Its leader gathers the group's mean gradient,
 pushes and pulls, and scatters the weights.
@@ -55,16 +55,16 @@ class ParameterServer(OuterAlgorithm):
     """Workers push gradients to servers, each of which holds a shard of the model.
 
     Args:
-        num_servers: the number of servers, each with an equal shard of the weights; of whole parameters, if the
-            optimizer is not elementwise.
+        num_servers: the number of servers, each with an equal shard of the weights. Shards consist of whole parameters
+            if the optimizer is not elementwise.
         consistency: when servers update the weights and answer workers.
-        staleness: s of bounded_staleness.
-        backups: b of backup_workers, less than the number of workers.
-        staleness_aware: whether to divide the learning rate by the staleness of its gradient, if that is above 1
-            (Zhang, Gupta, Lian and Liu, IJCAI 2016, equation 6). Pushes in rounds are never stale.
+        staleness: with bounded_staleness, the number of pushes s that a worker may be ahead of the slowest.
+        backups: with backup_workers, the number of late pushes b that a round drops; less than the number of workers.
+        staleness_aware: whether to divide the learning rate by the gradient's staleness where it exceeds 1 (Zhang,
+            Gupta, Lian and Liu, IJCAI 2016, equation 6). Pushes in rounds are never stale.
         compression: how pushes are compressed.
         optimizer: updates the weights on the servers.
-        schedule: the learning rate schedule, by the samples of the pushes that a server has received.
+        schedule: the learning rate schedule, which advances with the samples of the pushes that a server has received.
     """
 
     tracks_state: ClassVar[bool] = True
@@ -168,12 +168,12 @@ class ParameterServer(OuterAlgorithm):
                 server.run()
 
     def _shards_in_run(self, layout: Sequence[Slot], worker: Worker) -> list[slice]:
-        """Return the servers' shards: those of `_shards`, or a single one if the optimizer needs all parameters."""
+        """Return the result of `_shards`, or a single shard if the optimizer needs all parameters."""
         is_whole = self.num_servers > 1 and takes_whole_model(self.optimizer, worker)
         return [slice(0, layout[-1].stop)] if is_whole else self._shards(layout)
 
     def _shards(self, layout: Sequence[Slot]) -> list[slice]:
-        """Return the shard of the flat weights of each server that has one."""
+        """Return each server's slice of the flat weights, leaving out servers that get none."""
         if self.optimizer.is_elementwise:
             return self._parts(layout[-1].stop)
         return [shard for shard in whole_parameter_shards(layout, self.num_servers) if shard.start < shard.stop]

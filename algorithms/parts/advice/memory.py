@@ -29,7 +29,7 @@ from harness.problems.outline import shapes_of
 
 
 def savings(algorithm: Algorithm, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
-    """Return settings that save memory: those of the algorithm itself, then those that most algorithms have."""
+    """Return settings that save memory: first the algorithm's own, then the ones that most algorithms have."""
     if overrides(algorithm, "frees_memory"):
         return cast(Any, algorithm).frees_memory(problem, num_workers, use)
     return savings_of(algorithm, problem, num_workers, use)

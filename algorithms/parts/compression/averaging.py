@@ -31,14 +31,14 @@ class Averaging(ABC):
         """Replace the vector by its mean over the workers. All workers of the group must call this.
 
         Args:
-            vector: shape (parameters,).
+            vector: this worker's values, shape (parameters,).
         """
 
     def begin(self, vector: torch.Tensor) -> Callable[[], None]:
         """Start `average_`, and return a function that waits for it and leaves the mean in the vector.
 
         Do not touch the vector in between. An instance has one average in flight at a time; several instances may have
-        one each, if all workers begin and finish them in the same order. Unless a subclass overrides it, this blocks.
+        one each, if all workers begin and finish them in the same order. The default implementation blocks.
         """
         self.average_(vector)
         return lambda: None
@@ -90,7 +90,7 @@ class WholeMean(CollectiveAveraging):
 
 
 class MeanInHalf(CollectiveAveraging):
-    """Averages vectors in half precision, in which they are summed as well.
+    """Averages vectors in half precision, which is also the precision of the sum.
 
     Args:
         dtype: the dtype of the messages and their sum.

@@ -8,8 +8,8 @@
 A message has the n means of each tensor, and log2(n) bits for each element.
 
 We deviate from MuLoCo's code in two ways. It feeds back e <- beta e + rate * d, and so applies the outer learning rate
-twice. Since Q(c x) = c Q(x), that is our result with the square of its rate. And by default it quantizes the mean once
-more, as a reduce-scatter by all-to-all would; we all-gather.
+twice. Since Q(c x) = c Q(x), that is our result with the square of MuLoCo's rate. And by default it quantizes the mean
+once more, as a reduce-scatter by all-to-all would; we all-gather.
 """
 
 from dataclasses import dataclass
@@ -23,7 +23,7 @@ from algorithms.parts.compression.pieces import PerTensor
 from algorithms.parts.step.sums import wide
 
 _DEVIATIONS = 6  # the width of all bins together, in standard deviations
-_ROW = 4096  # values that are summed one after the other; float32 would lose the small terms of a longer sum
+_ROW = 4096  # the number of values per partial sum; float32 would lose the small terms of a longer sum
 
 
 @dataclass(frozen=True)
@@ -31,7 +31,7 @@ class Bins(PerTensor):
     """Quantizes each tensor to bins around its mean.
 
     Args:
-        bits: the bits of an element, for 4, 16 or 256 bins.
+        bits: the number of bits per element, for 4, 16 or 256 bins.
     """
 
     bits: Literal[2, 4, 8]

@@ -30,7 +30,7 @@ def unpacked(packed: torch.Tensor, bits: int, size: int) -> torch.Tensor:
 
 
 def unpacked_rows(rows: torch.Tensor, bits: int, size: int) -> torch.Tensor:
-    """Undo `packed` for each row of a matrix, shape (rows, size)."""
+    """Undo `packed` for each row of a matrix. The result has shape (rows, size)."""
     return unpacked(rows.reshape(-1), bits, rows.numel() * 8 // bits).view(len(rows), -1)[:, :size]
 
 
@@ -48,6 +48,6 @@ def split(message: torch.Tensor, first_bytes: int) -> tuple[torch.Tensor, torch.
     """Return copies of both tensors in a message, because values of several bytes must be aligned in memory.
 
     Args:
-        first_bytes: the size of the first tensor.
+        first_bytes: the size of the first tensor in bytes.
     """
     return message[:first_bytes].clone(), message[first_bytes:].clone()

@@ -42,9 +42,9 @@ class BlockTopK(PerTensor):
 
     Args:
         block_size: the longest side of a block.
-        k: the entries that are sent of a full block.
-        same_fraction: whether a smaller block sends the same fraction of its entries, at least one, and not k.
-        bits: the bits to which the sent values of a tensor are quantized; None to send them in their dtype.
+        k: the number of entries that are sent from a full block.
+        same_fraction: whether a smaller block sends the same fraction of its entries (at least one) instead of k.
+        bits: the number of bits to which the sent values are quantized; None to send them in their dtype.
         dct: whether to send coefficients of each block's orthonormal DCT-II.
         mean_over: whether the sum of an entry is divided by the number of all workers, or of those that sent it.
     """
@@ -75,7 +75,7 @@ class BlockTopK(PerTensor):
 
     @override
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
-        """Return the values, then the low 8 bits of their indices, then the high 4 bits."""
+        """Return a message: the selected values, then the low 8 bits of their indices, then the high 4 bits."""
         blocks = self._blocks(piece)
         if self.dct:
             blocks = _dct(blocks.shape[-2], piece) @ blocks @ _dct(blocks.shape[-1], piece).T
@@ -115,7 +115,7 @@ class BlockTopK(PerTensor):
         return by_block(values), by_block(indices)
 
     def _grid(self, piece: torch.Tensor) -> tuple[int, int, int, int]:
-        """Return the number of blocks down a tensor, their rows, the number of blocks across, and their columns."""
+        """Return (blocks down the tensor, rows per block, blocks across the tensor, columns per block)."""
         height = len(piece) if piece.shape[1:].numel() > 1 else 1  # a single column is a vector too
         width, is_long = piece.numel() // height, height == 1 and not (self.dct or self.same_fraction)
         rows, columns = _side(height, self.block_size), _side(width, self.block_size ** (2 if is_long else 1))
@@ -127,13 +127,13 @@ class BlockTopK(PerTensor):
         return piece.view(down, rows, across, columns).transpose(1, 2)
 
     def _kept(self, piece: torch.Tensor) -> tuple[int, int]:
-        """Return the number of blocks, and the entries that are sent of each."""
+        """Return the number of blocks, and the number of entries that are sent from each block."""
         down, rows, across, columns = self._grid(piece)
         k = max(1, round(self.k * rows * columns / self.block_size**2)) if self.same_fraction else self.k
         return down * across, min(k, rows * columns)
 
     def _sizes(self, piece: torch.Tensor) -> list[int]:
-        """Return the bytes of the three parts of a message."""
+        """Return the sizes in bytes of the three parts of a message."""
         size = math.prod(self._kept(piece))
         values = size * piece.element_size() if self.bits is None else quantized_bytes(size, self.bits, piece.dtype)
         return [values, size, -(-size // 2)]
@@ -157,7 +157,7 @@ def _dct(size: int, like: torch.Tensor) -> torch.Tensor:
 
 
 def _sums(values: torch.Tensor, indices: torch.Tensor, rows: torch.Tensor) -> torch.Tensor:
-    """Return for each value the sum of those in its row that have the same index, added in a fixed order."""
+    """Return for each value the sum of all values in its row that have the same index, added in a fixed order."""
     total = torch.zeros_like(rows, dtype=values.dtype)
     if total.is_cuda:  # on a GPU `scatter_add_` uses atomics, so workers would round differently
         total.index_put_((torch.arange(len(total), device=total.device)[:, None], indices), values, accumulate=True)

@@ -12,8 +12,8 @@ from algorithms.parts.compression.averaging import Averaging, CollectiveAveragin
 from harness.core.contract.inner_work import inner_work
 
 MAX_WHOLE = 2**31  # the most elements that are compressed as one vector; int32 indices reach no further
-PIECE = 2**27  # the elements that are compressed at once if a vector is larger than that
-BUCKET = 2**29  # the elements of a bucket that is all-reduced
+PIECE = 2**27  # the number of elements that are compressed at once in a vector above MAX_WHOLE
+BUCKET = 2**29  # the number of elements in a bucket that is all-reduced
 
 
 def is_large(size: int, group: dist.ProcessGroup | None = None) -> bool:
@@ -39,8 +39,8 @@ class InBuckets(Averaging):
     """Puts consecutive tensors into buckets, each with an averaging of its own.
 
     Args:
-        shapes: the tensors that a vector consists of. A tensor is never split.
-        size: the elements at which a bucket is full.
+        shapes: the shapes of the tensors that a vector consists of. A tensor is never split.
+        size: the number of elements at which a bucket is full.
         averaging_of: returns the averaging of a bucket, given its shapes.
     """
 
@@ -74,7 +74,7 @@ class InBuckets(Averaging):
         return finish
 
     def state_dict(self) -> list[dict[str, Any]]:
-        """Return the state of each bucket."""
+        """Return the state of each bucket's averaging."""
         return [each.state_dict() for each in self._averagings]
 
     def load_state_dict(self, state: Sequence[dict[str, Any]]) -> None:

@@ -36,7 +36,7 @@ from harness.state.parameters import trainable
 class Compression(Component, ABC):
     """A way to send vectors in fewer bytes. A subclass overrides `averaging_of`, or is a `Compressor`."""
 
-    is_exact: ClassVar[bool] = False  # whether it is lossless
+    is_exact: ClassVar[bool] = False  # whether the compression is lossless
 
     def averaging_of(
         self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None = None
@@ -44,13 +44,13 @@ class Compression(Component, ABC):
         """Return an object that averages flat vectors over a group of workers.
 
         Args:
-            shapes: the tensors that a vector consists of, in order and equal on all workers of the group: parameters,
-                a fragment of them, or this rank's shards. Some may be empty.
+            shapes: the shapes of the tensors that a vector consists of, in order and equal on all workers of the group:
+                parameters, a fragment of them, or this rank's shards. Some may be empty.
             group: the workers that average; None for all. A subclass that overrides only `averaging` then gets a
                 stand-in for the model, which has these shapes and torch's default dtype.
 
         Raises:
-            UserError: if there is a group, and a subclass has only `averaging`, which takes none.
+            UserError: if a group is given, and the subclass overrides only `averaging`, which takes no group.
         """
         if type(self).averaging is Compression.averaging:
             return self._averaging(shapes, worker, group)
@@ -71,7 +71,7 @@ class Compression(Component, ABC):
         return self._averaging(shapes, worker, None)  # an override has called `super()`
 
     def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
-        """Do the work of both public methods, so that a subclass of a built-in class may override either."""
+        """Implement `averaging` and `averaging_of`, so that a subclass of a built-in class may override either."""
         name = type(self).__name__
         raise UserError(f"algorithm/compression must define averaging_of(shapes, worker, group), got {name}")
 
@@ -92,14 +92,14 @@ class Compressor(Compression):
 
     @abstractmethod
     def num_bytes(self, vector: torch.Tensor) -> int:
-        """Return the size of the message that a vector like this one becomes."""
+        """Return the size in bytes of the message for a vector of this shape and dtype."""
 
     @abstractmethod
     def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return the message, uint8, shape (num_bytes,). It may be a view of the vector.
 
         Args:
-            vector: of a floating-point dtype, shape (n,).
+            vector: the values to compress, of a floating-point dtype, shape (n,).
             generator: the sender's random number generator.
         """
 
@@ -171,7 +171,7 @@ def messages(compression: Compression, algorithm: str) -> Compressor:
     """Return the compression as a `Compressor`, for an algorithm that uses send/recv.
 
     Raises:
-        UserError: if it can only average over all workers.
+        UserError: if the compression can only average over all workers.
     """
     if isinstance(compression, Compressor):
         compression.check_send_recv(algorithm)

@@ -2,7 +2,7 @@
 
 PowerSGD sends uncompressed gradients in the first two steps, until torch has rebuilt its gradient buckets. It sends the
 parts of a bucket one after the other, from gloo's own threads. With several buckets, workers would do so in different
-orders, and gloo would add what does not belong together, or wait forever. So PowerSGD needs a single bucket.
+orders, and gloo would sum unrelated tensors, or wait forever. So PowerSGD needs a single bucket.
 """
 
 from typing import Any
@@ -22,7 +22,7 @@ WHOLE_STEPS = 2  # uncompressed steps before PowerSGD begins; torch rebuilds its
 
 
 def check_hook(compression: Compression, problem: Problem, bucket_bytes: int, num_workers: int) -> list[str]:
-    """Refuse a compression that torch has no hook for, and return notes about one that it has."""
+    """Refuse a compression for which torch has no DDP hook. Return notes for the user about a supported one."""
     rule = "must be none, half or power_sgd with algorithm=ddp; algorithm=all_reduce takes any"
     hooked = isinstance(compression, Uncompressed | Half | PowerSGD)
     require(hooked, "algorithm/compression", rule, type(compression).__name__)

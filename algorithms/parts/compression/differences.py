@@ -22,7 +22,7 @@ class Known(Stateful, ABC):
     """The receivers' estimate of one rank's vector. The sender and all receivers have an equal copy each.
 
     Attributes:
-        vector: u, shape (n,).
+        vector: the estimate u, shape (n,).
     """
 
     vector: torch.Tensor
@@ -37,7 +37,7 @@ class Known(Stateful, ABC):
 
     @abstractmethod
     def pulled(self, pull: torch.Tensor) -> None:
-        """Subtract `pull`, which the sender and the receivers all know, from the estimate; shape (n,)."""
+        """Subtract `pull`, shape (n,), from the estimate. The sender and all receivers must know `pull`."""
 
 
 class KnownByDifferences(Known):
@@ -103,7 +103,7 @@ def of_differences(compression: Compression, algorithm: str) -> Compressor:
     """Return the compression as a `Compressor`, for an algorithm that sends differences.
 
     Raises:
-        UserError: if it can only average over all workers, or if its errors would grow.
+        UserError: if the compression can only average over all workers, or if its errors would grow.
     """
     compressor = messages(compression, algorithm)
     rule = f"must be false in {algorithm}, whose errors would add up: set algorithm.compression.unbiased=false"

@@ -2,10 +2,10 @@
 
     x_t  <-  g_t + e_t;   send Q(x_t);   e_{t+1}  <-  x_t - Q(x_t)
 
-(Stich, Cordonnier and Jaggi, NeurIPS 2018, Algorithm 1; Karimireddy et al., ICML 2019, Algorithm 2.) All messages and e
-sum to all vectors, so that nothing is lost, only late. In the papers g is a gradient times the learning rate. In
-`all_reduce` it is the gradient itself, which is equivalent while the learning rate is constant. Q must be a
-contraction, because the errors of an unbiased Q with a large variance would grow.
+(Stich, Cordonnier and Jaggi, NeurIPS 2018, Algorithm 1; Karimireddy et al., ICML 2019, Algorithm 2.) The sum of all
+messages plus e equals the sum of all vectors, so errors are delayed and not lost. In the papers g is a gradient times
+the learning rate. In `all_reduce` it is the gradient itself, which is equivalent while the learning rate is constant. Q
+must be a contraction, because the errors of an unbiased Q with a large variance would grow.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class ErrorFeedback(Stateful):
         decay: multiplies the residual before each vector, so that old errors are forgotten.
 
     Attributes:
-        residual: e, shaped like the vectors; None before the first one.
+        residual: the accumulated error e, shaped like the vectors; None before the first vector.
 
     >>> feedback = ErrorFeedback()
     >>> corrected = feedback.corrected(torch.tensor([1.0, 4.0]))
@@ -55,7 +55,7 @@ class ErrorFeedback(Stateful):
         return torch.add(vector, self.residual, alpha=self._decay, out=self.residual)
 
     def record(self, corrected: torch.Tensor, heard: torch.Tensor) -> None:
-        """Remember the difference between what was to be sent and what receivers decode."""
+        """Store the new residual: `corrected` minus `heard`, the vector that the receivers decode."""
         self.residual = corrected - heard
 
 
@@ -90,7 +90,7 @@ def require_contraction(unbiased: bool, error_feedback: bool) -> None:
     """Refuse to feed back the errors of an unbiased compressor, which would grow.
 
     Raises:
-        UserError: naming the field.
+        UserError: if the compressor is unbiased and error feedback is on.
     """
     rule = (
         "must be false with error feedback, whose errors would grow: set algorithm.compression.unbiased=false, or "

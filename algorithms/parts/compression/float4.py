@@ -28,7 +28,7 @@ from harness.core.worker import Worker
 from harness.rules import Count
 
 _POWERS = 7
-_BIAS = 127  # the bias of a block's exponent, as in float32; 255 decodes to infinity, so that divergence shows
+_BIAS = 127  # the bias of a block's exponent, as in float32; 255 decodes to infinity, so divergence stays visible
 
 
 @dataclass(frozen=True)
@@ -77,7 +77,7 @@ class Float4(Piecewise):
         return -(-len(piece) // self.block_size)
 
     def _blocks(self, piece: torch.Tensor) -> torch.Tensor:
-        """Return a piece with one block in each row, the last one filled with zeros."""
+        """Reshape a piece to one block per row, padding the last block with zeros."""
         size = min(self.block_size, len(piece))
         return _padded(piece, self._num_blocks(piece) * size).view(-1, size)
 
@@ -86,7 +86,7 @@ class MeanOfSlices(CollectiveAveraging):
     """Reduce-scatters by an all-to-all of compressed slices, then all-gathers the compressed mean of each slice.
 
     Args:
-        size: the elements of a vector.
+        size: the number of elements of a vector.
     """
 
     stateful = ("_sender", "_mean_sender")

@@ -5,10 +5,10 @@
     h_i  <-  h_i + sum over neighbours j of W[i, j] q_j        = sum of W[i, j] u_j, kept without keeping the u_j
     x_i  <-  x_i + gamma * (W[i, i] u_i + h_i - u_i)
 
-(Koloskova, Stich and Jaggi, ICML 2019, Algorithm 1.) If the columns of W sum to 1, all that is added to the x_i sums to
-0, whatever Q does, so that the average stays the same. With weights that are averaged likewise, but not compressed,
-this is push-sum. Taheri, Mokhtari, Hassani and Pedarsani (ICML 2020, Algorithm 1) have gamma = 1, which needs a fine Q.
-A smaller gamma works with any contraction (Toghani and Uribe, arXiv:2204.08160). W must be the same at every step,
+(Koloskova, Stich and Jaggi, ICML 2019, Algorithm 1.) If the columns of W sum to 1, the changes of the x_i sum to 0 for
+any Q, so that the average stays the same. With weights that are averaged likewise, but not compressed, this is
+push-sum. Taheri, Mokhtari, Hassani and Pedarsani (ICML 2020, Algorithm 1) have gamma = 1, which needs a fine Q. A
+smaller gamma works with any contraction (Toghani and Uribe, arXiv:2204.08160). W must be the same at every step,
 because workers build on what their neighbours have received before.
 """
 
@@ -25,12 +25,12 @@ from harness.state.stateful import Stateful
 
 
 class CompressedAveraging(Stateful):
-    """One worker's vector, and its averages with those of its neighbours.
+    """Averages one worker's vector with its neighbours' vectors by compressed differences.
 
     Args:
         vector: x_i, written in place, shape (n,). All workers begin with the same values.
-        row: this worker's row of W.
-        step: gamma.
+        row: this worker's row of the mixing matrix W.
+        step: the step size gamma of the averaging.
         generator: this worker's random number generator.
         whole: optional values that are averaged in the same way, in place, but sent uncompressed, shape (m,).
 
@@ -52,7 +52,7 @@ class CompressedAveraging(Stateful):
         self._vector, self._whole, self._row, self._step = vector, whole, row, step
         self._compressor, self._generator = compressor, generator
         self._known = KnownByDifferences(compressor, vector)
-        self._neighbours_sum = self._for_sums(vector) * sum(row.receives.values())  # h_i
+        self._neighbours_sum = self._for_sums(vector) * sum(row.receives.values())  # h_i in the module docstring
         self._whole_bytes = 0 if whole is None else whole.nbytes
 
     @property
