@@ -38,6 +38,7 @@ class Exchange:
     Attributes:
         valued: happens when all ranks have called and the values have been copied.
         has_values: False if the tensors of one of the ranks are fake, so that nothing is copied.
+        is_made_up: whether one of the ranks has sent placeholders.
         began_s: virtual time at which the last rank arrived; infinite until known.
         number: its number in the order in which exchanges begin.
         parts: by index, the parts of the ranks that have called.
@@ -46,7 +47,7 @@ class Exchange:
     def __init__(self, ranks: Sequence[int], carry: "Carry") -> None:
         self.ranks, self._carry = ranks, carry
         self.valued, self.began_s, self.number = Signal(), float("inf"), -1
-        self.has_values = True
+        self.has_values, self.is_made_up = True, False
         self.parts: list[Part | None] = [None] * len(ranks)
         self._missing, self._last_s = len(ranks), 0.0
 

@@ -29,7 +29,7 @@ from hardware.simulated.network.plans import Plan
 from hardware.simulated.network.protocol import Nccl, Protocol
 from hardware.simulated.prediction.replay.links import ReservedLinks
 from hardware.simulated.prediction.symmetry import HINT, Symmetry
-from hardware.simulated.torch_backend.values import Call, described, nbytes, unwatched
+from hardware.simulated.torch_backend.values import MADE_UP, Call, described, nbytes, unwatched
 from harness.core.contract.periods import SentLog
 from harness.errors import UserError, WorkerFailed
 
@@ -345,6 +345,8 @@ class Channel:
             engine.refuse(UserError(f"collapse: {what}: {HINT}, or let its tensors be fake"))
         calls = [meeting.calls[i] for i in sorted(meeting.calls)]
         tensors = [tensor for call in calls for tensor in (*call.inputs, *call.outputs)]
+        sent = (tensor for call in calls if call.gives for tensor in call.inputs)
+        meeting.exchange.is_made_up = any(getattr(tensor, MADE_UP, False) for tensor in sent)
         with torch.no_grad(), engine.uncharged(), unwatched(tensors):
             try:
                 combine(calls)

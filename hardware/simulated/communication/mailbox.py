@@ -10,7 +10,7 @@ import torch
 
 from hardware.simulated.communication.exchange import OVER_NCCL, Carry, Exchange, Part, Post, Route
 from hardware.simulated.engine.activity import Signal
-from hardware.simulated.torch_backend.values import described, is_fake, unwatched
+from hardware.simulated.torch_backend.values import MADE_UP, described, is_fake, unwatched
 from harness.core.contract.headers import announce, announced
 from harness.errors import WorkerFailed
 
@@ -113,7 +113,7 @@ class Mailbox:
         key = source, target, sender.part.size_bytes, receiver.peer is None, route == "host"
         receiver.peer = sender.rank
         exchange = Exchange((source, target), self._carry(*key))
-        exchange.has_values = has_values
+        exchange.has_values, exchange.is_made_up = has_values, getattr(sender.tensor, MADE_UP, False)
         for index, part in enumerate((sender.part, receiver.part)):
             exchange.parts[index], part.exchange = part, exchange
             if part.arrived_s < float("inf"):

@@ -14,6 +14,7 @@ from harness.environment.torch_private import FakeTensor, _DisableTorchDispatch,
 from harness.errors import WorkerFailed
 
 _PLAIN = {torch.Tensor, torch.nn.Parameter}
+MADE_UP = "is_made_up"  # an attribute of tensors: whether they hold placeholders of `twinclock launch --fake`
 
 
 @dataclass(slots=True, eq=False)

@@ -45,7 +45,10 @@ COUNTING = """
 
     true_here = sent.sum() if dist.get_rank() else torch.tensor(0, device="cuda")
     dist.all_reduce(true_here)
-    rows.split([true_here.item(), 1])
+    passed_on = torch.tensor(0, device="cuda")
+    dist.recv(passed_on, 0) if dist.get_rank() else dist.send(true_here, 1)
+    dist.broadcast(passed_on, 1)
+    rows.split([passed_on.item(), 1])
 """
 
 

@@ -15,7 +15,7 @@ from typing import Any
 import torch
 
 from hardware.launcher.simulated.fake import values
-from hardware.simulated.torch_backend.values import is_fake
+from hardware.simulated.torch_backend.values import MADE_UP, is_fake
 from harness.environment.torch_private import FakeTensorMode, _disable_current_modes
 from harness.errors import UserError
 
@@ -28,7 +28,8 @@ _KEPT = 10_000  # views of a rank's tensors that the launcher remembers
 _DTYPES = [*dict.fromkeys(it for it in vars(torch).values() if isinstance(it, torch.dtype))]
 _NUMBERS = {dtype: number for number, dtype in enumerate(_DTYPES)}
 
-Spec = tuple[int, int, tuple[int, ...]] | bytes  # offset (-1: no values), dtype, shape; or a pickled sparse tensor
+# A tensor's offset (-1: no values), dtype and shape, and whether it holds placeholders; or a pickled sparse tensor.
+Spec = tuple[int, int, tuple[int, ...], bool] | bytes
 
 
 def shared_memory() -> mmap.mmap:
@@ -102,29 +103,20 @@ class Parcel:
         given: tensors whose values the operation reads.
         got: tensors that it writes.
         shown: tensors of which it needs dtype and shape alone.
-        is_collective: whether the placeholders of `--fake` are passed on, such as the counts of experts' tokens.
 
     Attributes:
         specs: place, dtype and shape of each tensor.
-        is_made_up: whether a tensor that the operation reads has no true values.
     """
 
     def __init__(
-        self,
-        arena: Arena,
-        given: Sequence[torch.Tensor],
-        got: Sequence[torch.Tensor],
-        shown: Sequence[torch.Tensor],
-        is_collective: bool = False,
+        self, arena: Arena, given: Sequence[torch.Tensor], got: Sequence[torch.Tensor], shown: Sequence[torch.Tensor]
     ) -> None:
         self._arena = arena
         self._tensors: list[torch.Tensor] = []
         self._places: dict[int, int] = {}
         self._got = {id(tensor) for tensor in got}
         self.specs: list[Spec] = []
-        self.is_made_up = arena.is_fake and any(map(values.state, given))
-        is_unwritten = arena.is_fake and values.UNWRITTEN in map(values.state, (*given, *got))
-        self._has_values = not is_unwritten and (is_collective or not self.is_made_up)
+        self._has_values = not (arena.is_fake and values.UNWRITTEN in map(values.state, (*given, *got)))
         for tensors in (given, got, shown):
             for tensor in tensors:
                 if id(tensor) not in self._places:
@@ -169,7 +161,8 @@ class Parcel:
         offset = -1
         if self._has_values and not is_fake(tensor):
             offset = self._arena.take(tensor.nbytes) if tensor.nbytes else 0
-        return offset, _NUMBERS[tensor.dtype], tuple(tensor.shape)
+        is_made_up = self._arena.is_fake and values.state(tensor) != values.TRUE
+        return offset, _NUMBERS[tensor.dtype], tuple(tensor.shape), is_made_up
 
 
 class Views:
@@ -187,12 +180,13 @@ class Views:
         if found is None:
             if len(self._known) >= _KEPT:
                 self._known.clear()
-            offset, number, shape = spec
+            offset, number, shape, is_made_up = spec
             if offset < 0:
                 with FakeTensorMode():
                     found = torch.empty(shape, dtype=_DTYPES[number])
             else:
                 found = _view(self._memory, offset, _DTYPES[number], shape)
+            setattr(found, MADE_UP, is_made_up)
             self._known[spec] = found
         return found
 

@@ -63,13 +63,13 @@ class RankChannel:
     ) -> RankPart:
         """Call a collective; all arguments go to `Channel.meet` in the launcher."""
         factor = [call.factor] if isinstance(call.factor, torch.Tensor) else []
-        parcel = Parcel(self._arena, [*call.inputs, *factor], call.outputs, call.matched, is_collective=True)
+        parcel = Parcel(self._arena, [*call.inputs, *factor], call.outputs, call.matched)
         part = self._begun(parcel, is_message=False)
         matched = parcel.places(call.matched)
         inputs = matched if call.inputs is call.matched else parcel.places(call.inputs)
         outputs = inputs if call.outputs is call.inputs else parcel.places(call.outputs)
         described = call.operation, matched, inputs, outputs, call.gives, parcel.places(factor) or call.factor
-        rest = number, rank, kind, payload_bytes, root, unequal, parcel.is_made_up
+        rest = number, rank, kind, payload_bytes, root, unequal
         self._engine.tell("meet", part.ended.number, self._number, parcel.specs, described, _named(combine), rest)
         return part
 

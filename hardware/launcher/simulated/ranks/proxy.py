@@ -29,16 +29,6 @@ _REDUCTIONS = {by.name: by for by in values.REDUCTIONS.values()}
 _Moved = tuple[int, int | None, dict[int, bytes] | None, bool]  # a number, a peer, and the arguments of `Parcel.unpack`
 
 
-class _RankCall(Call):
-    """A rank's part in a collective.
-
-    Attributes:
-        is_made_up: whether it gives placeholders of `--fake`; once values are combined, whether any rank does.
-    """
-
-    is_made_up = False
-
-
 class Proxy:
     """Carries out the requests of one rank.
 
@@ -176,14 +166,13 @@ class Proxy:
         operation, matched, inputs, written, gives, factor = described
         factor = tensors[factor[0]] if isinstance(factor, list) else factor
         given, got = [tensors[place] for place in inputs], [tensors[place] for place in written]
-        collective, rank, kind, payload_bytes, root, unequal, is_made_up = rest
-        call = _RankCall(operation, [tensors[place] for place in matched], given, got, gives, factor)
-        call.is_made_up = is_made_up
+        collective, rank, kind, payload_bytes, root, unequal = rest
+        call = Call(operation, [tensors[place] for place in matched], given, got, gives, factor)
         part = self._channels[channel].meet(
             collective, rank, call, _combining(*combine), kind, payload_bytes, root, unequal
         )
         sparse = {place: tensors[place] for place in written if isinstance(specs[place], bytes)}
-        self._begun(number, part, lambda: root, sparse, call)
+        self._begun(number, part, lambda: root, sparse)
 
     def _on_post(
         self, number: int, channel: int, spec: Spec, sends: bool, rank: int, peer: int | None, tag: int, *route: Any
@@ -192,19 +181,13 @@ class Proxy:
         self._begun(number, post.part, lambda: post.peer, {})
 
     def _begun(
-        self,
-        number: int,
-        part: Part,
-        source: Callable[[], int | None],
-        sparse: dict[int, torch.Tensor],
-        call: _RankCall | None = None,
+        self, number: int, part: Part, source: Callable[[], int | None], sparse: dict[int, torch.Tensor]
     ) -> None:
         def moved() -> None:
             written = {place: pickle.dumps(tensor) for place, tensor in sparse.items()}
             has_values = part.exchange is None or part.exchange.has_values
-            self._moved.append(
-                (number, source(), written if has_values else None, call is not None and call.is_made_up)
-            )
+            is_made_up = part.exchange is not None and part.exchange.is_made_up
+            self._moved.append((number, source(), written if has_values else None, is_made_up))
 
         part.valued.then(moved)
         part.ended.then(lambda: self._ended.append((number, part.ended.at_s)))
@@ -282,15 +265,7 @@ class Proxy:
 def _combining(name: str, by: str | None, root: int | None) -> Callable:
     """Return the function of values.py that a rank has named."""
     options = {"by": None if by is None else _REDUCTIONS[by], "root": root}
-    combine = partial(getattr(values, name), **{key: value for key, value in options.items() if value is not None})
-
-    def combined(calls: list[_RankCall]) -> None:
-        combine(calls)
-        if any(call.is_made_up and call.gives for call in calls):
-            for call in calls:
-                call.is_made_up = True
-
-    return combined
+    return partial(getattr(values, name), **{key: value for key, value in options.items() if value is not None})
 
 
 def _unasked() -> int:
