@@ -11,9 +11,10 @@ There are three cases, by what can be shown of a plan and its siblings on the li
   at most the sum of these differences, which must be negligible; see `verdict`.
 """
 
+from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cached_property, partial
 from itertools import combinations
 
 import numpy as np
@@ -53,6 +54,18 @@ class _Prepared:
     taken_s: np.ndarray | None = None
     carried: np.ndarray | None = None
 
+    @cached_property
+    def owners(self) -> list[int]:
+        """For each rank whose end counts, the row of `ends` that has it."""
+        owners = np.zeros(int(self.ends.max()) + 1, np.int64)
+        owners[self.ends] = np.arange(len(self.ends))[:, None]
+        return owners.tolist()
+
+    @cached_property
+    def counts(self) -> list[int]:
+        """For each row of `ends`, the number of its different ranks."""
+        return np.bincount(np.array(self.owners)[np.unique(self.ends)], minlength=len(self.ends)).tolist()
+
 
 class CollapsedLinks:
     """The links of a run in which only the first rank of each class is simulated.
@@ -61,12 +74,17 @@ class CollapsedLinks:
         network: the links.
         engine: the engine whose clock applies.
         symmetry: the classes of ranks, and the translations between them.
+
+    Attributes:
+        cannot_rotate: whether the run has ended at an exchange that `rotate` does not allow.
     """
+
+    cannot_rotate = False
 
     def __init__(self, network: Network, engine: Engine, symmetry: Symmetry) -> None:
         self._network, self._engine, self._env, self._symmetry = network, engine, engine.env, symmetry
         self._hosts, self._sites = network.hosts(symmetry.num_ranks), network.sites(symmetry.num_ranks)
-        self._fine = keeping(symmetry, self._hosts, self._sites)
+        self._fine = self._across_hosts = keeping(symmetry, self._hosts, self._sites)
         self._links, self._wires = Links(network, engine, symmetry.num_ranks), network.wires(symmetry.num_ranks)
         self._kinds = LinkKinds(self._wires, self._wires.bandwidth_bytes_per_s)
         self._prepared: dict[tuple[Plan, bytes], _Prepared] = {}
@@ -75,11 +93,18 @@ class CollapsedLinks:
         self._carried = np.zeros((4, len(self._wires.names)))
         self.begin_together()
 
+    def rotate(self) -> None:
+        """Assume that exchanges treat all ranks of a host equally, and solve the transfers of only one of them.
+
+        NCCL's rings and all-to-alls do, but messages to the next rank do not. Call it before the first exchange.
+        """
+        self._fine = self._across_hosts.rotating(self._hosts, self._sites)
+
     def begin_together(self) -> None:
         """Record that all ranks of each class are at the same time now, whatever happened before."""
         self._leaders, self._spread_s = np.ones(self._symmetry.size, bool), 0.0
         self._together_s, self._all_spreads_s = self._env.now, 0.0
-        self._colours: dict[bytes, np.ndarray] = {}
+        self._colours = defaultdict[bytes, np.ndarray](partial(np.zeros, len(self._wires.names), bool))
 
     def carry(self, plan: Plan, devices: np.ndarray, ended: Ended) -> None:
         """Begin a plan, and those of its siblings, now.
@@ -98,7 +123,7 @@ class CollapsedLinks:
         self._number += 1
         self._active[self._number] = prepared
         for colour, links in prepared.colours:
-            self._colours.setdefault(colour, np.zeros(len(self._wires.names), bool))[links] = True
+            self._colours[colour][links] = True
         if prepared.program is not None:
             gathered = _Gathered(prepared, self._env, ended, self._judge, self._number)
             self._links.begin(prepared.program, gathered.over)
@@ -162,6 +187,7 @@ class CollapsedLinks:
         everyone = self._symmetry.translated(present[:, None], np.arange(self._symmetry.size)[None, :])
         made = quotient(plan, siblings, self._fine.cut_for(devices), self._wires, self._kinds)
         if made is None:
+            self._check_rotation(plan, devices, siblings)
             return self._all_together(plan, siblings, everyone)
 
         def links_of(ranks: np.ndarray) -> np.ndarray:
@@ -169,6 +195,14 @@ class CollapsedLinks:
 
         ends = np.searchsorted(made.ranks, self._fine.classes[everyone])
         return _Prepared(ends, made.links, self._colours_of(siblings, everyone[0], links_of), made.program)
+
+    def _check_rotation(self, plan: Plan, devices: np.ndarray, siblings: np.ndarray) -> None:
+        """End the run if a plan that cannot be reduced could have been without `rotate`."""
+        if self._fine.size > self._across_hosts.size:
+            kinds = LinkKinds(self._wires, self._wires.bandwidth_bytes_per_s)
+            if quotient(plan, siblings, self._across_hosts.cut_for(devices), self._wires, kinds) is not None:
+                self.cannot_rotate = True
+                raise UserError("collapse: an exchange treats the ranks of a host differently")
 
     def _all_together(self, plan: Plan, siblings: np.ndarray, everyone: np.ndarray) -> _Prepared:
         """Prepare a plan by solving those of all siblings beforehand, transfer by transfer."""
@@ -225,7 +259,10 @@ class CollapsedLinks:
 
     def _judge(self, number: int, ends_s: np.ndarray) -> None:
         """Record which ranks set the pace in a plan that has ended."""
-        by_class = ends_s[self._active.pop(number).ends]  # (classes, translations)
+        prepared = self._active.pop(number)
+        if max(prepared.counts) == 1:  # one end stands for a whole class
+            return
+        by_class = ends_s[prepared.ends]  # (classes, translations)
         last_s = by_class.max(1, keepdims=True)
         spread_s = float((last_s - by_class).max())
         if spread_s > _SAME * float(last_s.max()):
@@ -255,23 +292,19 @@ class _Gathered:
     ) -> None:
         self._env, self._ended, self._judge, self._number = env, ended, judge, number
         self._begin_s = env.now
-        size = int(prepared.ends.max()) + 1
-        self._taken_s = np.zeros(size)
-        self._owner = np.zeros(size, np.int64)
-        for index, row in enumerate(prepared.ends):
-            self._owner[row] = index
-        self._left = np.bincount(self._owner[np.unique(prepared.ends)], minlength=len(prepared.ends))
+        self._owners, self._left = prepared.owners, [*prepared.counts]
+        self._taken_s = np.zeros(len(self._owners))
 
     def over(self, indices: np.ndarray, _: object = None) -> None:
         """Record that these ranks of the program end now."""
         self._taken_s[indices] = self._env.now - self._begin_s
-        np.subtract.at(self._left, self._owner[indices], 1)
-        over = np.unique(self._owner[indices])
-        over = over[self._left[over] == 0]
-        if not self._left.any():
+        owners = [self._owners[index] for index in indices.tolist()]
+        for owner in owners:
+            self._left[owner] -= 1
+        if not any(self._left):
             self._judge(self._number, self._taken_s)
-        if len(over):
-            self._ended(over)
+        if over := sorted({owner for owner in owners if not self._left[owner]}):
+            self._ended(np.array(over))
 
 
 class _Quiet:

@@ -31,14 +31,15 @@ from hardware.simulated.network.arrays import (
     push,
     up,
 )
-from harness.kernels.native import inlined
+from harness.kernels.native import borrowed, inlined
 
 _NEW_RANK = np.zeros(1, RANK)
 
 
 @njit(cache=True, nogil=True)
-def run(s, until_s):
+def run(state, until_s):
     """Advance until ranks have ended, the next event is later than `until_s`, or an array is too small."""
+    s = borrowed(state)
     while True:
         while True:
             while s.counts[HEAP] and s.transfers[s.heap[0]].key <= s.clock[0]:
@@ -68,8 +69,9 @@ def run(s, until_s):
 
 
 @njit(cache=True, nogil=True)
-def start(s, job, at_s):
+def start(state, job, at_s):
     """Reset the ranks of a job, and schedule its beginning at a time; one transfer must be free."""
+    s = borrowed(state)
     for slot in range(s.jobs[job].first, s.jobs[job].first + s.jobs[job].ranks):
         s.ranks[slot] = _NEW_RANK[0]
         s.ranks[slot].job = job

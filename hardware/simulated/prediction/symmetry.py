@@ -96,6 +96,23 @@ class Symmetry:
                 axes, steps = [*axes, axis], [*steps, step]
         return self if len(axes) == len(self.axes) else Symmetry(axes, steps)
 
+    def rotating(self, hosts: np.ndarray, sites: np.ndarray) -> "Symmetry":
+        """Return this symmetry with further translations, which rotate the ranks within their hosts.
+
+        An axis of 16 ranks on two hosts becomes an axis of the hosts and an axis of the 8 ranks of a host. That leaves
+        one class instead of 8, but only for exchanges that treat all ranks of a host equally.
+
+        >>> hosts = np.arange(16) // 8
+        >>> across = keeping(Symmetry([Axis(16, alike=True)]), hosts)
+        >>> across.size, across.rotating(hosts, 0 * hosts).size
+        (2, 16)
+        """
+        axes = list[Axis]()
+        for axis, step in zip(self.axes, self._steps.tolist(), strict=True):
+            is_cut = 1 < step < axis.size
+            axes += [replace(axis, size=axis.size // step), replace(axis, size=step)] if is_cut else [axis]
+        return keeping(Symmetry(axes), hosts, sites)
+
     def _sum(self, one: np.ndarray, other: np.ndarray) -> np.ndarray:
         moves = np.array(self._moves)
         digits = [np.stack(np.unravel_index(each, self._moves), -1) for each in (one, other)]

@@ -39,14 +39,15 @@ class Replay:
         applies: whether tensors are fake, and `can_replay` holds.
         replays: false runs all work, and only follows the passes.
         reserves: see `Player`.
+        rotates: see `CollapsedLinks.rotate`.
 
     Attributes:
         ranks: the passes of each simulated rank.
         gave_up: why the run must be repeated without replay; "" if it need not.
     """
 
-    def __init__(self, applies: bool, replays: bool, reserves: bool = True) -> None:
-        self.applies, self._replays, self._reserves = applies, replays, reserves
+    def __init__(self, applies: bool, replays: bool, reserves: bool = True, rotates: bool = True) -> None:
+        self.applies, self._replays, self._reserves, self._rotates = applies, replays, reserves, rotates
         self._machine: Machine
         self._libraries: dict[int, Library] = {}
         self._thread = threading.local()
@@ -59,8 +60,11 @@ class Replay:
             return None
         if self.gave_up:
             return Replay(True, False)
-        links = self._machine.fabric.links
-        return Replay(True, True, False) if isinstance(links, ReservedLinks) and not links.were_alone() else None
+        if not isinstance(links := self._machine.fabric.links, ReservedLinks):
+            return None
+        if links.cannot_rotate:
+            return Replay(True, True, self._reserves, rotates=False)
+        return None if links.were_alone() else Replay(True, True, False, self._rotates)
 
     def samples_done(self, program: Program) -> int:
         """Return the samples of the finished steps, and those of the present one in proportion to its passes."""
@@ -88,6 +92,8 @@ class Replay:
             return
         if isinstance(links := machine.fabric.links, ReservedLinks):
             links.reserves = self._replays and self._reserves
+            if self._replays and self._rotates:
+                links.rotate()
         call, meet, post, thread = nn.Module.__call__, SimulatedGroup._meet, Messages.post_on, self._thread
 
         def is_outermost() -> bool:
