@@ -8,7 +8,7 @@ sharding, recompute, offload, notes, and step_s or tflops_per_gpu. `--only` also
 
 The source decides the recipe. Where a row says nothing, we assume its framework's default, micro-batches of 1, steps of
 2^22 tokens, and LoRA of rank 16 on all linear layers. Automodel states no activation checkpointing: its runs have it if
-they do not fit without.
+they do not fit without. Its rows with DeepEP that state no expert parallelism have it over all GPUs, as in its recipes.
 """
 
 import json
@@ -51,6 +51,8 @@ def rows_of(path: Path) -> list[Row]:
     """Return the rows of a table, with the further columns of `--only`."""
     rows = read_table(path)
     for number, row in enumerate(rows, start=1):
+        if "DeepEP" in row.get("notes", ""):
+            row.setdefault("ep", row["gpus"])
         has = {"float8": "8" in row.get("precision", ""), "context": int(row.get("cp", 1)) > 1}
         has["experts"] = int(row.get("ep", 1)) > 1 or "num_experts_per_tok" in (config_of(row.get("model", "")) or ())
         row |= {name: "yes" if each else "no" for name, each in (has | {"any": any(has.values())}).items()}

@@ -34,6 +34,7 @@ class Exchange:
     Args:
         ranks: the ranks of the run, by index.
         carry: called with the exchange when all ranks have arrived and all values have been copied.
+        is_permutation: whether it is a collective in which each rank sends one message, as around a ring.
 
     Attributes:
         valued: happens when all ranks have called and the values have been copied.
@@ -44,8 +45,8 @@ class Exchange:
         parts: by index, the parts of the ranks that have called.
     """
 
-    def __init__(self, ranks: Sequence[int], carry: "Carry") -> None:
-        self.ranks, self._carry = ranks, carry
+    def __init__(self, ranks: Sequence[int], carry: "Carry", is_permutation: bool = False) -> None:
+        self.ranks, self._carry, self.is_permutation = ranks, carry, is_permutation
         self.valued, self.began_s, self.number = Signal(), float("inf"), -1
         self.has_values, self.is_made_up = True, False
         self.parts: list[Part | None] = [None] * len(ranks)
@@ -162,6 +163,11 @@ class Part:
         if self.exchange is None:
             return [] if self.peer is None else [self.peer]
         return self.exchange.missing(by_s)
+
+    @property
+    def slows_kernels(self) -> bool:
+        """Whether it takes a fraction of its GPU. Messages do not: between hosts they have only two thread blocks."""
+        return not (self.is_message or (self.exchange is not None and self.exchange.is_permutation))
 
     @property
     def is_message(self) -> bool:

@@ -313,7 +313,8 @@ class Channel:
             parts = partial(_parts, calls) if unequal else call.targets
             carry = fabric.carry(kind, payload_bytes, root, parts, self._devices)
             words = f"{call}, collective {number} of ranks {self._words}"
-            meeting = self._meetings[number] = _Meeting(words, Exchange(self._simulated, carry), rank, calls)
+            exchange = Exchange(self._simulated, carry, call.targets is not None)
+            meeting = self._meetings[number] = _Meeting(words, exchange, rank, calls)
         elif not call.agrees(first := meeting.calls[meeting.first]):
             one, other = self.ranks[meeting.first], self.ranks[rank]
             engine.fail(

@@ -396,5 +396,5 @@ class StreamDevice(Device):
     def _ended(self, part: Part) -> None:
         del self._open[part]
         self.account.exchanged(part)
-        if self.share and not part.is_message and part.began_s < part.ended.at_s:
+        if self.share and part.slows_kernels and part.began_s < part.ended.at_s:
             self.collectives.append((part.began_s, part.ended.at_s))

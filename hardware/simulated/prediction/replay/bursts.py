@@ -116,7 +116,7 @@ class Burst:
             begin_s = max(now_s, lane_s)
             ends_s[collective] = lane_s = begin_s + alone.taken_s
             account.communicating.add(begin_s, lane_s)
-            if device.share:
+            if device.share and collective.call.targets is None:
                 device.collectives.append((begin_s, lane_s))
             if len(account.exchanges) < account.events_kept:
                 size_bytes, words = self._sizes[collective]

@@ -59,11 +59,11 @@ class Replay:
         if not self.applies or isinstance(failure, KeyboardInterrupt):
             return None
         if self.gave_up:
-            return Replay(True, False)
+            return Replay(True, False, rotates=self._rotates)
         if not isinstance(links := self._machine.fabric.links, ReservedLinks):
             return None
         if links.cannot_rotate:
-            return Replay(True, True, self._reserves, rotates=False)
+            return Replay(True, self._replays, self._reserves, rotates=False)
         return None if links.were_alone() else Replay(True, True, False, self._rotates)
 
     def samples_done(self, program: Program) -> int:
@@ -92,7 +92,7 @@ class Replay:
             return
         if isinstance(links := machine.fabric.links, ReservedLinks):
             links.reserves = self._replays and self._reserves
-            if self._replays and self._rotates:
+            if self._rotates:
                 links.rotate()
         call, meet, post, thread = nn.Module.__call__, SimulatedGroup._meet, Messages.post_on, self._thread
 
