@@ -1,24 +1,30 @@
 """Say what to do where a script needs a real GPU."""
 
-_KERNELS = (
-    "a CUDA kernel of your own cannot run on a simulated GPU, whose values the CPU computes: use torch's operators, "
-    "such as scaled_dot_product_attention"
+OWN_KERNELS = "use torch's operators or a Triton kernel instead"
+_KERNELS = f"CUDA code cannot run on a simulated GPU, whose values the CPU computes: {OWN_KERNELS}"
+_FLASH = (
+    "simulated GPUs have stand-ins for flash_attn's attention functions, bert_padding, apply_rotary_emb and "
+    f"layer_norm_fn, and for nothing else of it: {OWN_KERNELS}"
 )
-_TRITON = "triton's kernels cannot run on a simulated GPU: install it if it is only imported, else do without them"
-_MODULES = {"triton": _TRITON} | dict.fromkeys(("apex", "cupy", "flash_attn", "flash_attn_2_cuda"), _KERNELS)
+_MODULES = {
+    "triton": "simulated GPUs interpret Triton's kernels, but need the package: pip install triton",
+    **dict.fromkeys(("flash_attn", "flash_attn_3", "flash_attn_interface", "flash_attn_2_cuda"), _FLASH),
+    **dict.fromkeys(("apex", "cupy", "pycuda", "transformer_engine"), _KERNELS),
+}
+_NEEDS_CUDA = ("CUDA_HOME", "unable to compile CUDA", "libcuda.so", "libcudart", "libnvrtc")  # words in errors
 
 
 def advice(error: Exception) -> str:
     """Return advice to put behind the message of an error, or nothing unless the script needs a real GPU.
 
     >>> advice(ModuleNotFoundError("No module named 'triton'", name="triton"))
-    " (triton's kernels cannot run on a simulated GPU: install it if it is only imported, else do without them)"
+    " (simulated GPUs interpret Triton's kernels, but need the package: pip install triton)"
     >>> advice(ValueError("no data"))
     ''
     """
-    found = _MODULES.get((getattr(error, "name", None) or "").partition(".")[0])
-    if isinstance(error, OSError) and "CUDA_HOME" in str(error):
-        found = _KERNELS
-    if isinstance(error, RuntimeError) and "active drivers" in str(error):  # triton finds no GPU
+    found = _MODULES.get((error.name or "").partition(".")[0]) if isinstance(error, ImportError) else None
+    if isinstance(error, AttributeError) and str(error).startswith("module 'flash_attn"):
+        found = _FLASH
+    if any(words in str(error) for words in _NEEDS_CUDA):
         found = _KERNELS
     return f" ({found})" if found else ""

@@ -17,7 +17,7 @@ from typing import IO, Any
 import torch
 import torch.accelerator
 
-from hardware.launcher.simulated.cuda import functions, patches, refusals, streams
+from hardware.launcher.simulated.cuda import compiled_code, functions, patches, refusals, streams
 from hardware.launcher.simulated.cuda.allocator import FusedMemory
 from hardware.launcher.simulated.cuda.driver import CUDA_VERSION, NCCL_VERSION, VISIBLE, Driver, make_counters
 from hardware.launcher.simulated.cuda.library import NoGpus, library
@@ -115,6 +115,7 @@ class Opening:
             | {"_C._cuda_get_sync_debug_mode": lambda: costs.sync_debug_mode}
         )
         refusals.refuse_all()
+        compiled_code.refuse()
         packages.install()
         hooks.install(costs)
         nvidia_smi.install(cache_folder(), driver.description(torch.version.cuda or CUDA_VERSION))

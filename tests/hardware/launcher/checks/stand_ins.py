@@ -1,8 +1,11 @@
 """The stand-ins for flash_attn and nvidia-smi, for one rank of sim_dgx."""
 
 import subprocess
+import sys
+from importlib import import_module
 from importlib.metadata import version
 from itertools import pairwise
+from pathlib import Path
 
 import flash_attn
 import flash_attn_interface as third
@@ -12,6 +15,7 @@ from flash_attn.bert_padding import pad_input, unpad_input
 from flash_attn.layers.rotary import apply_rotary_emb
 from flash_attn.ops.triton.layer_norm import layer_norm_fn
 from pytest import raises
+from torch.utils import cpp_extension
 
 HALF = {"rtol": 2e-3, "atol": 2e-3}  # float16 rounds results of size 1 to 1e-3, and gradients use the rounded output
 
@@ -129,6 +133,21 @@ def check_mistakes_and_missing_features_are_errors():
     with raises(RuntimeError, match="room for 2 keys"):
         third.flash_attn_with_kvcache(q, q, q, q, q, cache_seqlens=1)
     assert version("flash-attn") == flash_attn.__version__
+
+
+def check_cuda_sources_and_deepspeeds_optimizers_are_refused():
+    for build in (
+        lambda: cpp_extension.load("own", "own.cu"),
+        lambda: cpp_extension.load_inline("own", "", cuda_sources="__global__ void own() {}"),
+        lambda: torch.cuda._compile_kernel("__global__ void own() {}", "own"),
+    ):
+        with raises(RuntimeError, match="not supported on a simulated GPU: use torch's operators or a Triton kernel"):
+            build()
+    (folder := Path(sys.argv[1], "deepspeed/ops/op_builder")).mkdir(parents=True)  # as much as the refusal touches
+    (folder / "builder.py").write_text("class OpBuilder:\n    name, load = 'fused_adam', None")
+    sys.path.insert(0, sys.argv[1])
+    with raises(RuntimeError, match='"torch_adam": true'):
+        import_module("deepspeed.ops.op_builder.builder").OpBuilder().load()
 
 
 def check_nvidia_smi_lists_the_gpus_and_their_memory():

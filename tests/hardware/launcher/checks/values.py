@@ -146,6 +146,9 @@ def check_other_kernels_of_cuda_alone():
     same_with_gradients(output, batch / (batch.square().mean(-1, True) + 1e-6).sqrt() * weight, (batch, weight))
     halves = batch[0].detach().bfloat16()
     assert torch.equal(torch.mm(halves, halves.T, out_dtype=torch.float32), halves.float() @ halves.T.float())
+    total = torch.zeros(len(halves), len(halves), device="cuda")
+    torch.addmm(total, halves, halves.T, out_dtype=torch.float32, out=total)
+    torch.testing.assert_close(total, halves.float() @ halves.T.float())
     assert torch.histc(torch.tensor([0, 3, 3], device="cuda"), 4, 0, 4).tolist() == [1, 0, 0, 2]
     scores, targets = batch.detach().log_softmax(-1), torch.ones(5, 1, dtype=torch.int64)
     losses = [F.ctc_loss(scores.to(it), targets.to(it), [3] * 5, [1] * 5).item() for it in ("cuda", "cpu")]

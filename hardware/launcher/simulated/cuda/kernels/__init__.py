@@ -62,7 +62,7 @@ def _fused(kernel: Callable[..., Any], native: ctypes.CDLL) -> Callable[..., Any
             results = kernel(*arguments, **options)
         finally:
             native.twinclock_fuse(-1)
-        return _copied(results)
+        return results if "out" in options else _copied(results)
 
     return call
 

@@ -10,14 +10,15 @@ from torch import Tensor
 def _with_out_dtype(product: Callable[..., Tensor]) -> Callable[..., Tensor]:
     """Return a matmul whose last argument is the dtype of its result: that of its inputs, or float32 for halves."""
 
-    def kernel(*arguments: Any, **scales: Any) -> Tensor:
+    def kernel(*arguments: Any, out: Tensor | None = None, **scales: Any) -> Tensor:
         *tensors, dtype = arguments
         given = tensors[-1].dtype
         if tensors[-2].dtype != given:
             raise RuntimeError("input dtypes must be the same")
         if dtype != given and not (dtype == torch.float32 and given in (torch.float16, torch.bfloat16)):
             raise RuntimeError("out_dtype must be the same as input dtype or fp32 for fp16/bf16 inputs")
-        return product(*(tensor.to(dtype) for tensor in tensors), **scales)
+        result = product(*(tensor.to(dtype) for tensor in tensors), **scales)
+        return result if out is None else out.resize_(result.shape).copy_(result)
 
     return kernel
 
@@ -29,7 +30,11 @@ def histogram(values: Tensor, bins: int = 100, low: float = 0, high: float = 0) 
 
 
 KERNELS: dict[str, Callable[..., Any]] = {
-    **{f"{name}.dtype": _with_out_dtype(getattr(torch, name)) for name in ("mm", "bmm", "addmm", "baddbmm")},
+    **{
+        f"{name}.{overload}": _with_out_dtype(getattr(torch, name))
+        for name in ("mm", "bmm", "addmm", "baddbmm")
+        for overload in ("dtype", "dtype_out")
+    },
     "histc": histogram,
     **dict.fromkeys(("_use_cudnn_ctc_loss", "_use_cudnn_ctc_loss.Tensor"), lambda *arguments: False),
     **dict.fromkeys(("_use_miopen_ctc_loss", "_use_miopen_ctc_loss.Tensor"), lambda *arguments: False),

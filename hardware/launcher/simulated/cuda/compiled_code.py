@@ -1,0 +1,52 @@
+"""Refuse to build CUDA sources and DeepSpeed's optimizers, before a compiler runs."""
+
+import inspect
+import re
+from typing import Any
+
+import torch
+
+from hardware.launcher.common.importing import after_import
+from hardware.launcher.simulated.cuda.advice import OWN_KERNELS
+from hardware.launcher.simulated.cuda.refusals import refused
+
+_OPTIMIZERS = re.compile(r"(fused|cpu)_(adam|adagrad|lamb|lion)")
+
+
+def refuse() -> None:
+    """Refuse permanently. Extensions in C++ alone still build."""
+    torch.cuda._compile_kernel = refused("compiling a CUDA source with NVRTC", OWN_KERNELS)
+    after_import("torch.utils.cpp_extension", _refuse_cuda_sources)
+    after_import("deepspeed.ops.op_builder.builder", _refuse_optimizers)
+
+
+def _refuse_cuda_sources(module: Any) -> None:
+    def checked(build: Any) -> Any:
+        def call(*arguments: Any, **options: Any) -> Any:
+            given = inspect.signature(build).bind(*arguments, **options).arguments
+            files = [sources] if isinstance(sources := given.get("sources", ()), str) else sources
+            has_sources = given.get("cuda_sources") or any(str(each).endswith((".cu", ".cuh")) for each in files)
+            if has_sources or given.get("with_cuda"):
+                refused(f"the CUDA extension {given['name']}", OWN_KERNELS)()
+            return build(*arguments, **options)
+
+        return call
+
+    module.load, module.load_inline = checked(module.load), checked(module.load_inline)
+
+
+def _refuse_optimizers(module: Any) -> None:
+    """Refuse those for the host too: they call none of torch's operators, so they would take no virtual time."""
+    load = module.OpBuilder.load
+
+    def checked(builder: Any, *arguments: Any, **options: Any) -> Any:
+        if not (found := _OPTIMIZERS.fullmatch(builder.name)):
+            return load(builder, *arguments, **options)
+        instead = "pass an optimizer of torch.optim to deepspeed.initialize"
+        if found[2] == "adam":
+            instead = f'set "torch_adam": true in the "params" of the config\'s "optimizer", or {instead}'
+        if found[1] == "cpu":
+            instead += ', and set "zero_force_ds_cpu_optimizer": false'
+        refused(f"DeepSpeed's compiled optimizer {builder.name}", instead)()
+
+    module.OpBuilder.load = checked
