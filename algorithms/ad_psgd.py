@@ -43,7 +43,7 @@ class ADPSGD(GradientAlgorithm):
     """Each worker averages its model with one neighbour at a time, without waiting for others that compute.
 
     Args:
-        mixing: the graph of workers. A neighbour is drawn with the probability of its edge's weight.
+        mixing: the graph of workers. A neighbour is drawn with a probability proportional to its edge's weight.
         optimizer: updates the model of each worker.
         schedule: the learning rate schedule, which advances with the samples of all workers together.
     """

@@ -92,7 +92,7 @@ class PlainFSDP(GradientAlgorithm):
 
 
 def _forward(model: "ShardedModel[Layer]", batch: Samples, outputs: list[torch.Tensor]) -> torch.Tensor:
-    """Return the loss, and append the last layer's outputs to `outputs`. The loss's backward pass ends there."""
+    """Return the loss, and append the last layer's outputs to `outputs`, detached from the layers."""
     if not model.layers:  # the model is not a chain of layers, so the root holds all parameters
         return model.problem.loss(model.root.module, batch)
     passed, targets = (rows.to(model.gradient.device) for rows in model.problem.rows_of(batch))

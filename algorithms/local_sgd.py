@@ -121,7 +121,7 @@ class LocalSGD(OuterAlgorithm):
             replica.observe(batch, common if self.evaluate == "outer" else None)
 
     def _group(self, replica: Replica) -> dist.ProcessGroup | None:
-        """Return the process group in which this worker's shard is averaged within its group; None without groups."""
+        """Return the process group of this shard's holders in the replica's group; None if `group_size` is 1."""
         if self.group_size == 1:
             return None
         first = replica.index - replica.index % self.group_size

@@ -56,7 +56,8 @@ class Float4(Piecewise):
         """Return the exponent of each block, then the index of each element among the 15 levels."""
         blocks, levels = self._blocks(piece), _levels(piece)
         largest = blocks.abs().amax(dim=1).float()
-        nearest = (largest * (4 / 3)).log2().floor()  # 1.5 lies between 1 and 2
+        # Rounds to the nearest power of two: 1.5 is midway between 1 and 2.
+        nearest = (largest * (4 / 3)).log2().floor()
         exponents = (nearest + _BIAS).nan_to_num(255).clamp(1, 255).to(torch.uint8)
         codes = torch.bucketize(blocks / _scales(exponents, piece), (levels[1:] + levels[:-1]) / 2, out_int32=True)
         return joined(exponents, packed(codes.view(-1)[: len(piece)], 4))

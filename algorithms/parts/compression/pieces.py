@@ -1,7 +1,7 @@
 """Compresses a vector piece by piece: the messages of the pieces are joined, and errors are fed back in place.
 
-A piece is a tensor of the model for methods that work on tensors, such as `bins` and `block_top_k`. Methods that work
-on the whole vector, such as `sign` and `top_k`, have pieces only if it is large (`buckets.py`). Each piece then has
+For methods that work on tensors, such as `bins` and `block_top_k`, a piece is a tensor of the model. Methods that work
+on the whole vector, such as `sign` and `top_k`, cut only large vectors into pieces (`buckets.py`). Each piece then has
 its own scale, or its own k entries, and no temporary tensor has the size of the model.
 """
 
@@ -30,11 +30,11 @@ SAMPLE = 2**20  # the bytes per element are estimated from the message of a vect
 
 @dataclass(frozen=True)
 class Piecewise(LossyCompressor):
-    """A compressor that defines the message of one piece. It cuts only large vectors into several."""
+    """The base class of compressors that encode one piece at a time. Only large vectors are cut into several."""
 
     @abstractmethod
     def _num_bytes(self, piece: torch.Tensor) -> int:
-        """Return the size of the message of a piece."""
+        """Return the size in bytes of a piece's message."""
 
     @abstractmethod
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
@@ -42,25 +42,25 @@ class Piecewise(LossyCompressor):
 
     @abstractmethod
     def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
-        """Return the piece in a message, shaped like `like`."""
+        """Decode a piece from its message, in the shape of `like`."""
 
     def _add_(self, total: torch.Tensor, message: torch.Tensor, like: torch.Tensor, alpha: int = 1) -> None:
-        """Add a multiple of the piece in a message to a tensor, whose dtype may be wider than that of `like`."""
+        """Add `alpha` times the decoded message to `total`, whose dtype may be wider than `like.dtype`."""
         total.add_(self._decode(message, like), alpha=alpha)
 
     def _mean(self, messages: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
-        """Return the mean of the pieces in messages of shape (workers, bytes), summed in float32 at least."""
+        """Decode messages of shape (workers, bytes) and return their mean, summed in at least float32."""
         total = torch.zeros_like(like, dtype=wide(like.dtype))
         for message in messages:
             self._add_(total, message, like)
         return total.div_(len(messages))
 
     def _is_whole(self, size: int, group: dist.ProcessGroup | None = None) -> bool:
-        """Return whether a vector is compressed at once."""
+        """Return whether a vector of this size is compressed as a single piece."""
         return size > 0 and not is_large(size, group)
 
     def _pieces(self, size: int, shapes: Sequence[torch.Size] | None = None) -> Sequence[torch.Size]:
-        """Return the shapes of the pieces of a vector, which consists of tensors of these shapes if they are known."""
+        """Return the shapes of a vector's pieces. `shapes` are the tensors in the vector, if they are known."""
         return cut(size)
 
     @property
@@ -114,7 +114,7 @@ class PerTensor(Piecewise):
     """A compressor whose pieces are the tensors of the model. Algorithms that use send/recv pass only a flat vector.
 
     Args:
-        error_decay: beta of error feedback: e <- beta e + x;  send Q(e);  e <- e - Q(e).
+        error_decay: beta, the decay of the residual in error feedback: e <- beta e + x; send Q(e); e <- e - Q(e).
     """
 
     error_decay: UpToOne
@@ -199,14 +199,14 @@ def _has_own_messages(compressor: Piecewise) -> bool:
 
 
 def _views(vector: torch.Tensor, shapes: Sequence[torch.Size]) -> list[torch.Tensor]:
-    """Return the pieces of a vector in their shapes, without those that are empty."""
+    """Return views of a vector's pieces in their shapes, leaving out empty pieces."""
     shapes = [shape for shape in shapes if prod(shape)]
     parts = vector.split([prod(shape) for shape in shapes]) if shapes else ()
     return [part.view(shape) for part, shape in zip(parts, shapes, strict=True)]
 
 
 def _parts(compressor: Piecewise, message: torch.Tensor, pieces: list[torch.Tensor]) -> Sequence[torch.Tensor]:
-    """Split messages along their last dimension into those of the pieces."""
+    """Split messages along their last dimension into one message per piece."""
     return message.split([compressor._num_bytes(piece) for piece in pieces], dim=-1) if pieces else ()
 
 

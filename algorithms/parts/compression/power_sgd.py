@@ -11,9 +11,9 @@ nor is an n x m matrix whose factors would be no smaller: r (n + m) >= n m. Each
 of all layers and the uncompressed tensors, and one with Q of all layers. `begin` overlaps only the first. A
 large model sends these two for each bucket (`buckets.py`).
 
-We deviate in the feedback. A worker adds what its own part of P Q' left out of its own matrix, not what the mean left
-out. The mean over workers is the same, and so are all models, but differences between workers do not accumulate in
-their feedback. Columns are made orthonormal by QR, which can handle zeros, not by Gram-Schmidt.
+We deviate in the feedback. A worker feeds back the error of its own part of P Q', and not the error of the mean. The
+mean over workers is the same, and so are all models, but differences between workers do not accumulate in their
+feedback. Columns are made orthonormal by QR, which can handle zeros, not by Gram-Schmidt.
 """
 
 from collections.abc import Iterator, Sequence
@@ -40,7 +40,7 @@ class PowerSGD(Compression):
 
     Args:
         matrix_rank: the number of columns of the factors, r.
-        warm_start: whether to iterate from the Q of the step before, not from a random one.
+        warm_start: whether the power iteration starts from the previous step's Q instead of a random Q.
         error_feedback: whether the compression error is added to the next vector.
     """
 
@@ -108,7 +108,7 @@ class MeanOfMatrices(CollectiveAveraging):
         return [torch.randn(size, generator=self._generator).to(matrices[0]) for size in sizes]
 
     def _parts(self, vector: torch.Tensor) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
-        """Return views of the tensors that are sent uncompressed, and of those that are sent in factors."""
+        """Return two lists of views: the tensors that are sent uncompressed, and the tensors that are factorized."""
         parts = vector.split([rows * columns for rows, columns in self._shapes])
         views = [part.view(shape) for part, shape in zip(parts, self._shapes, strict=True)]
         split = list(zip(views, self._in_factors, strict=True))
@@ -131,7 +131,7 @@ def _flat(parts: list[torch.Tensor]) -> torch.Tensor:
 
 
 def _matrix(shape: Sequence[int]) -> tuple[int, int]:
-    """Return the rows and columns of a parameter as a matrix, n and m.
+    """Return the shape (n, m) of a parameter that is flattened to a matrix.
 
     >>> _matrix((8, 3, 5, 5)), _matrix((7,)), _matrix(())
     ((8, 75), (7, 1), (1, 1))

@@ -5,9 +5,8 @@
     qsgd  |x|_2 * sign(x_i) * level_i / s, with level_i = s |x_i| / |x|_2 rounded at random, in expectation without
           error (Alistarh et al., NIPS 2017, section 3.1); levels in whole bits, not Elias' code
 
-qsgd is unbiased, E Q(x) = x, if `unbiased`; else it is divided by what makes it a contraction,
-E |Q(x) - x|^2 <= (1 - delta) |x|^2, as sign is, and as error feedback and CHOCO need (Koloskova et al., ICML 2019,
-section 3.2).
+With `unbiased`, qsgd has E Q(x) = x. Otherwise it is scaled down to be a contraction like sign, E |Q(x) - x|^2 <= (1 -
+delta) |x|^2. Error feedback and CHOCO need a contraction (Koloskova et al., ICML 2019, section 3.2).
 """
 
 import math
@@ -61,7 +60,7 @@ class Half(LossyCompressor):
 
     @property
     def dtype(self) -> torch.dtype:
-        """The dtype that is sent."""
+        """The dtype of the messages."""
         return torch.float16 if self.precision == "float16" else torch.bfloat16
 
 
@@ -75,7 +74,7 @@ class Sign(Piecewise):
 
     @override
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
-        """Return the mean magnitude, then a bit for each sign."""
+        """Return a message: the mean magnitude, then one bit for each sign."""
         return joined(piece.abs().mean().view(1), packed(piece >= 0, 1))
 
     @override
@@ -89,7 +88,7 @@ class QSGD(Piecewise):
     """Quantizes each element's magnitude with stochastic rounding.
 
     Args:
-        bits: the bits of an entry's sign and level, for 1, 7 or 127 levels.
+        bits: the number of bits for an entry's sign and level together, for 1, 7 or 127 levels.
         unbiased: whether E Q(x) = x; if not, the result is divided by tau = 1 + min(n / s^2, sqrt(n) / s).
     """
 
@@ -111,10 +110,11 @@ class QSGD(Piecewise):
 
     @override
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
-        """Return the norm, then the levels, shifted to be positive."""
+        """Return a message: the norm, then the levels, shifted to be positive."""
         norm, chance = piece.norm(), self._uniform(piece, generator)
         exact = piece.abs() * (self._levels / norm.clamp_min(torch.finfo(piece.dtype).tiny))
-        level = (exact + chance).floor().clamp_max(self._levels)  # rounding errors may exceed the last level
+        # Rounding errors could push a value past the last level.
+        level = (exact + chance).floor().clamp_max(self._levels)
         return joined(norm.view(1), packed(level * piece.sign() + self._levels, self.bits))
 
     @override
@@ -140,7 +140,7 @@ class QSGD(Piecewise):
 
 
 class _QSGDOfPieces(QSGD):
-    """Draws random numbers on the device, because a host would take many seconds for a large model."""
+    """QSGD that draws its random numbers on the device, because the host would take seconds for a large model."""
 
     @override
     def _uniform(self, like: torch.Tensor, generator: torch.Generator) -> torch.Tensor:

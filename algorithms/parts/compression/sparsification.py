@@ -3,11 +3,12 @@
     top_k     the k entries of largest magnitude, and their indices
     random_k  k entries at random indices, which both sides draw from a seed that is sent (Wangni et al., NeurIPS 2018)
 
-random_k is unbiased, E Q(x) = x, if `unbiased`; else it is not multiplied by n / k, and so a contraction,
-E |Q(x) - x|^2 <= (1 - delta) |x|^2, as top_k is, and as error feedback and CHOCO need (Stich, Cordonnier and Jaggi,
-NeurIPS 2018, section 2; Koloskova et al., ICML 2019, section 3.2).
+With `unbiased`, random_k multiplies the entries by n / k, so that E Q(x) = x. Otherwise it is a contraction like top_k,
+E |Q(x) - x|^2 <= (1 - delta) |x|^2. Error feedback and CHOCO need a contraction (Stich, Cordonnier and Jaggi, NeurIPS
+2018, section 2; Koloskova et al., ICML 2019, section 3.2).
 
-Of each piece of a large vector (`pieces.py`), random_k sends evenly spaced entries, for which both properties hold too.
+A large vector is cut into pieces (`pieces.py`), and random_k sends evenly spaced entries of each piece. Both properties
+hold for these too.
 """
 
 from abc import abstractmethod
@@ -62,7 +63,7 @@ class TopK(_Sparse):
 
     @override
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
-        """Return the values, then their indices."""
+        """Return a message: the selected values, then their indices."""
         indices = piece.abs().topk(self._kept(piece), sorted=False).indices
         return joined(piece[indices], indices.to(torch.int32))
 
@@ -77,7 +78,7 @@ class RandomK(_Sparse):
     """Sends entries at random indices.
 
     Args:
-        unbiased: whether to multiply them by n / k.
+        unbiased: whether to multiply the sent entries by n / k.
     """
 
     unbiased: bool
@@ -102,7 +103,7 @@ class RandomK(_Sparse):
 
     @override
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
-        """Return the values, then the seed of their indices."""
+        """Return a message: the selected values, then the seed from which their indices are drawn."""
         seed = torch.randint(2**62, (1,), generator=generator)
         values = piece[self._indices(seed, piece)]
         if self.unbiased:
@@ -115,7 +116,7 @@ class RandomK(_Sparse):
         return self._indices(seed.view(torch.int64), like), values.view(like.dtype)
 
     def _indices(self, seed: torch.Tensor, vector: torch.Tensor) -> torch.Tensor:
-        # a fake seed has no value
+        # a fake tensor has no value to use as a seed
         generator = torch.Generator().manual_seed(int(seed) if type(seed) is torch.Tensor else 0)
         return torch.randperm(len(vector), generator=generator)[: self._kept(vector)].to(vector.device)
 

@@ -4,7 +4,8 @@
     output              <- attention, as on one device
     output              some heads of all positions -> all heads of some positions        one all-to-all
 
-Heads of keys and values that the ranks cannot divide are repeated first. No communication overlaps computation.
+Key and value heads are repeated first if their number is not divisible by the number of ranks. No communication
+overlaps computation.
 """
 
 from math import lcm
@@ -21,7 +22,7 @@ _HEADS, _POSITIONS = 1, 2
 
 
 def all_to_all_attention(group: dist.ProcessGroup, call: Call) -> Tensor:
-    """Return the attention of this rank's positions, which are one chunk, to those of all ranks."""
+    """Compute the attention of this rank's queries, which are one chunk, to the keys of all ranks."""
     call, size = call.prepared(), group.size()
     query, key, value = (_Exchange.apply(_divisible(each, size), group, _HEADS, _POSITIONS) for each in call[:3])
     mask = call.attn_mask
@@ -37,9 +38,9 @@ def _divisible(tensor: Tensor, size: int) -> Tensor:
 
 
 def _exchanged(tensor: Tensor, group: dist.ProcessGroup, cut: int, joined: int) -> Tensor:
-    """Return a tensor that is cut along one dimension, and joined with those of the other ranks along the other.
+    """Run an all-to-all that splits a tensor along dimension `cut`, and concatenates the parts along `joined`.
 
-    Its memory has positions before heads, as that of a linear layer's inputs and outputs has.
+    In memory the result has positions before heads, like the inputs and outputs of a linear layer.
     """
     cut, joined = _HEADS + _POSITIONS - cut, _HEADS + _POSITIONS - joined
     sent = tensor.transpose(_HEADS, _POSITIONS).unflatten(cut, (group.size(), -1)).movedim(cut, 0).contiguous()
@@ -52,7 +53,8 @@ class _Exchange(torch.autograd.Function):
     @override
     def forward(ctx: Any, tensor: Tensor, group: dist.ProcessGroup, cut: int, joined: int) -> Tensor:
         ctx.back = group, joined, cut
-        return _exchanged(tensor, group, cut, joined).detach()  # autograd forbids writes to a view that is made here
+        # Autograd forbids in-place writes to a view that is created here.
+        return _exchanged(tensor, group, cut, joined).detach()
 
     @staticmethod
     @override

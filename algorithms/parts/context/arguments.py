@@ -1,4 +1,4 @@
-"""Gives a block the arguments, and its modules the positions, that belong to a rank's chunks."""
+"""Slices a block's arguments to a rank's chunks of the sequence, and gives modules that rank's positions."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -14,12 +14,12 @@ POSITIONS = "positions_of"  # the attribute of a module that numbers positions i
 
 
 def positioned(modules: Iterable[nn.Module]) -> list[nn.Module]:
-    """Return the modules that ask for their positions."""
+    """Return the modules that have the attribute `positions_of`."""
     return [each for each in modules if hasattr(type(each), POSITIONS) or POSITIONS in vars(each)]
 
 
 def cut_arguments(arguments: Arguments, chunks: Chunks, length: int) -> Arguments:
-    """Return a block's arguments besides its input, with those cut that have `length` positions. Masks stay whole."""
+    """Slice a block's extra arguments that have `length` positions to this rank's chunks. Masks are not sliced."""
 
     def cut(tensor: Tensor) -> Tensor:
         is_mask = tensor.dtype == torch.bool or (tensor.dim() == 4 and tensor.shape[2:] in ((1, length), (length,) * 2))

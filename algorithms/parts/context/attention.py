@@ -12,7 +12,7 @@ from torch.overrides import TorchFunctionMode, redispatch_function
 class Call(NamedTuple):
     """The arguments of `scaled_dot_product_attention`. Tensors have the shape (batch, heads, positions, head size).
 
-    Under context parallelism `attn_mask` is that of the whole sequence, and the others have a rank's positions.
+    Under context parallelism `attn_mask` covers the whole sequence, and the other tensors only a rank's positions.
     """
 
     query: Tensor
@@ -55,7 +55,7 @@ class _Replaced(TorchFunctionMode):
     def __torch_function__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if func is functional.scaled_dot_product_attention:
             return self._attend(Call(*args, **(kwargs or {})))
-        # it calls `scaled_dot_product_attention`, which the mode would not see
+        # this function calls `scaled_dot_product_attention`, which the mode would not see
         if func is functional.multi_head_attention_forward:
             with self:
                 return redispatch_function(func, types, args, kwargs or {})

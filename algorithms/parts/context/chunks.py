@@ -1,7 +1,7 @@
 """The positions of a sequence that each rank of a context parallel group has.
 
-Under causal attention later positions cost more. So for a ring a sequence is cut into two chunks for each rank, which
-takes an early and a late one (Llama 3: Grattafiori et al., arXiv:2407.21783, section 3.3.2):
+Under causal attention later positions cost more. For ring attention a sequence is therefore cut into two chunks per
+rank, and each rank takes an early and a late one (Llama 3: Grattafiori et al., arXiv:2407.21783, section 3.3.2):
 
     chunk   0 1 2 3 4 5 6 7
     rank    0 1 2 3 3 2 1 0
@@ -24,7 +24,7 @@ class Chunks:
 
     Args:
         size: the number of ranks.
-        is_balanced: whether each has an early and a late chunk; otherwise it has one.
+        is_balanced: whether each rank has an early and a late chunk, instead of a single chunk.
     """
 
     size: int
@@ -37,7 +37,7 @@ class Chunks:
         return self.size * (2 if self.is_balanced else 1)
 
     def numbers(self, rank: int | None = None) -> tuple[int, ...]:
-        """Return the indices of a rank's chunks, by default of this rank's.
+        """Return the indices of the chunks that `rank` holds; by default, that this rank holds.
 
         >>> Chunks(size=4, rank=1, is_balanced=True).numbers()
         (1, 6)
@@ -54,7 +54,7 @@ class Chunks:
         return torch.cat([whole.narrow(dim, number * length, length) for number in self.numbers()], dim)
 
     def positions(self, length: int, device: torch.device | None = None) -> Tensor:
-        """Return where this rank's `length` positions lie in the whole sequence, int64, shape (length,)."""
+        """Return the indices of this rank's `length` positions in the whole sequence, int64, shape (length,)."""
         return self.cut(torch.arange(length * self.size, device=device), 0)
 
     def join(self, own: Tensor, group: dist.ProcessGroup) -> Tensor:
@@ -63,7 +63,7 @@ class Chunks:
 
 
 class _Join(torch.autograd.Function):
-    """An all-gather. All ranks have the same gradient of its result, so their sum needs no communication."""
+    """An all-gather whose backward pass needs no communication, since all ranks have the same output gradient."""
 
     @staticmethod
     @override

@@ -1,8 +1,8 @@
 """Attention of one chunk of queries to one chunk of keys, with the log-sum-exp by which a ring combines such results.
 
-The backward pass takes the output and the log-sum-exp over all keys (Dao, FlashAttention-2, arXiv:2307.08691,
-algorithm 2). Torch's public function hides both, so this calls its fused kernels. What none of them can do, such as
-dropout on a CPU or float64 on a GPU, is computed from the matrix of scores.
+The backward pass takes the output and the log-sum-exp over all keys (Dao, FlashAttention-2, arXiv:2307.08691, algorithm
+2). Torch's public function hides both, so this calls its fused kernels. Cases that no fused kernel supports, such as
+dropout on a CPU or float64 on a GPU, are computed from the matrix of scores.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,11 +20,12 @@ _ALIGNED = 32  # the memory-efficient kernel pads its log-sum-exp to a multiple 
 
 
 class Kernel(NamedTuple):
-    """An attention kernel's two passes. A call must have heads of one size, an explicit scale and an additive mask.
+    """The forward and backward pass of an attention kernel. Needs one head size, a scale and an additive mask.
 
     Args:
         forward: returns the output, the log-sum-exp of shape (batch, heads, queries), and tensors for `backward`.
-        backward: takes the call, the output's gradient, and those. It returns the gradients of query, key and value.
+        backward: takes the call, the output's gradient and the results of `forward`. It returns the gradients of query,
+            key and value.
     """
 
     forward: Callable[[Call], Sequence[Tensor]]
@@ -118,5 +119,5 @@ def _for_each_head(call: Call) -> tuple[Any, ...]:
 
 
 def _of_groups(call: Call, of_query: Tensor, *repeated: Tensor) -> Sequence[Tensor]:
-    """Return the gradients of a call, with those of the repeated keys and values summed over each group of heads."""
+    """Return a call's gradients, summing the repeated keys' and values' gradients over each group of heads."""
     return of_query, *(each.unflatten(1, (call.key.shape[1], -1)).sum(2) for each in repeated)

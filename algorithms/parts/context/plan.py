@@ -5,7 +5,7 @@
     blocks   The input of the first block is cut, and the output of the last one is gathered. All ranks compute what
              comes before and after on whole sequences, so positions, masks and the loss may be anything.
 
-Gradients are averaged over the ranks in both, as over data parallel ones.
+In both ways, gradients are averaged over the ranks as in data parallelism.
 """
 
 from typing import NamedTuple
@@ -32,7 +32,7 @@ class ContextPlan(NamedTuple):
 
     Args:
         blocks: the names of the successive modules in which attention is replaced.
-        cuts_tokens: which of the two ways it is.
+        cuts_tokens: True if inputs and targets are split ("tokens" above); False if only the blocks are ("blocks").
     """
 
     blocks: tuple[str, ...]
@@ -40,7 +40,7 @@ class ContextPlan(NamedTuple):
 
 
 def is_built_in(problem: Problem) -> bool:
-    """Return whether the model is the built-in transformer, which needs no trial."""
+    """Return whether the model is the built-in transformer, which needs no trial pass."""
     if not isinstance(problem, LanguageModel) or type(model := shapes_of(problem)) is not nn.Sequential:
         return False
     return type(problem).build_model is LanguageModel.build_model and all(type(each) in _BUILT_IN for each in model)
@@ -51,7 +51,7 @@ def context_plan(problem: Problem) -> ContextPlan:
     """Return the plan of a problem's model.
 
     Raises:
-        UserError: if it has no blocks that call `scaled_dot_product_attention`.
+        UserError: if the model has no blocks that call `scaled_dot_product_attention`.
     """
     model = shapes_of(problem)
     if is_built_in(problem):
@@ -69,7 +69,7 @@ def context_plan(problem: Problem) -> ContextPlan:
     names = tuple(decoder.blocks) if decoder else _blocks_around(attending, model, trace)
     for name in (
         names if problem.is_fake and hasattr(model, "base_model") else ()
-    ):  # fake tensors allow no trial of such a block
+    ):  # such a block needs a trial pass, which fake tensors do not allow
         if not any(name in stack for stack in trace.attends):
             needs = "algorithm.mesh.context needs scaled_dot_product_attention in every block of a prediction"
             raise UserError(f"{needs}, and {name} does not call it: {NO_SPLIT}")
@@ -84,7 +84,7 @@ def _is_mean_of_tokens(problem: Problem) -> bool:
 
 
 def _blocks_around(attending: set[str], model: nn.Module, trace: Trace) -> tuple[str, ...]:
-    """Return the children of the innermost list that has all attention, from the first that attends to the last."""
+    """Return the blocks from the first to the last with attention, in the innermost list that holds all attention."""
     path = min(attending).split(".")
     above = [".".join(path[:depth]) for depth in reversed(range(len(path)))]
     parents = [name for name in above if not name or all(each.startswith(f"{name}.") for each in attending)]

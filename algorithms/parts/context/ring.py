@@ -5,9 +5,9 @@
         attend to them, and combine the result with the earlier ones by the log-sum-exp of the scores
         wait for those of the previous rank
 
-The backward pass sends them around again. Their gradients follow one step behind, and end at the rank that owns them.
-Causal attention skips the chunks of keys that come later, which leaves every rank the same work in every step. With a
-mask, each chunk of queries attends to each chunk of keys.
+The backward pass sends keys and values around again. Their gradients follow one step behind, and end at the rank that
+owns them. Causal attention skips the chunks of keys that come later, which leaves every rank the same work in every
+step. With a mask, each chunk of queries attends to each chunk of keys.
 """
 
 from collections.abc import Iterator
@@ -34,10 +34,10 @@ class Ring:
     chunks: Chunks
 
     def __call__(self, call: Call) -> Tensor:
-        """Return the attention of this rank's positions to those of all ranks."""
+        """Compute the attention of this rank's queries to the keys of all ranks."""
         call = call.prepared()
         sizes = [each.shape[-1] for each in call[:3]]
-        query, key, value = (  # kernels need heads of one size
+        query, key, value = (  # the kernels need one head size for query, key and value
             pad(each, (0, max(sizes) - size)) if size < max(sizes) else each
             for each, size in zip(call[:3], sizes, strict=True)
         )
@@ -48,11 +48,11 @@ class Ring:
         return output[..., : sizes[2]] if sizes[2] < max(sizes) else output
 
     def pass_on(self, tensor: Tensor) -> Arrival:
-        """Begin to send a tensor to the next rank, and to receive that of the previous one."""
+        """Start sending a tensor to the next rank, and receiving one from the previous rank."""
         return permute(tensor, (*range(1, self.chunks.size), 0), self.group)
 
     def calls(self, step: int, call: Call) -> Iterator[tuple[int, int, Call]]:
-        """Yield the calls of a step, each with the indices of its chunks among the present queries and keys."""
+        """Yield the attention calls of one ring step, each with the indices of its query chunk and key chunk."""
         source = (self.chunks.rank - step) % self.chunks.size
         queries, keys, values = (each.chunk(2, 2) for each in call[:3])
         for i, row in enumerate(self.chunks.numbers()):
@@ -63,7 +63,7 @@ class Ring:
                     yield i, j, Call(queries[i], keys[j], values[j], mask, call.dropout_p, is_causal, call.scale)
 
     def _mask(self, whole: Tensor, row: int, column: int, query: Tensor) -> Tensor:
-        """Return what is added to the scores of two chunks."""
+        """Return the additive attention mask for one query chunk and one key chunk."""
         length = query.shape[2]
         square = whole.expand(-1, -1, *[length * self.chunks.count] * 2)
         part = square.narrow(2, row * length, length).narrow(3, column * length, length)
@@ -73,13 +73,13 @@ class Ring:
 
 
 class _RingAttention(torch.autograd.Function):
-    """Takes keys and values stacked in one tensor, and returns shape (batch, positions, heads, head size)."""
+    """Ring attention on keys and values stacked in one tensor. Returns (batch, positions, heads, head size)."""
 
     @staticmethod
     @override
     def forward(ctx: Any, ring: Ring, query: Tensor, own: Tensor, mask: Tensor | None, *options: Any) -> Tensor:
         kernel, present = kernel_for(Call(query, own[0], own[1], mask, *options)), own
-        results: dict[int, tuple[Tensor, Tensor]] = {}  # by chunk of queries
+        results: dict[int, tuple[Tensor, Tensor]] = {}  # the output and log-sum-exp of each query chunk
         states: list[list[Tensor]] = []
         for step in range(ring.chunks.size):
             arrival = ring.pass_on(present) if step < ring.chunks.size - 1 else None
@@ -120,7 +120,7 @@ class _RingAttention(torch.autograd.Function):
 def _combined(
     earlier: tuple[Tensor, Tensor] | None, output: Tensor, sums: Tensor, mask: Tensor | None
 ) -> tuple[Tensor, Tensor]:
-    """Return the output and the log-sum-exp over the keys of two results, in float32 at least."""
+    """Merge two partial attention results into one output and log-sum-exp, in at least float32."""
     if mask is not None:  # kernels differ in their log-sum-exp for a query that sees no key
         sums = sums.masked_fill(mask.amax(-1) == -torch.inf, torch.finfo(sums.dtype).min)
     output = output.to(sums.dtype)

@@ -28,7 +28,7 @@ class ContextSplit:
     """Splits the sequences of a problem among the ranks along the context axis.
 
     Args:
-        is_ring: whether attention uses a ring, and not all-to-alls.
+        is_ring: whether attention uses a ring instead of all-to-alls.
     """
 
     def __init__(self, problem: Problem, mesh: WorkerMesh, is_ring: bool, device: torch.device) -> None:
@@ -46,7 +46,7 @@ class ContextSplit:
                 self._arguments = block_arguments(built.model, decoder.blocks, (self._problem.tokens_per_sample or 0,))
 
     def split_(self, model: nn.Module) -> None:
-        """Change a model in place, after tensor parallelism has."""
+        """Apply context parallelism to a model in place. Tensor parallelism must be applied first."""
         blocks, cuts_tokens = [*map(model.get_submodule, self._plan.blocks)], self._plan.cuts_tokens
         inside = {each for module in ([model] if cuts_tokens else blocks) for each in module.modules()}
         self._separate_streams_(model, inside)
@@ -69,7 +69,7 @@ class ContextSplit:
         passes(batch)
 
     def local_output(self, layer: int, output: Tensor) -> Tensor:
-        """Return a tensor like this rank's part of the output of a layer of the chain; layer -1 returns the inputs."""
+        """Return a tensor shaped like this rank's part of a layer's output. Layer -1 stands for the inputs."""
         if self._cut_layers is None and not self._plan.cuts_tokens:
             model = shapes_of(self._problem)
             *blocks, last = map(model.get_submodule, self._plan.blocks)

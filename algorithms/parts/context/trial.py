@@ -1,7 +1,7 @@
-"""Tries context parallelism in one process, before the run.
+"""Tests context parallelism by a trial pass in one process, before the run.
 
-The unsplit model runs once. Each block then runs again on the last rank's positions, and what attention has returned
-for whole sequences stands in for the other ranks. The split is right if that gives the same queries, keys, values and
+The unsplit model runs once. Each block then runs again on the last rank's positions, with the attention outputs of the
+unsplit run standing in for the other ranks. The split is right if that gives the same queries, keys, values and
 outputs. A convolution over positions fails this, and so does a block that counts positions from 0.
 """
 
@@ -35,7 +35,7 @@ class Sizes(NamedTuple):
 
 @cached_on_problem
 def tried(problem: Problem, chunks: Chunks) -> Sizes | None:
-    """Return the sizes that a trial has seen; None if it does not fit into the memory of a GPU.
+    """Run the trial pass, and return the sizes that it saw; None if the pass does not fit into a GPU's memory.
 
     Raises:
         UserError: if a rank with these chunks would not compute its part of the unsplit result.
@@ -49,7 +49,7 @@ def tried(problem: Problem, chunks: Chunks) -> Sizes | None:
             block = model.get_submodule(name)
             block.forward = partial(trial.block, name, block, block.forward)
             for zeros in (each for each in block.parameters() if each.is_floating_point() and not each.any()):
-                # weights that begin as zeros would hide what their layer does later
+                # zero-initialised weights would hide what their layer does after training begins
                 zeros.data = 0.1 * torch.randn_like(zeros)
         if problem.loss(model, first_samples(problem)).isnan():
             _refuse(f"the outputs of blocks before {names[-1]} to be used by the next block alone")
@@ -62,12 +62,12 @@ def _refuse(needs: str, fix: str = NO_SPLIT) -> NoReturn:
 
 
 class _Trial:
-    """Runs each block twice. Between blocks the model gets NaN, which shows if anything but the next one uses it."""
+    """Runs each block unsplit and split. The model gets NaN between blocks, to expose other uses of their outputs."""
 
     def __init__(self, names: Sequence[str], chunks: Chunks) -> None:
         self._names, self._chunks, self._name = names, chunks, ""
         self._recorded = deque[tuple[Call, Tensor]]()
-        # the stand-in that the model has got from a block, and the block's true output
+        # the NaN stand-in that a block has returned to the model, and the block's true output
         self._passed: tuple[Tensor, Tensor] | None = None
         self.length, self.heads = 0, set[int]()
 
@@ -78,7 +78,7 @@ class _Trial:
         whole = hidden_of(output)
         if not isinstance(whole, Tensor) or whole.shape[:2] != hidden.shape[:2]:
             _refuse(f"blocks that return a tensor with the positions of their input, and {name} does not")
-        if self.length % self._chunks.count == 0:  # else the caller refuses the length
+        if self.length % self._chunks.count == 0:  # otherwise the caller refuses this sequence length
             own = self._again(module, forward, hidden, (args[1:], kwargs))
             self._compare(own, self._chunks.cut(whole), "mixes positions outside of attention")
         self._recorded.clear()

@@ -1,1 +1,1 @@
-"""Expert parallelism: workers divide the experts of each layer, and send tokens to those that a router has chosen."""
+"""Expert parallelism: workers divide each layer's experts, and send tokens to the experts that a router chooses."""

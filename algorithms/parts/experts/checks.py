@@ -12,7 +12,7 @@ _FIELD = "algorithm.mesh.expert"
 
 
 def check_experts(problem: Problem, size: int) -> None:
-    """Refuse a model whose experts this many workers cannot divide."""
+    """Refuse a model whose experts cannot be divided among `size` workers."""
     found = experts_in(shapes_of(problem))
     if not found:
         kinds = "those of transformers, or harness.problems.experts.modules.RoutedExperts"

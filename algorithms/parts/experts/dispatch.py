@@ -5,12 +5,12 @@
                 the experts here
     all-to-all  their weighted results, which each token adds up              combine
 
-A row is a token for one of its experts, as in Megatron-LM's all-to-all dispatcher. Or a token goes to each destination
-once, and the receiver copies it, as in DeepEP (DeepSeek-V3, arXiv:2412.19437, section 3.2.2). That takes two hops if
-the workers fill several hosts: to the worker at the same place in each host, and from there within the host. We deviate
-from DeepEP in that the second hop begins when the first has ended.
+A row is a token for one of its experts, as in Megatron-LM's all-to-all dispatcher. Alternatively a token goes to each
+destination once, and the receiver copies it, as in DeepEP (DeepSeek-V3, arXiv:2412.19437, section 3.2.2). That takes
+two hops if the workers fill several hosts: to the worker with the same local rank on each host, and from there within
+the host. We deviate from DeepEP in that the second hop begins when the first has ended.
 
-Tensors without values have no routing to tell: only their rows are sent, equally many to each worker.
+Fake tensors have no routing, so only the rows are sent, equally many to each worker.
 """
 
 from collections.abc import Sequence
@@ -33,9 +33,11 @@ class Route(NamedTuple):
     """How a layer's tokens travel to its experts.
 
     Args:
-        hops: the groups in which tokens are exchanged, one after the other. Their sizes multiply to the workers.
+        hops: the groups in which tokens are exchanged, one after the other. The product of their sizes is the number of
+            workers.
         once: whether a token is sent once to each destination, and not once for each of its experts.
-        sharing: the tensor-parallel workers, if all have the same tokens. Each then sends its share of them.
+        sharing: the tensor-parallel group, if all its workers have the same tokens. Each worker then sends only its
+            part of the tokens.
     """
 
     hops: Sequence[dist.ProcessGroup]
@@ -47,7 +49,7 @@ class Route(NamedTuple):
 def through_split_experts(
     module: Any, route: Route, tokens: torch.Tensor, chosen: torch.Tensor, weights: torch.Tensor
 ) -> torch.Tensor:
-    """Return the weighted sum of each token's experts, of which the module holds some; shape (tokens, width)."""
+    """Return the weighted sum of each token's expert outputs, shape (tokens, width). Other ranks hold some experts."""
     if (group := route.sharing) is None:
         return _Pass(module, route, *chosen.shape).through(route.hops, route.load.experts, tokens, chosen, weights)
     count, missing = len(tokens), (0, 0, 0, -len(tokens) % group.size)
@@ -102,7 +104,7 @@ class _Pass(NamedTuple):
 
 
 def _peers(chosen: torch.Tensor, span: int, size: int, once: bool) -> torch.Tensor:
-    """Return the worker to which each choice is sent; `size` if it is elsewhere, or if an earlier choice goes there."""
+    """Return the destination of each choice; `size` if it is not in this group, or repeats an earlier destination."""
     peers = chosen // span
     is_left_out = (peers < 0) | (peers >= size)
     if once:
@@ -111,7 +113,7 @@ def _peers(chosen: torch.Tensor, span: int, size: int, once: bool) -> torch.Tens
 
 
 def _sizes(counts: torch.Tensor, group: dist.ProcessGroup) -> tuple[Sizes, Sizes]:
-    """Return how many rows this worker sends to each other one, and how many it receives from each."""
+    """Return the number of rows that this worker sends to each worker, and the number that it receives from each."""
     if not has_values(counts):
         return None, None
     dist.all_to_all_single(received := torch.empty_like(counts), counts, group=group)
@@ -125,7 +127,7 @@ def _exchanged(group: dist.ProcessGroup, sent: Sizes, received: Sizes, rows: tor
 
 
 class _AllToAll(torch.autograd.Function):
-    """Exchanges the rows of some tensors. All workers then send their gradients back in the same order."""
+    """An all-to-all of the rows of several tensors. All workers send the gradients back in the same order."""
 
     @staticmethod
     @override

@@ -8,11 +8,11 @@ class Load(NamedTuple):
     """How a layer's tokens spread over its experts.
 
     Args:
-        experts: the experts of the layer.
+        experts: the number of experts in the layer.
         groups, chosen_groups: a token's experts are all in `chosen_groups` of `groups` equal ranges, as DeepSeek-V3
             limits them (arXiv:2412.19437, section 2.1.2).
-        skew: the rows of the busiest worker, as a multiple of the mean. Every worker gets that many, since all wait
-            for that one.
+        skew: the number of rows of the busiest worker, as a multiple of the mean. Every worker is given that many rows,
+            since all wait for the busiest.
     """
 
     experts: int
@@ -29,7 +29,7 @@ class Load(NamedTuple):
         return cls(module.num_experts, *((groups, chosen) if is_limited else (1, 1)), skew)
 
     def choices(self, span: int, per_token: int) -> float:
-        """Return how many of a token's choices are among `span` neighbouring experts.
+        """Return the expected number of a token's choices that fall among `span` neighbouring experts.
 
         >>> Load(8).choices(4, 2), Load(8, skew=1.5).choices(4, 2), Load(8, skew=9).choices(4, 2)
         (1.0, 1.5, 2)

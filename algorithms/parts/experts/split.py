@@ -23,7 +23,7 @@ Skew = Annotated[float, Within(1)]
 
 
 class ExpertSplit:
-    """Applies expert parallelism to a model. All workers of the mesh make one, since that creates process groups.
+    """Applies expert parallelism to a model. Every worker of the mesh must build one, as it creates process groups.
 
     Args:
         size: the number of workers that divide the experts, at least 2.

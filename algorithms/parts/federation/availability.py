@@ -1,4 +1,4 @@
-"""Decides when federated clients can be sampled, by the run's clock. Clients that have begun to train go on to the end.
+"""Decides when federated clients can be sampled, by the run's clock. Clients that have begun to train always finish.
 
 always    at all times
 periodic  for a fraction of every period, such as the night, starting at a random offset
@@ -27,7 +27,7 @@ _US = 1e6  # microseconds per second; times are integers, so that comparing them
 
 @dataclass(frozen=True)
 class Availability(Component, ABC):
-    """When clients can be sampled."""
+    """The base class of policies for when clients can be sampled."""
 
     @abstractmethod
     def timetable(self, num_clients: int, seed: int) -> "Timetable | None":
@@ -53,7 +53,7 @@ class Periodic(Availability):
 
     Args:
         period_s: the length of a period in seconds.
-        share: the fraction of the period.
+        share: the fraction of each period in which a client is available.
     """
 
     period_s: Annotated[float, Within(1e-6)]
@@ -73,7 +73,7 @@ class Trace(Availability):
 
     Args:
         path: the file, with lines like `client,begin_s,end_s`.
-        repeat_s: the time after which the intervals repeat, not before the last one ends; None for never.
+        repeat_s: the period with which the intervals repeat, at least the end of the last one; None for no repetition.
     """
 
     path: str | None
@@ -94,7 +94,7 @@ class Trace(Availability):
         """The client, begin and end of each interval, shape (intervals, 3), read once before workers start.
 
         Raises:
-            UserError: if there is no such file, or naming the line that is wrong.
+            UserError: if the file is missing or has a bad line.
         """
         require(self.path is not None, "algorithm.availability.path", "must name a file of intervals", self.path)
         try:
@@ -127,8 +127,8 @@ class Timetable:
 
     Args:
         clients: the client of each interval, shape (intervals,).
-        begins_us: the microseconds of the run at which intervals begin, shape (intervals,).
-        ends_us: the microseconds at which they end.
+        begins_us: the run time in microseconds at which each interval begins, shape (intervals,).
+        ends_us: the run time in microseconds at which each interval ends.
         repeat_us: the time after which the intervals repeat; None for never.
     """
 
@@ -138,13 +138,13 @@ class Timetable:
     repeat_us: int | None
 
     def among(self, clients: np.ndarray, time_s: float) -> np.ndarray:
-        """Return those clients that are available, in order."""
+        """Return the members of `clients` that are available at `time_s`, in order."""
         elapsed_us = self._since_us(round(time_s * _US))
         within = (elapsed_us >= 0) & (elapsed_us < self.ends_us - self.begins_us)
         return clients[contained(clients, self.clients[within])]
 
     def opening_s(self, clients: np.ndarray, time_s: float) -> float:
-        """Return when the first of some clients will be available, none of which is now; infinity for never."""
+        """Return the next time at which one of `clients`, all unavailable now, is available; infinity for never."""
         now_us = round(time_s * _US)
         ahead_us = -self._since_us(now_us)[contained(self.clients, clients)]
         ahead_us = ahead_us[ahead_us > 0] if self.repeat_us is None else ahead_us + self.repeat_us
@@ -154,7 +154,7 @@ class Timetable:
         """Wait until one of the clients is available, and return that time. A replayed run gets the same time.
 
         Raises:
-            UserError: if none will be available.
+            UserError: if none of the clients will ever be available.
         """
         while not len(self.among(clients, now_s := worker.timing.read_clock())):
             opening_s = self.opening_s(clients, now_s)

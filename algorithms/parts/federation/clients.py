@@ -46,19 +46,19 @@ class WithClients(GradientAlgorithm, ABC):
 
     Args:
         num_clients: the number of clients, each of which has a part of the training set.
-        local_epochs: the passes of a client over its samples each time it is sampled, E.
-        proximal: mu of FedProx.
-        partition: which client has which samples.
-        devices: how slow the devices of clients are.
+        local_epochs: E, the number of passes that a client makes over its samples each time it is sampled.
+        proximal: mu, the weight of FedProx's proximal term.
+        partition: how the samples are divided among the clients.
+        devices: the speed of the clients' devices.
         availability: when clients can be sampled.
         compression: how messages of clients are compressed.
-        optimizer: updates the model of a client. It is new each time the client is sampled.
-        schedule: multiplies the learning rate, which stays the same while a client trains.
+        optimizer: updates the model of a client. Its state is reset each time the client is sampled.
+        schedule: the learning rate schedule. The rate stays constant while a client trains.
         server: the optimizer of the server.
         server_learning_rate: the learning rate of the server.
     """
 
-    synchronous: ClassVar[bool] = False  # clients have more or fewer samples
+    synchronous: ClassVar[bool] = False  # clients differ in their numbers of samples
     is_sgd: ClassVar[bool] = False
     takes: ClassVar[Takes] = "own"
 
@@ -141,7 +141,7 @@ class ClientTrainer:
     """Trains one client after the other on a worker.
 
     Attributes:
-        weights: y, shape (parameters,).
+        weights: the client's weights y, shape (parameters,).
         buffers: the model's buffers, which arrive with a task and leave with its answer.
     """
 
@@ -156,8 +156,8 @@ class ClientTrainer:
         """Train a client, starting from the server's model.
 
         Args:
-            common: x, shape (parameters,).
-            drift: is added to every gradient.
+            common: the server's weights x, shape (parameters,).
+            drift: a correction that is added to every gradient.
 
         Returns:
             the compressed message of x - y, and the sum of the steps' learning rates, K eta_l.
@@ -176,7 +176,7 @@ class ClientTrainer:
                     model.gradient.add_(self.weights - common, alpha=algorithm.proximal)
                 if drift is not None:
                     model.gradient += drift
-                if algorithm.proximal or drift is not None:  # then every parameter has a gradient
+                if algorithm.proximal or drift is not None:  # these terms give every parameter a gradient
                     flat_optimizer.step()
                 else:
                     model.update(flat_optimizer)

@@ -4,7 +4,7 @@ equal      as fast as their workers
 lognormal  exp(sigma |z|) times as slow, z from N(0, 1): most are near their worker, few far behind
 classes    of a few kinds, such as phones of several years
 
-No device is faster than its worker, whose time is stretched: by a real pause, or a virtual one.
+No device is faster than its worker. A slower device is modelled by pausing the worker, in real or in virtual time.
 """
 
 from abc import ABC, abstractmethod
@@ -23,7 +23,7 @@ _STREAM = 5_915_587  # a salt that separates this random stream from others with
 
 @dataclass(frozen=True)
 class Devices(Component, ABC):
-    """The devices of clients."""
+    """The base class of models for the speed of clients' devices."""
 
     @abstractmethod
     def slowdown(self, client: int, seed: int) -> float:

@@ -3,7 +3,7 @@
     server -> worker  a vector, such as the model, and the client that is to train from it
     worker -> server  that client's answer
 
-Both are sent anew for every client, as to devices that keep nothing, and are counted so. While a worker trains a
+Both messages are sent and counted for every client, as if devices kept nothing between rounds. While a worker trains a
 client, it sends its last answer and receives its next task.
 """
 
@@ -22,8 +22,8 @@ from harness.core.worker import Worker
 class Task(NamedTuple):
     """The task that a worker gets with the model: its number, the client that trains, and the samples to process.
 
-    A task of 0 samples means that there are no more. `left` is what remained of the budget when the task was given, or
-    when its round began.
+    A task of 0 samples means that there are no more tasks. `left` is what remained of the budget when the task was
+    given, or when its round began.
     """
 
     number: int
@@ -45,7 +45,7 @@ def do_tasks(worker: Worker, like: torch.Tensor, play: Callable[[torch.Tensor, T
 
     Args:
         like: a vector of the shape and dtype that the server sends.
-        play: returns the answer to a vector and a task, uint8, always of the same length.
+        play: a function that takes a vector and a task and returns the answer: uint8, always of the same length.
     """
     server, inbox, sending = worker.num_workers, message(like, GOODBYE), list[dist.Work | None]()
     coming = dist.irecv(inbox, server)
@@ -69,9 +69,9 @@ def answers(
     """Send workers their tasks, and yield their answers in the order of tasks. All messages are in flight together.
 
     Args:
-        vector: what all of them begin from.
+        vector: the vector that all clients start from.
         ranks: the worker that does each task.
-        num_bytes: the size of an answer.
+        num_bytes: the size of an answer in bytes.
     """
     inboxes = vector.new_empty((len(tasks), num_bytes), dtype=torch.uint8)
     coming = [dist.irecv(inbox, rank) for inbox, rank in zip(inboxes, ranks, strict=True)]

@@ -1,7 +1,8 @@
 """Lets FSDP2 all-gather weights in float8, which halves their bytes (torchao's `enable_fsdp_float8_all_gather`).
 
 Before each step one all-reduce finds the largest magnitude of every weight. Each rank then casts its shards with the
-common scales, so a gathered parameter is float8, and its layer multiplies with it as it is. Gradients keep their dtype.
+common scales, so a gathered parameter is float8, and its layer uses it without another cast. Gradients keep their
+dtype.
 """
 
 from collections.abc import Sequence
@@ -41,7 +42,7 @@ class Float8Shards:
                     module.register_forward_pre_hook(partial(shard.allow_gradient, state))
 
     def agree_on_scales(self) -> None:
-        """Compute the scales of the present weights."""
+        """Compute the scales of the current weights, which all ranks share."""
         if not self._shards:
             return
         largest = torch.stack(torch._foreach_norm([each.values for each in self._shards], inf)).double()
@@ -52,7 +53,7 @@ class Float8Shards:
 
 
 class _Shard:
-    """A rank's shard of a weight. FSDP calls two attributes of its tensor around each all-gather."""
+    """A rank's shard of a weight. FSDP calls two hooks on the shard's tensor, before and after each all-gather."""
 
     factor: Tensor
 
@@ -67,7 +68,7 @@ class _Shard:
 
     def _before(self, _: Any) -> tuple[tuple[Tensor], None]:
         data = self.weight.recipe.cast_by(self.values, self.factor, E4M3).data
-        return (data.view(torch.uint8),), None  # gloo does not know float8
+        return (data.view(torch.uint8),), None  # gloo does not support float8
 
     def _after(self, gathered: tuple[Tensor], *_: Any, out: Tensor | None = None) -> tuple[Tensor, tuple] | None:
         return (gathered[0].view(E4M3), ()) if out is None else None  # later all-gathers fill the same storage

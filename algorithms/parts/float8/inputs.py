@@ -21,10 +21,10 @@ class Input:
         group: the tensor-parallel group, for column-parallel layers.
 
     Attributes:
-        tensor: a placeholder in the shape of the whole input, which takes its gradient.
-        operand: its values.
-        overlaps: whether the sum of its gradient overlaps the gradients of weights.
-        restorer: makes an operand again from `saved`. Unlike this object, the backward pass may keep it.
+        tensor: a placeholder with the shape of the unsharded input, which receives the input's gradient.
+        operand: the values of the input.
+        overlaps: whether the reduction of the input's gradient overlaps the matmuls for the weight gradients.
+        restorer: rebuilds an operand from `saved`. The backward pass may keep the restorer, but not this object.
     """
 
     def __init__(self, recipe: Recipe, x: Tensor, group: TensorGroup | None) -> None:
@@ -49,19 +49,19 @@ class Input:
             run_after(waited, self.tensor, 2)
 
     def saved(self) -> Sequence[Tensor]:
-        """Return what the gradients of weights need: the transposed cast, or only this rank's positions."""
+        """Return the tensors to save for the weight gradients: the transposed cast, or only this rank's positions."""
         return self.operand.transposed() if self._own is None else self._own
 
 
 class Restorer:
-    """Turns what `Input.saved` has returned into the operand for the gradients of weights.
+    """Turns the result of `Input.saved` into the operand for the weight gradients.
 
     Args:
-        exchange: gathers it again; None if all of it was saved.
+        exchange: all-gathers the input again; None if the whole input was saved.
 
     Attributes:
-        gathers: whether there is such an exchange.
-        weights: the number of weights whose gradients are still to come.
+        gathers: whether the input has to be all-gathered again.
+        weights: the number of weight gradients that still need the input.
     """
 
     def __init__(self, exchange: Exchange | None) -> None:
@@ -84,7 +84,7 @@ class Restorer:
 
 
 class LastInput:
-    """Keeps the `Input` of a model's last float8 layer for the next one, while its tensor is alive."""
+    """Caches the `Input` of the latest float8 layer for the next layer, as long as the input tensor is alive."""
 
     def __init__(self) -> None:
         self._kept: tuple[Any, tuple, Input] | None = None

@@ -1,7 +1,8 @@
 """Chooses the layers of a model that compute in float8, and converts them.
 
 As in torchtitan and Transformer Engine, these are the routed experts and the linear layers. Left out are the last
-linear layer, which returns the logits, those whose sizes float8 kernels do not take, and the narrow adapters of LoRA.
+linear layer, which returns the logits, layers whose sizes float8 kernels do not support, and the narrow adapters of
+LoRA.
 """
 
 from collections import Counter
@@ -34,7 +35,7 @@ def chosen_layers(model: nn.Module, skipped: Sequence[str]) -> list[str]:
     """Return the names of the modules of an unsplit model that compute in float8.
 
     Args:
-        skipped: patterns of the names of further modules to leave out, with all that is inside them.
+        skipped: name patterns of further modules to leave out, together with their submodules.
     """
     linear = {name: each for name, each in model.named_modules() if _is_linear(each) and ".lora_" not in f".{name}"}
     names = [name for name, each in [*linear.items()][:-1] if not any(size % MULTIPLE for size in each.weight.shape)]
@@ -61,16 +62,16 @@ class Float8Layers:
     """The float8 layers of one rank.
 
     Args:
-        recipe: None to convert nothing.
+        recipe: the float8 recipe; None to convert no layer.
         skipped: see `chosen_layers`.
     """
 
     def __init__(self, problem: Problem, recipe: Recipe | None, skipped: Sequence[str]) -> None:
         self._problem, self._recipe, self._skipped = problem, recipe, skipped
-        self._weights: dict[str, Float8Weight] = {}  # by the name of the parameter
+        self._weights: dict[str, Float8Weight] = {}  # keyed by parameter name
 
     def convert_(self, model: nn.Module, held: nn.Module | None = None) -> None:
-        """Replace the `forward` of the chosen layers. Call it after they are split, and before blocks are wrapped.
+        """Replace the chosen layers' `forward`. Call this after layers are split and before blocks are wrapped.
 
         Args:
             held: the modules of the model that this rank runs; None for all.
@@ -133,7 +134,7 @@ class Float8Layers:
 
 def _is_linear(module: Any) -> bool:
     if type(module).__name__ == "NonDynamicallyQuantizableLinear":
-        return False  # `nn.MultiheadAttention` reads its weight, and never calls it
+        return False  # `nn.MultiheadAttention` reads this layer's weight, and never calls the layer
     is_plain = type(module).forward is nn.Linear.forward or is_transposed(module)
     return is_plain and "weight" in module._parameters and "forward" not in vars(module)
 

@@ -1,7 +1,8 @@
 """A linear layer whose three matmuls take float8: for its output, and for the gradients of its input and its weight.
 
-It saves its input in float8, as Transformer Engine does. Its weight is cast again in the backward pass, as in torchao,
-unless the casts are kept for all passes of a step. Under tensor parallelism it overlaps what `overlap.py` overlaps.
+The layer saves its input in float8, as Transformer Engine does. Its weight is cast again in the backward pass, as in
+torchao, unless the casts are kept for all passes of a step. Under tensor parallelism it overlaps the same collectives
+as `overlap.py`.
 """
 
 from collections.abc import Sequence
@@ -24,11 +25,11 @@ class Float8Weight:
     """A parameter of a module, with the matmuls that it takes part in.
 
     Args:
-        is_transposed: whether its shape is (..., inputs, outputs).
+        is_transposed: whether the parameter's shape is (..., inputs, outputs).
 
     Attributes:
         kept: the casts for the forward and the backward pass, while a step keeps them.
-        scale: that of the parameter, if FSDP gathers it in float8.
+        scale: the parameter's scale, if FSDP gathers the parameter in float8.
     """
 
     def __init__(self, module: Any, name: str, is_transposed: bool, recipe: Recipe, last: LastInput) -> None:
@@ -38,7 +39,7 @@ class Float8Weight:
 
     @property
     def parameter(self) -> Tensor:
-        """The parameter that the module has now."""
+        """The module's current parameter."""
         return getattr(self.module, self.name)
 
     def keep_casts(self) -> None:
@@ -56,15 +57,15 @@ class Float8Weight:
         return self.recipe.cast_weight(matrix)
 
     def linear(self, x: Tensor) -> Tensor:
-        """Stand in for the `forward` of a linear layer that is not split."""
+        """Compute the `forward` of an unsplit linear layer in float8."""
         return self._with_bias(self.times(x))
 
     def column(self, group: TensorGroup, x: Tensor) -> Tensor:
-        """Stand in for `column_parallel_linear`."""
+        """Compute `column_parallel_linear` in float8."""
         return self._with_bias(_Call(self, self.last.of(self.recipe, x, group)).output())
 
     def row(self, group: TensorGroup, x: Tensor) -> Tensor:
-        """Stand in for `row_parallel_linear`."""
+        """Compute `row_parallel_linear` in float8."""
         group.forget()
         if not group.sequence_parallel:
             return self._with_bias(group.leave(self.times(x)))
@@ -72,7 +73,7 @@ class Float8Weight:
         return self._with_bias(_Call(self, Input(self.recipe, x, None), exchange=exchange).output())
 
     def times(self, x: Tensor, ends: Tensor | None = None) -> Tensor:
-        """Return the matmul of an input with this weight. For experts, `ends` has the end of each one's rows."""
+        """Return the matmul of an input with this weight. For experts, `ends` has the end offset of each one's rows."""
         return _Call(self, self.last.of(self.recipe, x, None), ends).output()
 
     def _with_bias(self, y: Tensor) -> Tensor:
@@ -80,7 +81,7 @@ class Float8Weight:
 
 
 class _Call:
-    """One call of a float8 layer. The backward pass keeps it, so after `output` only autograd holds activations.
+    """One call of a float8 layer. It lives until the backward pass, so it drops its activations in `output`.
 
     Args:
         exchange: sums the output of a row-parallel layer with sequence parallelism.

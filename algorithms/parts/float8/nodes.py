@@ -1,11 +1,11 @@
-"""Nodes of autograd that keep the three matmuls of a linear layer apart.
+"""Autograd nodes that keep the three matmuls of a linear layer separate.
 
     x       -> Deferred (gradient of x)      -+
                                               +-> Output (the forward matmul; casts the gradient of the output)
     weight  -> Deferred (gradient of weight) -+
 
-All tensors are saved before the forward matmul, so a recomputation can stop there, as it does before torch's own. And a
-zero-bubble schedule, or a collective that overlaps, finds a node for each gradient.
+All tensors are saved before the forward matmul, so a recomputation can stop there, as it does for torch's own linear
+layer. Each gradient has its own node, which zero-bubble schedules and overlapping collectives need.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,7 +19,7 @@ from harness.errors import UserError
 
 
 def placeholder(like: Tensor, shape: Sequence[int]) -> Tensor:
-    """Return a tensor of any shape that takes no memory or kernel. Its values mean nothing."""
+    """Return a tensor of the given shape that needs no memory and no kernel. Its values are meaningless."""
     return like.detach().as_strided(shape, [0] * len(shape))
 
 
@@ -48,7 +48,7 @@ class Output(torch.autograd.Function):
     def forward(ctx: Any, _: Any, __: Any, compute: Callable[[], Tensor], receive: Callable[[Tensor], None]) -> Tensor:
         ctx.receive = receive
         ctx.set_materialize_grads(False)
-        return compute().detach()  # no view, so that it may be changed in place
+        return compute().detach()  # the result must not be a view, so that in-place operators may change it
 
     @staticmethod
     @override

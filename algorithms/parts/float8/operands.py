@@ -20,11 +20,11 @@ class Operand:
     """A matrix of shape (tokens, features), which is cast when a matmul first needs it.
 
     Args:
-        matrix: its values, or their tensorwise cast.
-        arriving: the all-gathers of equal ranges of its rows, if these are in flight.
+        matrix: the values, or their tensorwise cast.
+        arriving: the all-gathers in flight, one for each equal range of rows.
 
     Attributes:
-        num_pieces: the number of these ranges.
+        num_pieces: the number of ranges of rows.
     """
 
     def __init__(self, recipe: Recipe, dtype: torch.dtype, matrix: Tensor | Cast, arriving: Sequence[Any] = ()) -> None:
@@ -34,7 +34,7 @@ class Operand:
         self._transposed: Cast | None = None
 
     def piece(self, number: int) -> Cast:
-        """Return a range of rows for a sum over features, once it has arrived. Ask for the ranges in order."""
+        """Wait for a range of rows, and return it cast for a matmul over features. Request the ranges in order."""
         if number == len(self._pieces):
             self._wait(number + 1)
             if isinstance(self._matrix, Cast):
@@ -49,7 +49,7 @@ class Operand:
         return products[0] if len(products) == 1 else torch.cat(products)
 
     def transposed(self) -> Cast:
-        """Return the transpose, for a sum over tokens."""
+        """Return the transposed cast, for a matmul that sums over tokens."""
         if self._transposed is None:
             self._wait(self.num_pieces)
             whole = self._matrix
@@ -67,11 +67,11 @@ class Exchange:
     """The collectives on one activation of a tensor-parallel group, with rows in the order of `overlap.py`.
 
     Args:
-        own: the shape of a rank's part of it, (samples, positions, ...).
+        own: the shape of a rank's part of the activation, (samples, positions, ...).
 
     Attributes:
-        own, whole: that shape without features, and the same when it is gathered.
-        num_pieces: the ranges of rows that travel one by one.
+        own, whole: the shape without the feature dimension, of a rank's part and of the gathered activation.
+        num_pieces: the number of row ranges that are sent one after the other.
     """
 
     def __init__(self, recipe: Recipe, group: TensorGroup, own: Sequence[int]) -> None:
@@ -91,7 +91,7 @@ class Exchange:
     def gathered(self, packed: Sequence[Tensor], dtype: torch.dtype) -> Operand:
         """Begin to all-gather what `packed` has returned."""
         (own, *scale), group, arriving = packed, self._group, []
-        own = own.view(torch.uint8) if scale else own  # gloo does not know float8
+        own = own.view(torch.uint8) if scale else own  # gloo does not support float8
         if group.pieces:
             whole = own.new_empty((group.size * len(own), own.shape[1]))
             for piece, part in zip(whole.chunk(self.num_pieces), own.chunk(self.num_pieces), strict=True):

@@ -23,11 +23,11 @@ from harness.errors import require
 
 E4M3 = torch.float8_e4m3fn
 MULTIPLE = 16  # float8 kernels need the sizes of matrices to be multiples of this
-_LEAST = 1e-12  # the largest magnitude that is assumed of zeros, as in torchao
+_LEAST = 1e-12  # the lower bound on the largest magnitude, for all-zero blocks; as in torchao
 
 
 class Cast(NamedTuple):
-    """A matrix, or a stack of them, as `data` times `scale`.
+    """A float8 matrix, or a stack of matrices, whose values are `data` times `scale`.
 
     Args:
         data: float8, shape (..., rows, columns). Columns are padded with zeros to whole blocks.
@@ -38,7 +38,7 @@ class Cast(NamedTuple):
     scale: Tensor
 
     def transposed(self) -> "Cast":
-        """Return the transpose of a matrix with one scale, as a copy: float8 kernels read only rows."""
+        """Return a transposed copy of a matrix with one scale. Float8 kernels need row-major operands."""
         return Cast(self.data.mT.contiguous(), self.scale)
 
     def padded(self) -> "Cast":
@@ -59,9 +59,9 @@ class Recipe:
     """A way to scale matrices.
 
     Args:
-        capability: the least compute capability of a GPU that has kernels for it.
-        block: the elements of a row that share a scale; 0 for all of them.
-        weight_rows: the rows of a weight that share a scale.
+        capability: the lowest CUDA compute capability that has kernels for this recipe.
+        block: the number of elements of a row that share a scale; 0 for the whole row.
+        weight_rows: the number of rows of a weight that share a scale.
     """
 
     name: str
@@ -73,14 +73,14 @@ class Recipe:
 
     @property
     def is_tensorwise(self) -> bool:
-        """Whether a matrix has one scale, so that one cast serves the sums over its rows and over its columns."""
+        """Whether a matrix has a single scale, so that one cast serves both the matrix and its transpose."""
         return self.name == "tensorwise"
 
     def cast(self, matrix: Tensor, dtype: torch.dtype = E4M3, rows: int = 1) -> Cast:
         """Return a matrix in float8, for a matmul that sums over its last dimension.
 
         Args:
-            rows: the rows of a block.
+            rows: the number of rows that share a scale.
 
         >>> data, scale = RECIPES["rowwise"].cast(torch.tensor([[1.0, 0.33], [100.0, 33.0]]))
         >>> (data.float() * scale).tolist()
@@ -106,7 +106,7 @@ class Recipe:
         return factors if self.is_tensorwise else factors.double().log2().floor().exp2().float()
 
     def cast_by(self, values: Tensor, factors: Tensor, dtype: torch.dtype) -> Cast:
-        """Return values in float8, given their `factors`."""
+        """Cast values to float8, scaled by the result of `factors`."""
         data = (values.float() * factors).to(dtype, memory_format=torch.contiguous_format)
         return Cast(data, factors.reciprocal().to(self.scale_dtype))
 
@@ -133,7 +133,7 @@ def recipe_of(setting: bool | str, field: str = "algorithm.float8") -> Recipe | 
 
 
 def largest_of(values: Tensor, dims: tuple[int, ...]) -> Tensor:
-    """Return the largest magnitudes along some dimensions, which are kept; zeros for an empty tensor."""
+    """Return the largest magnitudes along `dims`, with `keepdim`; zeros for an empty tensor."""
     if not values.numel():
         return values.sum(dims, keepdim=True)
     return torch.linalg.vector_norm(values, inf, dims, keepdim=True)

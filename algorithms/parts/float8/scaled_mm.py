@@ -1,8 +1,8 @@
 """The matmul of two scaled float8 matrices, as one operator on every device.
 
-Torch's `_scaled_mm` computes it on GPUs that have a kernel for the scales. Anywhere else the operands are multiplied by
-their scales and then with each other in float32, which rounds alike. Simulated GPUs charge the operator as one float8
-matmul, and activation checkpointing knows it as a matmul.
+Torch's `_scaled_mm` computes the matmul on GPUs that have a kernel for the scales. Anywhere else the operands are
+multiplied by their scales and then with each other in float32, which rounds in the same way. Simulated GPUs charge the
+operator as one float8 matmul, and activation checkpointing treats it as a matmul.
 """
 
 import torch
@@ -30,7 +30,7 @@ def product(left: Cast, right: Cast, block: int, dtype: torch.dtype, ends: Tenso
 
 
 def _scaled(data: Tensor, scale: Tensor, block: int, dtype: torch.dtype) -> Tensor:
-    """Return the values of a cast, in float32 at least."""
+    """Return the dequantized values of a cast, in at least float32."""
     scale = scale.float().to(wide := torch.promote_types(dtype, torch.float32))
     for dim in (-2, -1):
         if scale.shape[dim] not in (1, data.shape[dim]):
@@ -49,7 +49,7 @@ def emulated(
 def by_kernel(
     left: Tensor, right: Tensor, left_scale: Tensor, right_scale: Tensor, block: int, dtype: torch.dtype
 ) -> Tensor:
-    """Return the result of `scaled_mm` by torch's kernel, which takes scales of matrices or of rows."""
+    """Compute `scaled_mm` with torch's kernel, which supports tensorwise and rowwise scales."""
     is_tensorwise = left_scale.numel() == right_scale.numel() == 1
     scales = [each.reshape(()) if is_tensorwise else each.contiguous() for each in (left_scale, right_scale)]
     return torch.ops.aten._scaled_mm(left, right, *scales, out_dtype=dtype)

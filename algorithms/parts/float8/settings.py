@@ -15,7 +15,7 @@ class Float8Settings(Component):
 
     Args:
         float8: a recipe of `recipes.py`; true for tensorwise, and false for none.
-        float8_skip: patterns of the names of modules whose layers keep their dtype.
+        float8_skip: name patterns of the modules that are not converted to float8.
     """
 
     float8_field: ClassVar[str] = "algorithm.float8"
@@ -29,7 +29,7 @@ class Float8Settings(Component):
         recipe_of(self.float8, self.float8_field)
 
     def with_float8(self, preflight: Preflight, problem: Problem) -> Preflight:
-        """Return a preflight with the recipe, and with warnings about it."""
+        """Add the float8 recipe and its warnings to a preflight."""
         if (recipe := self.float8_recipe) is None:
             idle = ["algorithm.float8_skip has no effect: algorithm.float8 is false"] if self.float8_skip else []
             return replace(preflight, notes=[*preflight.notes, *idle])

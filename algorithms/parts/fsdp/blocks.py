@@ -37,7 +37,7 @@ def in_blocks(model: nn.Module, problem: Problem) -> tuple[nn.Module, list[nn.Mo
 
 @cached_on_problem
 def notes_of_blocks(problem: Problem) -> list[str]:
-    """Return a warning if control flow leaves a model without blocks."""
+    """Return a warning if a model's control flow prevents dividing it into blocks."""
     if problem.is_fake:
         return []
     trace, model = trace_of(problem), model_to_look_at(problem)
@@ -59,7 +59,7 @@ def _registrations(module: nn.Module) -> Counter[int]:
 
 
 def _block_names(module: nn.Module, prefix: str, trace: Trace) -> Iterator[str]:
-    """Yield the elements of the outermost lists of modules, and the modules next to those lists."""
+    """Yield the names of the elements of the outermost module lists, and of the lists' sibling modules."""
     for key, child in module.named_children():
         name = prefix + key
         if next(child.parameters(), None) is None:

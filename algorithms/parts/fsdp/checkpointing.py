@@ -18,7 +18,7 @@ from harness.problems.chunked_head import CHUNKED
 
 
 class ForwardState:
-    """A copy of a module's buffers, and of the generators of Python and NumPy. Torch restores only its own.
+    """A copy of a module's buffers, and of Python's and NumPy's RNG states. Torch restores only its own RNG.
 
     Args:
         copying: returns the context in which buffers are copied.
@@ -55,19 +55,19 @@ def checkpoint_(blocks: Iterable[nn.Module], trace: Trace, kind: bool | str = Tr
     """Let each block free its activations, and compute them again in the backward pass.
 
     Args:
-        kind: True for all activations, or a kind of `selective.py`.
+        kind: True to recompute all activations, or the name of a policy of `selective.py`.
         early_stop: whether a recomputation stops once the backward pass has all that it needs.
     """
     options: dict[str, Any] = {"context_fn": selective_contexts} if kind == "selective" else {}
     run = partial(checkpoint, use_reentrant=False, early_stop=early_stop, **options)
     for block in blocks:
-        if any(CHUNKED in vars(each) for each in block.modules()):  # a loss in chunks recomputes its logits itself
+        if any(CHUNKED in vars(each) for each in block.modules()):  # a chunked loss recomputes its logits itself
             continue
         if kind == "attention":
             block.forward = partial(recomputing_attention, block.forward)
         elif trace.changed_buffers or trace.branches:
             block.forward = partial(_checkpoint_with_state, run, partial(ForwardState, block), block.forward)
-        elif trace.may_change:  # only a precaution, for which a simulated run does not pay
+        elif trace.may_change:  # this copy is only a precaution, so a simulated run is not charged for it
             state = partial(ForwardState, block, _disable_current_modes)
             block.forward = partial(_checkpoint_with_state, run, state, block.forward)
         else:
@@ -77,7 +77,7 @@ def checkpoint_(blocks: Iterable[nn.Module], trace: Trace, kind: bool | str = Tr
 
 
 def _without_cache(forward: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Call a block of transformers without its cache of keys and values, to which a recomputation would append."""
+    """Call a Hugging Face block without its KV cache, to which a recomputation would append again."""
 
     def kept(value: Any) -> Any:
         return None if type(value).__module__ == "transformers.cache_utils" else value

@@ -31,16 +31,16 @@ Weighted = Callable[[Callable[[], torch.Tensor]], torch.Tensor]
 
 
 class LayerShard:
-    """A worker's shard of a layer, and the vectors of the unsharded layer, which have no memory until they need it.
+    """A worker's shard of a layer, and the unsharded layer's flat vectors, which are allocated only while needed.
 
     Args:
         gradient: the shard's gradient.
-        owned: a module with the parameters in the shard, if those are not all of `module`.
+        owned: a module that holds only the parameters in this shard, if `module` has others too.
         marks_unused: whether the gradients of unused parameters are marked (`step/unused.py`).
 
     Attributes:
         whole, whole_gradient: the vectors of which the layer's parameters and their gradients are views.
-        unused: the names in `owned` of the parameters that were marked in the last backward pass.
+        unused: the names in `owned` of the parameters that were marked as unused in the last backward pass.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class ShardedModel(Generic[Kind]):
 
     Attributes:
         layers: the chain of layers; none if the model is not a chain.
-        in_place: whether each of them overwrites its inputs.
+        in_place: whether each layer overwrites its inputs.
         root: the whole model, with the parameters that no single layer owns.
         gradient: the gradient of all shards.
         part: where the shards lie in the model, for `worker.observe`.
@@ -104,7 +104,7 @@ class ShardedModel(Generic[Kind]):
             with worker.clock.paused():
                 shards.flat = torch.zeros_like(shards.flat, device=worker.device)
                 built.set_zeros_([*trainable(model).values()])
-                built.fill_(model)  # its frozen parameters, which are not sharded
+                built.fill_(model)  # fills the frozen parameters, which are not sharded
         self.gradient, marks = torch.zeros_like(shards.flat), worker.sees_values and not settings.optimizer.is_plain
         cut = zip(
             [*modules, model], shards.flat.split(shards.sizes), self.gradient.split(shards.sizes), lists, strict=True
@@ -122,13 +122,13 @@ class ShardedModel(Generic[Kind]):
         self._weighing = weighing_of(problem, model, WorkerMesh.of_all_ranks())
 
     def accumulating(self, batch: Samples, passes: int, loss_of: Loss) -> Iterator[tuple[Samples, Weighted]]:
-        """Yield the micro-batches of a batch. The caller sets `gradient` for each; in the end it is their mean.
+        """Yield a batch's micro-batches. The caller sets `gradient` for each, and `gradient` ends as their mean.
 
         Args:
             loss_of: computes a loss, if labels can be counted in no other way.
 
         Yields:
-            a micro-batch, and a function that computes its loss by the given function, and weights it.
+            a micro-batch, and a wrapper that calls a loss function and weights the micro-batch's loss.
         """
         micro_batches: Sequence[Samples] = batch.tensor_split(passes) if passes > 1 else [batch]
         weighted: list[Weighted] = [operator.call] * passes
@@ -148,7 +148,7 @@ class ShardedModel(Generic[Kind]):
         self._marked = set.intersection(*marked)
 
     def step(self, learning_rate: float) -> None:
-        """Clip the gradient by the norm of all shards, and update this worker's."""
+        """Clip the gradient by the norm over all shards, and update this worker's shards."""
         self.optimizer.step(learning_rate, self._gradients, self._marked)
 
     def _marked_in_last_pass(self) -> set[str]:
@@ -157,13 +157,13 @@ class ShardedModel(Generic[Kind]):
 
 
 def allocated(vector: torch.Tensor) -> torch.Tensor:
-    """Return a vector that `LayerShard.free` has freed, with new memory that is not initialised."""
+    """Allocate uninitialised memory for a vector that `LayerShard.free` has freed, and return the vector."""
     vector.untyped_storage().resize_(vector.nbytes)
     return vector
 
 
 def owned_parameters(modules: Sequence[nn.Module], parameters: Sequence[LocalParameter]) -> list[list[LocalParameter]]:
-    """Return a list of each module's own parameters, followed by a list of the shared and remaining ones."""
+    """Return one list for each module with the parameters that only it has, and a last list with all others."""
     held_by = holders(modules)
     owned: list[list[LocalParameter]] = [[] for _ in range(len(modules) + 1)]
     for each in parameters:
@@ -173,7 +173,7 @@ def owned_parameters(modules: Sequence[nn.Module], parameters: Sequence[LocalPar
 
 
 def shard_layout_(owned: Sequence[Sequence[LocalParameter]], sizes: Sequence[int]) -> list[Slot]:
-    """Note in each parameter which elements this worker keeps, and return their slots in the joined shards."""
+    """Record in each parameter which elements this worker keeps, and return their slots in the joined shards."""
     layout, offset, world = [], 0, dist.group.WORLD
     assert world is not None
     for parameters, size in zip(owned, sizes, strict=True):

@@ -31,8 +31,8 @@ def selective_contexts() -> tuple[TorchDispatchMode, TorchDispatchMode]:
 class _Selecting(TorchDispatchMode):
     """Saves the outputs of some operators in the forward pass, and reuses them in the recomputation.
 
-    Torch's own contexts do not notice when a collective, or an operator on a reshaped result, writes to what they keep.
-    This one keeps a copy of a matmul's result.
+    Torch's own contexts do not notice when a collective, or an operator on a reshaped result, writes to a saved tensor.
+    This context saves a copy of a matmul's result.
     """
 
     def __init__(self, kept: deque[Any], reuses: bool) -> None:
@@ -44,7 +44,7 @@ class _Selecting(TorchDispatchMode):
         self._matmuls += is_matmul
         if not (self._matmuls % 2 if is_matmul else func.__name__.startswith("_scaled_dot_product")):
             return func(*args, **(kwargs or {}))
-        if self._reuses:  # a second backward pass, as of a zero-bubble schedule, finds nothing
+        if self._reuses:  # a second backward pass, as in a zero-bubble schedule, finds no saved outputs
             return self._kept.popleft() if self._kept else func(*args, **(kwargs or {}))
         output = func(*args, **(kwargs or {}))
         self._kept.append(output.clone() if is_matmul else tree_map_only(torch.Tensor, torch.Tensor.detach, output))
@@ -57,7 +57,7 @@ class _Selecting(TorchDispatchMode):
 
     @classmethod
     def _should_skip_dynamo(cls) -> bool:
-        return False  # this is never compiled; torch's default answer would load its compiler, which takes a second
+        return False  # this mode is never compiled; torch's default would import its compiler, which takes a second
 
 
 def recomputing_attention(forward: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

@@ -52,7 +52,8 @@ class ShardedParameters(LocalWeights):
             for each in parameters:
                 each.shards += shards_of_dtensor(each.tensor)
             self._frozen = [_local(each) for each in root.parameters() if not each.requires_grad]
-        # `.data` has a version of its own, so that steps of replicated scalars do not look like writes by the model
+        # `.data` has its own version counter, so that updates of replicated scalars do not look like writes by the
+        # model
         self._weights = [_local(each).detach() if each.ndim else each.data for each in self._tensors]
         self._watch = worker.watch if worker.watch.is_on else None
         if self._watch is not None:
@@ -88,7 +89,7 @@ class ShardedParameters(LocalWeights):
                     _local(tensor.grad) + 0.0 if each.tied_ranks or not each.shape else _local(tensor.grad)
                 )
             tensor.grad = None
-            # FSDP has averaged over the experts' replicas, and not over all batches
+            # FSDP has divided by the number of the experts' replicas, and not by the number of all batches
             if each.expert_replicas is not None:
                 gradients[-1] *= each.expert_replicas.size() / prod(group.size() for group in self.data_groups)
         if self._watch is not None:
@@ -132,20 +133,20 @@ class _UsedParameters:
         return {name for name, count in zip(self._names, uses.tolist(), strict=True) if not count}
 
     def _hook_gathered(self, *_: Any) -> None:
-        """Hook the parameters that are gathered for the first time. FSDP keeps these objects from then on."""
+        """Register hooks on parameters that are gathered for the first time. FSDP reuses these objects afterwards."""
         for each in [each for each in self._unhooked if not isinstance(each.tensor, DTensor)]:
             each.tensor.register_hook(lambda grad, name=each.name: None if grad is None else self._used.add(name))
             self._unhooked.remove(each)
 
 
 def _watch_blocks(watch: ModelWatch, root: nn.Module, groups: Sequence[dist.ProcessGroup]) -> None:
-    """Show a watch the gathered parameters and the order of the blocks, which collectives alone do not reveal."""
+    """Report the gathered parameters and the order of the blocks to `watch`, since collectives do not reveal them."""
     watch.expect_one_path(not any(group.rank() for group in groups), prod(group.size() for group in groups))
     new = {name for name, module in root.named_modules() if isinstance(module, FSDPModule)}
 
     def called(name: str, *_: Any) -> None:
         watch.note_path(name)
-        if name in new:  # FSDP keeps the objects of the gathered parameters from now on
+        if name in new:  # FSDP reuses these gathered parameter objects from now on
             new.remove(name)
             watch.parameters.add_copies()
 

@@ -8,7 +8,7 @@ from torch.nn.functional import pad
 
 
 def shard_of(vector: torch.Tensor, rank: int, num_shards: int, filler: float = 0) -> torch.Tensor:
-    """Return one of equal shards of a vector that is padded at its end, shape (elements / shards, rounded up,).
+    """Pad a vector at its end, and return one of its equal shards, shape (ceil(elements / shards),).
 
     >>> shard_of(torch.arange(5), 2, 3, filler=-1)
     tensor([ 4, -1])
@@ -17,7 +17,7 @@ def shard_of(vector: torch.Tensor, rank: int, num_shards: int, filler: float = 0
 
 
 class JoinedShards:
-    """A worker's shards of several vectors, one after the other.
+    """A worker's shards of several vectors, concatenated.
 
     Attributes:
         flat: all shards with their padding.
@@ -36,7 +36,7 @@ class JoinedShards:
 
     @cached_property
     def indices(self) -> torch.Tensor:
-        """The indices of the elements of `kept` among those of all vectors, int64."""
+        """The index of each element of `kept` in the concatenation of the unsharded vectors, int64."""
         spans = zip(self._begins, self._kept, strict=True)
         return torch.cat([torch.arange(begin, begin + kept) for begin, kept in spans])
 

@@ -47,8 +47,9 @@ class Sharding:
         reshard: whether a block is freed after its forward pass.
         paths_differ: whether ranks may use different parameters of a block.
         shard_frozen: whether frozen parameters are sharded too. Scalars never are: FSDP refuses them.
-        master_dtype: the dtype to which the shards of trainable parameters are converted; None to leave them.
-        expert_mesh: the ranks that shard experts, if workers divide them; it is `mesh` itself if they are the same.
+        master_dtype: the dtype to which the shards of trainable parameters are converted; None to keep their dtype.
+        expert_mesh: the ranks that shard each expert under expert parallelism; `mesh` itself if they are the same
+            ranks.
     """
 
     mesh: DeviceMesh
@@ -60,14 +61,14 @@ class Sharding:
     expert_mesh: DeviceMesh | None = None
 
     def with_experts_on(self, replicas: dist.ProcessGroup) -> "Sharding":
-        """Return this sharding, with experts sharded among these workers, which hold the same experts."""
+        """Return a copy whose experts are sharded among `replicas`, the workers that hold the same experts."""
         is_same = replicas is self.mesh.get_group()
         return replace(
             self, expert_mesh=self.mesh if is_same else mesh_of(replicas, torch.device(self.mesh.device_type))
         )
 
     def apply_(self, root: nn.Module, blocks: Sequence[nn.Module]) -> list[nn.Module]:
-        """Shard a module in place, and return the blocks that are gathered by themselves."""
+        """Shard a module in place, and return the blocks that are gathered separately from the root."""
         replicated = {
             each for each in root.parameters() if not (each.ndim and (each.requires_grad or self.shard_frozen))
         }
@@ -82,7 +83,7 @@ class Sharding:
             if self.expert_mesh is not None and (experts := experts_in(module)):
                 options["shard_placement_fn"] = self._placements([*experts.values()], self.expert_mesh).get
             wrapped = fully_shard(module, mesh=self.mesh, ignored_params=replicated or None, **options)
-            wrapped.set_force_sum_reduction_for_comms(True)  # gloo cannot average
+            wrapped.set_force_sum_reduction_for_comms(True)  # gloo has no `ReduceOp.AVG`
             if self.paths_differ:
                 wrapped.set_reduce_scatter_unused_params(True, recurse=False)
         return sharded
@@ -90,7 +91,7 @@ class Sharding:
     def _placements(self, experts: Sequence[nn.Module], mesh: DeviceMesh) -> dict[nn.Parameter, Any]:
         """Return the placements of experts' parameters.
 
-        If the ranks do not divide the experts, each expert is sharded.
+        If the number of experts is not divisible by the number of ranks, each expert's weights are sharded.
         """
         found, ranks, own_mesh = dict[nn.Parameter, Any](), mesh.size(), FSDPMeshInfo(mesh, shard_mesh_dim=0)
         for each in (parameter for module in experts for parameter in module.parameters()):
@@ -113,7 +114,7 @@ class Sharding:
                 parameter.data = _cast(self.policy.param_dtype, parameter.data)
         for module in root.modules():
             if isinstance(module, nn.Embedding | nn.EmbeddingBag):
-                module.sparse = False  # a reduce-scatter takes dense gradients
+                module.sparse = False  # a reduce-scatter needs dense gradients
 
 
 def cast_around_(model: nn.Module, inside: torch.dtype, outside: torch.dtype) -> None:
@@ -148,7 +149,7 @@ def _anchored(module: nn.Module, args: Any, kwargs: Any, outputs: Any) -> Any:
 
 
 class _Anchor(torch.autograd.Function):
-    """Copies a tensor. The backward pass also reaches the anchors, and gives them no gradient."""
+    """Copies a tensor, and makes the backward pass visit the anchors without giving them a gradient."""
 
     @staticmethod
     @override

@@ -44,7 +44,7 @@ class Torus(Mixing):
 
 @dataclass(frozen=True)
 class Exponential(Mixing):
-    """Every worker sends to those 1, 2, 4, ... ranks further on (Assran et al., ICML 2019, appendix A)."""
+    """Every worker sends to the workers 1, 2, 4, ... ranks ahead (Assran et al., ICML 2019, appendix A)."""
 
     @override
     def receivers(self, num_workers: int, step: int) -> list[set[int]]:
@@ -54,9 +54,10 @@ class Exponential(Mixing):
 
 @dataclass(frozen=True)
 class OnePeerExponential(Mixing):
-    """Every worker sends to one other at each step, which is 1, 2, 4, ... ranks further on in turn.
+    """Every worker sends to a single peer in each step; the peer is 1, 2, 4, ... ranks ahead in turn.
 
-    With 2^n workers n steps average exactly (Assran et al., ICML 2019, appendix A; Ying et al., NeurIPS 2021, lemma 1).
+    With 2^n workers, n steps give the exact average (Assran et al., ICML 2019, appendix A; Ying et al., NeurIPS 2021,
+    lemma 1).
     """
 
     @override
@@ -91,7 +92,7 @@ class RandomRegular(Mixing):
     """Every worker averages with equally many others, drawn by pairing ends of edges (Steger and Wormald, 1999).
 
     Args:
-        degree: the number of neighbours of each worker; if there are no more others, all are connected.
+        degree: the number of neighbours of each worker; with too few workers the graph is complete.
         seed: the seed of the random graph.
     """
 
@@ -122,7 +123,7 @@ def _rows(num_workers: int) -> int:
 
 
 def _pair(num_workers: int, degree: int, random: np.random.Generator) -> list[set[int]] | None:
-    """Pair the ends of edges at random, and return the graph; None if no pairs are left that could be edges."""
+    """Pair the ends of edges at random, and return the graph; None if the remaining ends cannot form edges."""
     graph: list[set[int]] = [set() for _ in range(num_workers)]
     ends = np.repeat(np.arange(num_workers), degree)
     while len(ends):

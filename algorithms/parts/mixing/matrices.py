@@ -7,9 +7,9 @@
     weighting=uniform     a sender's column is 1 / (1 + its degree) everywhere: column stochastic, as push-sum asks for;
                           doubly stochastic too where all have the same degree
 
-How fast averages spread is the spectral gap, 1 - |lambda_2|: with a symmetric W the models' distance from their
+The spectral gap, 1 - |lambda_2|, measures how fast models mix: with a symmetric W the models' distance from their
 average shrinks by at least 1 - gap at every step. Graphs that change with time go through a period of matrices;
-lambda_2 is then that of their product, per step.
+lambda_2 is then taken from their product, and normalised to one step.
 """
 
 from abc import ABC, abstractmethod
@@ -28,7 +28,7 @@ from harness.environment.sizes import MIXED_WORKERS
 from harness.errors import require
 from harness.rules import Component
 
-ZERO = 1e-12  # eigenvalues below it are rounding errors
+ZERO = 1e-12  # smaller eigenvalues are rounding errors
 
 
 @dataclass(frozen=True)
@@ -36,9 +36,9 @@ class Row:
     """One worker's row of the mixing matrix in one step, and the workers that it sends to.
 
     Args:
-        own: the weight of its own model, W[i, i].
-        receives: the weight of the model that each worker j sends to it, W[i, j].
-        sends: the workers that it sends to.
+        own: the weight of this worker's own model, W[i, i].
+        receives: the weight W[i, j] of the model that each worker j sends to this worker.
+        sends: the workers that this worker sends to.
     """
 
     own: float
@@ -56,14 +56,14 @@ class Mixing(Component, ABC):
     """A graph of workers, and the weights of its edges.
 
     Args:
-        weighting: how edges are weighed, see above.
+        weighting: how edges are weighted; see the module docstring.
     """
 
     weighting: Literal["metropolis", "uniform"]
 
     @abstractmethod
     def receivers(self, num_workers: int, step: int) -> list[set[int]]:
-        """Return the workers that each worker sends to at a step of the period, without itself."""
+        """Return for each worker the other workers that it sends to in this step of the period."""
 
     def period(self, num_workers: int) -> int:
         """Return the number of steps after which the graphs repeat."""
@@ -83,7 +83,7 @@ class Mixing(Component, ABC):
         return [_row(matrix, rank) for matrix in self.matrices(num_workers)]
 
     def is_doubly_stochastic(self, num_workers: int) -> bool:
-        """Return whether rows sum to 1 as well, which averaging without push-sum needs."""
+        """Return whether the rows of W sum to 1 as its columns do, which averaging without push-sum needs."""
         return all(np.allclose(matrix.sum(axis=1), 1) for matrix in self.matrices(num_workers))
 
     def is_symmetric(self, num_workers: int) -> bool:
@@ -100,7 +100,7 @@ def spectral_gap(matrices: Sequence[np.ndarray]) -> float:
 
 
 def preflight_of(mixing: Mixing, num_workers: int) -> Preflight:
-    """Return the spectral gap of a graph of workers, warnings about it, its edges and its period."""
+    """Return a `Preflight` with the graph's spectral gap, warnings, edges and period."""
     matrices = mixing.matrices(num_workers)
     gap, edges = spectral_gap(matrices), frozenset((i, j) for i, j in np.argwhere(sum(matrices)).tolist() if i != j)
     metrics, notes = {"mixing/spectral_gap": gap}, mixing.notices(num_workers)
@@ -111,7 +111,7 @@ def require_symmetric(mixing: Mixing, num_workers: int) -> None:
     """Refuse a matrix that is not symmetric, or that changes from step to step.
 
     Raises:
-        UserError: naming graphs that work.
+        UserError: if the matrix is unsuitable. The message names graphs that work.
     """
     rule = "must be symmetric and the same at every step: use ring, torus, random_regular, complete or star, "
     rule += "with algorithm.mixing.weighting=metropolis"
@@ -122,7 +122,7 @@ def require_doubly_stochastic(mixing: Mixing, num_workers: int) -> None:
     """Refuse weights whose rows do not sum to 1.
 
     Raises:
-        UserError: naming what would work.
+        UserError: if W is not doubly stochastic. The message names settings that work.
     """
     rule = f"must be metropolis on this graph of {num_workers} workers, or use algorithm=stochastic_gradient_push"
     require(mixing.is_doubly_stochastic(num_workers), "algorithm.mixing.weighting", rule, mixing.weighting)
@@ -142,7 +142,7 @@ class Exchange:
         self._works = begin_messages(dict.fromkeys(row.sends, vector), self._buffers)
 
     def finish(self) -> torch.Tensor:
-        """Wait, write sum_j W[i, j] vector_j into the vector, and return it."""
+        """Wait for the messages, write sum_j W[i, j] vector_j into the vector, and return the vector."""
         for work in self._works:
             work.wait()
         total = widened(self._vector) if len(self._buffers) > FEW else self._vector
@@ -154,8 +154,8 @@ class Exchange:
 
 
 def begin_messages(sent: dict[int, torch.Tensor], received: dict[int, torch.Tensor]) -> list[dist.Work]:
-    """Begin to send and receive tensors as one batch. The keys are the ranks on the other side."""
-    # receives come first, because gloo only sends to waiting ranks
+    """Start a batch of sends and receives. Both mappings are keyed by the peer's rank."""
+    # receives come first, because gloo sends only after the receiver has posted its receive
     operations = [dist.P2POp(dist.irecv, tensor, rank) for rank, tensor in received.items()]
     operations += [dist.P2POp(dist.isend, tensor, rank) for rank, tensor in sent.items()]
     return dist.batch_isend_irecv(operations) if operations else []

@@ -7,7 +7,7 @@ from algorithms.parts.mixing.matrices import Mixing, spectral_gap
 
 
 def preflight_of_pairs(mixing: Mixing, num_workers: int) -> Preflight:
-    """Return the spectral gap of averages in pairs on a symmetric graph, and a note about the edges left out."""
+    """Return a `Preflight` with the spectral gap of pairwise averaging, and a note about unused edges."""
     (matrix,) = mixing.matrices(num_workers)
     side, joined = sides(matrix), np.argwhere(np.triu(matrix, 1))
     left_out = sum(side[one] == side[other] for one, other in joined)
@@ -46,7 +46,7 @@ def expected_exchange(matrix: np.ndarray) -> np.ndarray:
            [0.5, 0.5]])
     """
     side = np.array(sides(matrix))
-    drawn = matrix * np.outer(side, 1 - side)  # row i: the chances that active worker i draws each passive one
+    drawn = matrix * np.outer(side, 1 - side)  # row i: the probability that active worker i draws each passive worker
     drawn /= np.maximum(drawn.sum(axis=1, keepdims=True), np.finfo(float).tiny) * max(1, side.sum())
     pairs = drawn + drawn.T
     return np.eye(len(matrix)) - (np.diag(pairs.sum(axis=1)) - pairs) / 2

@@ -1,4 +1,4 @@
-"""Torch's optimizers of some parameters, behind one `step` that takes the learning rate."""
+"""Wraps one or more torch optimizers behind a single `step` that takes the learning rate."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -16,13 +16,14 @@ class BoundOptimizer:
 
     Args:
         learning_rate: the learning rate with which the optimizers were made.
-        parameters: their parameters by name, by which a scheduler of torch knows the groups.
+        parameters: the optimizers' parameters by name. A torch scheduler identifies the groups by these names.
 
     Attributes:
         names: the name of each parameter.
         has_modes: whether the optimizers have `train()` and `eval()`, as schedule-free ones do. They are in train mode,
             except while a snapshot is taken.
-        after_mode: is called when a change of mode has changed the parameters, if these are copies.
+        after_mode: a callback that runs after `train()` or `eval()` has changed the parameters, for parameters that are
+            copies.
     """
 
     def __init__(
@@ -55,7 +56,7 @@ class BoundOptimizer:
         return [optimizer.state_dict() for optimizer in self.optimizers]
 
     def load_state_dict(self, state: Sequence[dict[str, Any]]) -> None:
-        """Restore what `state_dict` has returned, with its dtypes: torch would cast it to those of the parameters."""
+        """Restore a `state_dict`, and keep its dtypes, which torch would cast to the parameters' dtypes."""
         for optimizer, saved in zip(self.optimizers, state, strict=True):
             optimizer.load_state_dict(saved)
             parameters = [parameter for group in optimizer.param_groups for parameter in group["params"]]
@@ -63,7 +64,7 @@ class BoundOptimizer:
                 for key, value in values.items() if isinstance(index, int) else ():
                     if isinstance(value, torch.Tensor) and optimizer.state[parameters[index]][key].dtype != value.dtype:
                         optimizer.state[parameters[index]][key] = value
-        # loading has replaced the groups
+        # `load_state_dict` has replaced the group objects
         groups = [group for optimizer in self.optimizers for group in optimizer.param_groups]
         self._factors = [(group, factor) for group, (_, factor) in zip(groups, self._factors, strict=True)]
         if self.has_modes:
@@ -114,7 +115,7 @@ class BoundOptimizer:
             self.after_mode()
 
     def _return_to_memory(self) -> None:
-        """Copy the values of a `parameter.data = new` into the parameter's own memory, which the model uses."""
+        """After an optimizer's `parameter.data = new`, copy the values back into the memory that the model uses."""
         for parameter, memory in self._memory:
             if parameter.untyped_storage() is not memory.untyped_storage():
                 parameter.data = memory.copy_(parameter.detach())

@@ -6,7 +6,8 @@
     adam      Kingma and Ba, ICLR 2015, Algorithm 1; decoupled weight decay makes it AdamW (Loshchilov and Hutter, ICLR
               2019, Algorithm 2)
 
-An algorithm applies one wherever its paper takes a step: on every worker, at a server, or on the average of workers.
+An algorithm applies an optimizer wherever its paper takes a step: on every worker, at a server, or on the average of
+workers.
 """
 
 from abc import ABC, abstractmethod
@@ -33,7 +34,7 @@ class Optimizer(Component, ABC):
     """The settings of an optimizer. A subclass needs only `over`.
 
     Args:
-        weight_decay: the L2 penalty: this times the weights is added to the gradient.
+        weight_decay: the L2 penalty: `weight_decay` times the weights is added to the gradient.
         groups: parameter groups with options of their own; see parameter_groups.py.
     """
 
@@ -48,17 +49,17 @@ class Optimizer(Component, ABC):
 
     @property
     def is_elementwise(self) -> bool:
-        """Whether each element is updated by itself, so that the optimizer may get a flat vector or a shard."""
+        """Whether each element is updated independently, so that the optimizer may get a flat vector or a shard."""
         return type(self).over in (PlainSGD.over, Momentum.over, Adam.over)
 
     @property
     def is_per_tensor(self) -> bool:
-        """Whether each parameter is known to be updated by itself, so that the optimizer may get only some."""
+        """Whether each parameter is known to be updated independently, so that the optimizer may get a subset."""
         return self.is_elementwise
 
     @property
     def is_plain(self) -> bool:
-        """Whether a step is w <- w - eta * g and nothing more, as native kernels take it."""
+        """Whether a step is exactly w <- w - eta * g, which is the step that native kernels implement."""
         return False
 
     @property
@@ -68,7 +69,7 @@ class Optimizer(Component, ABC):
 
     @abstractmethod
     def over(self, parameters: Sequence[nn.Parameter], learning_rate: float) -> torch.optim.Optimizer:
-        """Return torch's optimizer of these parameters. If `groups` is set, they are torch's parameter groups."""
+        """Build the torch optimizer. If `groups` is set, `parameters` is a list of torch's parameter groups."""
 
     def bind(
         self,
@@ -76,14 +77,14 @@ class Optimizer(Component, ABC):
         learning_rate: float,
         shapes: Mapping[str, torch.Size] | None = None,
     ) -> BoundOptimizer:
-        """Return the optimizer of these parameters, in their groups.
+        """Build an optimizer for these parameters, sorted into their parameter groups.
 
         Args:
             parameters: the parameters or shards, by their names in the unsharded model. There may be none.
-            shapes: their shapes in the unsharded model, if shards have another number of dimensions.
+            shapes: the parameters' shapes in the unsharded model, if shards have a different number of dimensions.
         """
         shapes = shapes or {name: parameter.shape for name, parameter in parameters.items()}
-        # a warm-up may begin at 0, by which the groups' rates cannot be divided
+        # a warm-up may begin at 0, and the groups' learning rates are divided by this one
         learning_rate = float(learning_rate) or 1.0
         groups = torch_groups(self.groups, parameters, shapes, learning_rate)
         return BoundOptimizer([self.over(groups, learning_rate)] if groups else [], learning_rate, parameters)
@@ -96,7 +97,7 @@ def stand_ins(shapes: Mapping[str, torch.Size]) -> dict[str, nn.Parameter]:
 
 @dataclass(frozen=True)
 class PlainSGD(Optimizer):
-    """w <- w - eta * g."""
+    """Plain SGD: w <- w - eta * g."""
 
     @property
     @override
@@ -144,7 +145,7 @@ class Adam(Optimizer):
     Args:
         beta1: the decay of the first moment.
         beta2: the decay of the second moment.
-        epsilon: is added to the root of the second moment.
+        epsilon: a constant that is added to the square root of the second moment.
         decoupled: whether weight decay acts on w itself (AdamW), not on the gradient.
     """
 
@@ -168,10 +169,10 @@ class FlatOptimizer:
     other optimizer gets a view of each parameter in its shape.
 
     Args:
-        weights: shape (parameters,), written in place.
-        gradient: shape (parameters,), read at every step; the caller sets it to zero.
+        weights: the flat weights, shape (parameters,), which are updated in place.
+        gradient: the flat gradient, shape (parameters,), which every step reads; the caller sets it to zero.
         learning_rate: the learning rate of the first step.
-        layout: where each parameter lies in both vectors. A gradient of `flatten_` needs none.
+        layout: where each parameter lies in both vectors. It may be omitted if `flatten_` has returned the gradient.
     """
 
     def __init__(
@@ -220,13 +221,13 @@ class FlatOptimizer:
         """Update the weights.
 
         Args:
-            learning_rate: used from this step on; None for the one of the step before.
-            unused: the names of the parameters to skip, as torch skips those whose `grad` is None.
+            learning_rate: the learning rate from this step on; None to keep the previous one.
+            unused: the names of the parameters to skip, as torch skips parameters whose `grad` is None.
         """
         if learning_rate is not None:
             self._learning_rate = learning_rate
         if self.is_plain and isinstance(learning_rate, ScheduledRate) and learning_rate.groups[-1].options:
-            self.is_plain = False  # the scheduler has given it a momentum
+            self.is_plain = False  # the scheduler has set a momentum
             if not self._views:
                 self.bind_views()
         if self.is_plain and not unused:

@@ -1,7 +1,8 @@
 """Detects optimizers whose update of one parameter depends on other parameters, as Prodigy's step size does.
 
-No probe can prove that an optimizer does not do this: it may begin after a warm-up, or only when a norm is large. So an
-optimizer gets a part of the model only if it `is_per_tensor`. Any other one gets all parameters, on each rank.
+No probe can prove that an optimizer has no such coupling: the coupling may begin after a warm-up, or only when a norm
+is large. So an optimizer gets a part of the model only if it `is_per_tensor`. Any other optimizer gets all parameters,
+on each rank.
 """
 
 import torch
@@ -21,7 +22,7 @@ _MARK = "whole_optimizer"  # a key in checkpoints; earlier versions gave every o
 def takes_whole_model(optimizer: Optimizer, worker: Worker) -> bool:
     """Return whether a rank that should update a shard of the model must give the optimizer the whole model.
 
-    Every rank calls it once, before its first batch.
+    Every rank calls this once, before its first batch.
     """
     if optimizer.is_per_tensor:
         return False
@@ -39,7 +40,7 @@ def notes_of_coupling(optimizer: Optimizer, num_parts: int, effect: str) -> list
     """Return a warning if the optimizer will get the unsharded model in place of a shard.
 
     Raises:
-        UserError: if it is declared to update each tensor by itself, and does not.
+        UserError: if the optimizer is declared `is_per_tensor`, but a trial shows that it couples parameters.
     """
     if num_parts == 1 or optimizer.is_elementwise:
         return []
@@ -61,7 +62,7 @@ def is_seen_to_couple(optimizer: Optimizer) -> bool:
 
 
 def _tried(optimizer: Optimizer, other_scale: float) -> torch.Tensor:
-    """Return a trial matrix after some steps together with a second one. Gradients keep their direction over steps."""
+    """Return a trial matrix after a few optimizer steps along with a second matrix. Gradients keep their direction."""
     with forked_generators(0):
         one, other = nn.Parameter(torch.randn(4, 4)), nn.Parameter(torch.randn(4, 4))
         bound = optimizer.bind({"one": one, "other": other}, 0.1)

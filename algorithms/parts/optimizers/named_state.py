@@ -1,7 +1,7 @@
-"""A rank's weights and optimizer by the names of the model's parameters, as `worker.state.track_model` takes them.
+"""Presents a rank's weights and optimizer state by parameter name, as `worker.state.track_model` needs them.
 
-A tensor of the optimizer's state that has the shape of a rank's shard is a shard in the same way. Any other value, such
-as Adam's step count, is equal on all ranks that hold a piece of the parameter.
+An optimizer state tensor that has the shape of a rank's shard is sharded like the parameter. Any other value, such as
+Adam's step count, is equal on all ranks that hold a piece of the parameter.
 """
 
 from collections import defaultdict
@@ -28,11 +28,11 @@ _COUNTS = ("step", "mu_product", "eta", "mu")  # scalars of torch's optimizers, 
 
 
 class Held(NamedTuple):
-    """The tensor that a rank holds of a parameter: all of it, or a shard.
+    """A rank's local tensor of a parameter: the whole parameter, or a shard.
 
     Args:
         shape: the shape of the unsharded parameter.
-        cut: returns the pieces of a tensor like `tensor`; None if it is all of the parameter.
+        cut: splits a tensor shaped like `tensor` into its pieces; None if the rank holds the whole parameter.
         is_written: False if another stage of the pipeline saves this tied parameter.
     """
 
@@ -43,13 +43,13 @@ class Held(NamedTuple):
     is_written: bool = True
 
     def shard(self, like: torch.Tensor | None = None) -> Shard:
-        """Return the pieces of `tensor`, or of another tensor with as many elements. They are views."""
+        """Return views of the pieces of `tensor`, or of `like`, which has as many elements."""
         local = (self.tensor if like is None else like.view(self.tensor.shape)).detach()
         return Shard.whole(local) if self.cut is None else Shard(self.shape, self.cut(local))
 
 
 def held_in(vector: torch.Tensor, layout: Sequence[Slot], start: int = 0) -> list[Held]:
-    """Return the parameters in a vector that has the elements of a flat model from `start` on."""
+    """Return the parameters in `vector`, which holds the flat model's elements from offset `start` on."""
     found = []
     for slot in layout:
         begin, end = max(slot.start, start), min(slot.stop, start + len(vector))
@@ -66,10 +66,10 @@ class ModelAndOptimizer(NamedState):
     """A rank's weights and optimizer state by parameter name, as a `NamedState`.
 
     Args:
-        settings: those of the optimizer.
+        settings: the settings of the optimizer.
         weights: the tensors to save.
-        updated: the tensors as the optimizer has them, if these are others. They are filled when a run resumes.
-        copies: further tensors to fill then, such as weights in a lower precision.
+        updated: the tensors that the optimizer updates, if they are not `weights`. They are filled when a run resumes.
+        copies: further tensors to fill when a run resumes, such as weights in a lower precision.
     """
 
     def __init__(
@@ -197,7 +197,7 @@ class ModelAndOptimizer(NamedState):
     def _loaded(
         self, reader: Reader, saved: Mapping[str, list[Key]], parameter: torch.Tensor, fresh: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Return the state of one of the optimizer's tensors. It reuses the memory of a state that exists already."""
+        """Load the optimizer state of one tensor, reusing the memory of any existing state."""
         state: dict[str, Any] = {}
         for held, view in self._within(parameter):
             for key in saved[held.name]:

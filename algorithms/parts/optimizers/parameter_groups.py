@@ -4,8 +4,8 @@ groups:
   - {max_ndim: 1, weight_decay: 0}          # biases and norms
   - {names: ["*embed*"], lr_scale: 0.1}     # patterns of names in model.named_parameters()
 
-`names` and `max_ndim` select; a group with both takes the parameters that meet both. `lr_scale` multiplies the learning
-rate. All other keys are options of torch's parameter groups.
+`names` and `max_ndim` select parameters; a group with both takes the parameters that meet both. `lr_scale` multiplies
+the learning rate. All other keys are options of torch's parameter groups.
 """
 
 from collections.abc import Mapping, Sequence
@@ -38,7 +38,7 @@ def matches(name: str, patterns: str | Sequence[str]) -> bool:
 
 
 def selects(group: Group, name: str, shape: torch.Size) -> bool:
-    """Return whether a group's `names` and `max_ndim` hold for a parameter."""
+    """Return whether a parameter matches a group's `names` and `max_ndim`."""
     return matches(name, group.get("names", "*")) and len(shape) <= group.get("max_ndim", len(shape))
 
 

@@ -1,8 +1,8 @@
 """A learning rate that also carries the rates and options that a torch scheduler sets in each parameter group.
 
 Algorithms, users' too, compute `learning_rate * schedule.at(worker)` and pass the result to an optimizer. A scheduler
-may give each group another rate, and may set other options, as `OneCycleLR` sets the momentum. These reach the
-optimizer with the number.
+may give each group another rate, and may set other options, as `OneCycleLR` sets the momentum. The returned float
+carries these values to the optimizer.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,8 +15,8 @@ class GroupRate(NamedTuple):
     """The learning rate and the options that a scheduler has set in one parameter group.
 
     Args:
-        factor: the group's learning rate, divided by that of the algorithm.
-        options: the other options that it has changed, such as "momentum".
+        factor: the group's learning rate, divided by the algorithm's learning rate.
+        options: the other options that the scheduler has changed, such as "momentum".
     """
 
     factor: float
@@ -24,7 +24,7 @@ class GroupRate(NamedTuple):
 
 
 class ScheduledRate(float):
-    """A float, `scale` times the last group's factor, that keeps its groups when it is multiplied or divided.
+    """A float equal to `scale` times the last group's factor. Multiplication and division preserve its groups.
 
     Args:
         numbers: the index in `groups` of each parameter, by name.

@@ -13,8 +13,8 @@
 
 Schedulers of torch are in torch_schedulers.py.
 
-An algorithm asks at every step, and native kernels at every chunk of samples: `learning_rate * schedule.at(worker)`.
-Workers in lockstep get the same factor.
+An algorithm computes its learning rate at every step, and a native kernel at every chunk of samples: `learning_rate *
+schedule.at(worker)`. Workers in lockstep get the same factor.
 """
 
 import math
@@ -35,8 +35,8 @@ class Schedule(Component, ABC):
     """A learning rate schedule with linear warm-up. A subclass needs only `shape`.
 
     Args:
-        warmup_epochs: the epochs at the beginning in which the factor grows linearly.
-        warmup_start: the factor that it grows from.
+        warmup_epochs: the number of initial epochs in which the factor grows linearly.
+        warmup_start: the factor at the start of the warm-up.
     """
 
     warmup_epochs: NonNegative
@@ -65,11 +65,11 @@ class Schedule(Component, ABC):
         return self.warmup_start + (1 - self.warmup_start) * epochs / warmup if epochs < warmup else 1.0
 
     def end_of_warmup(self, total_epochs: float) -> float:
-        """Return the epochs after which the warm-up is over."""
+        """Return the epoch at which the warm-up ends."""
         return self.warmup_epochs
 
     def at(self, worker: "Worker") -> float:
-        """Return the factor for the batch that the worker got last."""
+        """Return the learning rate factor for the worker's latest batch."""
         return self.factor(worker.sampler.elapsed_epochs, worker.sampler.total_epochs)
 
     def after(self, worker: "Worker", epochs: float, total_epochs: float) -> float:
@@ -96,7 +96,7 @@ class StepDecay(Schedule):
 
     Args:
         decay: the factor of each decay.
-        every: the epochs between two decays.
+        every: the number of epochs between two decays.
     """
 
     decay: Fraction
@@ -124,10 +124,10 @@ class Cosine(Schedule):
 
 @dataclass(frozen=True)
 class Linear(Schedule):
-    """A learning rate that falls in a line from the end of the warm-up to the end of the run.
+    """A learning rate that falls linearly from the end of the warm-up to the end of the run.
 
     Args:
-        warmup_frac: the part of the run that is added to `warmup_epochs`.
+        warmup_frac: the fraction of the run that is added to `warmup_epochs`.
         final: the factor at the end.
 
     >>> [Linear(0.0, 0.0, warmup_frac=0.2, final=0.0).factor(epochs, 10.0) for epochs in (0, 1, 2, 6, 10)]
@@ -156,8 +156,8 @@ class WarmupStableDecay(Linear):
     """A learning rate that stays constant after the warm-up, and falls in the last part of the run.
 
     Args:
-        decay_frac: that part.
-        decay_shape: how it falls, by the names of `transformers.get_wsd_schedule`.
+        decay_frac: the fraction of the run, at its end, in which the learning rate falls.
+        decay_shape: the shape of the decay, named as in `transformers.get_wsd_schedule`.
     """
 
     decay_frac: Fraction
@@ -173,6 +173,6 @@ class WarmupStableDecay(Linear):
 
 def _progress(epochs: float, begin: float, end: float) -> float:
     """Return the fraction of the way from `begin` to `end` that is done, in [0, 1]."""
-    if epochs - begin <= 1e-12 * end:  # a square root would enlarge a rounding error at the beginning
+    if epochs - begin <= 1e-12 * end:  # a square root would amplify a rounding error at the start of the decay
         return 0.0
     return 1.0 if epochs >= end else (epochs - begin) / (end - begin)
