@@ -37,6 +37,12 @@ def test_links_lead_to_a_file_and_a_heading():
     assert broken == []
 
 
+def test_the_index_has_a_row_for_every_page():
+    listed = re.findall(r"^\| \[.+?\]\((\w.+?\.md)\)", (ROOT / "docs/index.md").read_text(), re.M)
+    pages = [page.relative_to(ROOT / "docs").as_posix() for page in (ROOT / "docs").rglob("*.md")]
+    assert sorted([*listed, "index.md"]) == sorted(pages)
+
+
 def test_pages_that_code_and_settings_name_exist():
     folders = ("algorithms", "conf", "docs", "experiments", "hardware", "harness")
     files = [*ROOT.glob("*.*"), *(file for folder in folders for file in (ROOT / folder).rglob("*.*"))]

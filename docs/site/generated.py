@@ -53,6 +53,7 @@ def interface() -> str:
 
 
 def _help(word: str) -> str:
+    """Return the help of a command. It runs outside of the clone's root, where it might be `.venv/bin/twinclock`."""
     command = [Path(sys.executable).with_name("twinclock"), word, "--help"]
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, cwd=CONF).stdout
 
