@@ -23,7 +23,7 @@ SMALL += ["algorithm.batch_size=6"]
 
 
 @pytest.mark.parametrize(("workers", "said"), [(4, []), (9, ["1 of 9 edges"])])
-def test_edges_that_are_left_out_are_noted(workers, said):
+def test_graph_edges_that_ad_psgd_cannot_use_get_a_note(workers, said):
     run = setup("algorithm=ad_psgd", "hardware=sim_ethernet", f"hardware.num_workers={workers}", *SMALL)
     assert [note.partition(" of algorithm")[0] for note in run.preflight.notes] == said
 

@@ -155,7 +155,7 @@ def test_every_cache_line_of_a_row_is_transferred(width, lines):
     assert 0.9 * 100 * lines * 50e-9 < extra_s < 2.1 * 100 * lines * 50e-9
 
 
-def test_rows_that_are_replicated_are_on_no_shared_line():
+def test_replicated_rows_touch_no_shared_cache_line():
     """The same entry, its rows once on lines that both workers write, once in a replica of each."""
     kernel, width = factorization([(3, 9)]), 5
     hot = torch.cat([torch.arange(15, 20), torch.arange(45, 50)])

@@ -16,7 +16,7 @@ CHOSEN += [f"algorithm.learning_rate={STEP}", "budget.epochs=0.2", "budget.obser
 
 
 @pytest.mark.parametrize("decay", [1.0, 0.5])
-def test_one_worker_is_algorithm_1_written_by_hand(decay):
+def test_one_worker_matches_a_reference_of_the_papers_algorithm_1(decay):
     schedule = "algorithm/schedule=step_decay", f"algorithm.schedule.decay={decay}", "algorithm.schedule.every=0.05"
     done = execution(*CHOSEN, *schedule, "hardware=sim_ethernet", "hardware.num_workers=1")
     composed = setup(*CHOSEN)

@@ -30,7 +30,7 @@ def run(*overrides):
 
 
 @pytest.mark.parametrize(("hardware", "workers"), [("sim_ethernet", 2), ("sim_ethernet", 3), ("cpu", 2)])
-def test_members_do_not_depend_on_the_workers(hardware, workers):
+def test_ensemble_members_do_not_depend_on_the_number_of_workers(hardware, workers):
     _, alone = run("hardware=sim_ethernet", "hardware.num_workers=1")
     _, together = run(f"hardware={hardware}", f"hardware.num_workers={workers}")
     order = [member for rank in range(workers) for member in range(rank, 3, workers)]
@@ -38,14 +38,14 @@ def test_members_do_not_depend_on_the_workers(hardware, workers):
     assert alone[-1].samples == together[-1].samples == 3 * 1438
 
 
-def test_members_differ_and_take_the_time_of_the_busiest_worker():
+def test_members_differ_and_the_run_lasts_as_long_as_its_busiest_worker():
     alone, seen = run("hardware=sim_ethernet", "hardware.num_workers=1")
     assert len({tuple(row.tolist()) for row in seen[-1].parameters}) == 3
     two, _ = run("hardware=sim_ethernet", "hardware.num_workers=2")
     assert two.run_s == pytest.approx(alone.run_s * 2 / 3, rel=0.01)  # two members of three
 
 
-def test_probabilities_are_averaged_not_weights():
+def test_an_ensemble_averages_probabilities_not_weights():
     composed = setup(*ENSEMBLE, "hardware=sim_ethernet")
     _, seen = run("hardware=sim_ethernet")
     problem, rows = composed.problem, seen[-1].parameters
@@ -71,7 +71,7 @@ def test_probabilities_are_averaged_not_weights():
         ("logistic_regression", lambda problem, one: torch.logit(one.sigmoid().mean(0))),
     ],
 )
-def test_every_problem_averages_its_own_predictions(problem, mean):
+def test_every_problem_can_average_the_predictions_of_an_ensemble(problem, mean):
     small = ["samples=60", "features=4"] if problem == "least_squares" else [
         "synthetic_samples=60", "synthetic_features=8", "synthetic_nonzeros_per_sample=3", "l2=0.1"]  # fmt: skip
     chosen = [f"problem.{each}" for each in small]
@@ -91,7 +91,7 @@ def test_every_problem_averages_its_own_predictions(problem, mean):
     assert composed.evaluate_ensemble(models[:1]) == composed.evaluate(models[0])
 
 
-def test_ratings_are_averaged_not_factors():
+def test_an_ensemble_averages_predicted_ratings_not_factors():
     ratings = ["problem.synthetic_users=20", "problem.synthetic_items=20", "problem.synthetic_ratings=150"]
     problem = setup(
         "problem=matrix_completion", *ratings, "algorithm=ensemble", "tracking=none", "hardware=sim_ethernet"

@@ -24,7 +24,7 @@ def run(*overrides, hardware="sim_ethernet"):
     return done
 
 
-def test_a_single_client_and_a_buffer_of_one_are_fedavg():
+def test_fedbuff_with_one_client_and_a_buffer_of_one_equals_fedavg():
     one = ["algorithm.num_clients=1", "hardware.num_workers=1", "algorithm/schedule=cosine"]
     mine = run(*one, "algorithm.buffer_size=1").observations[-1]
     whole = ["algorithm=federated", *SQUARES, "hardware=sim_ethernet", *one, "algorithm.participation=1"]
@@ -102,13 +102,13 @@ def test_stale_updates_get_less_weight():
     assert moved[0] > moved[1] > moved[2]
 
 
-def test_more_workers_than_clients_take_turns():
+def test_workers_take_turns_if_they_outnumber_the_clients():
     done = run("algorithm.num_clients=2", "hardware.num_workers=4", "algorithm.buffer_size=1")
     assert done.observations[-1].samples == 2400
     assert done.metrics["async/staleness_max"] <= 1
 
 
-def test_takes_more_rounds_and_less_time_than_fedavg_where_devices_differ():
+def test_fedbuff_takes_more_rounds_and_less_time_than_fedavg_on_unequal_devices():
     """Nguyen et al., AISTATS 2022, section 5: a round waits for its slowest client, a buffer does not."""
     shared = [*MLP, "algorithm.num_clients=40", "algorithm/devices=lognormal", "algorithm.devices.sigma=1.5"]
     shared += ["hardware=sim_ethernet", "hardware.num_workers=8", "budget.epochs=8", "budget.observations=40"]

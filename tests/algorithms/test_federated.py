@@ -28,7 +28,7 @@ def final(*overrides):
 
 
 @pytest.mark.parametrize("hardware", ["cpu", "sim_ethernet"])
-def test_a_client_per_worker_and_one_local_step_are_all_reduce(hardware):
+def test_one_client_per_worker_with_one_local_step_equals_all_reduce(hardware):
     whole = [*SQUARES, f"hardware={hardware}", "hardware.num_workers=2", "budget.epochs=5", "algorithm.batch_size=120"]
     federated = final(*whole, *ALL, "algorithm.num_clients=2")
     all_reduce = execution("algorithm=all_reduce", *SHORT[1:], *whole).observations[-1].parameters
@@ -102,7 +102,7 @@ def test_a_proximal_term_holds_clients_near_the_common_model():
     assert held < 0.5 * free
 
 
-def test_two_rounds_are_fedavg_written_by_hand():
+def test_two_rounds_match_a_reference_of_fedavg():
     """Of two epochs each; the clients' learning rate is that of the round's beginning."""
     chosen = [*SQUARES, *ALL, "algorithm.num_clients=3", "algorithm/partition=by_label", "algorithm.batch_size=80"]
     chosen += ["budget.epochs=4", "algorithm.local_epochs=2", "algorithm/schedule=step_decay"]
@@ -143,7 +143,7 @@ def test_no_more_clients_are_sampled_than_are_available():
     assert algorithm.sample(np.array([3, 7]), number=0, seed=0) == [3, 7]
 
 
-def test_dropout_drops_its_fraction_and_keeps_at_least_one_client():
+def test_client_dropout_drops_the_given_fraction_and_keeps_at_least_one_client():
     chosen = ["algorithm.num_clients=10", "algorithm.participation=1", "algorithm.dropout=0.7"]
     algorithm = setup(*SHORT, *MLP, *chosen).algorithm
     sizes = [len(algorithm.sample(np.arange(10), number, seed=0)) for number in range(1000)]
@@ -152,7 +152,7 @@ def test_dropout_drops_its_fraction_and_keeps_at_least_one_client():
 
 
 @pytest.mark.parametrize("partition", ["iid", "by_label", "dirichlet"])
-def test_every_sample_has_one_client(partition):
+def test_every_sample_belongs_to_exactly_one_client(partition):
     composed = setup(*SHORT, *MLP, f"algorithm/partition={partition}")
     parts = composed.algorithm.partition.split(composed.problem, 100, seed=3)
     assert len(parts) == 100

@@ -96,7 +96,7 @@ def test_linear_scaling_multiplies_the_learning_rate(algorithm):
     torch.testing.assert_close(weights, reference, rtol=1e-12, atol=1e-13)
 
 
-def test_prefetching_hides_all_gathers():
+def test_prefetching_all_gathers_shortens_the_run():
     waits_s, hides_s = (run("fsdp", "sim_ethernet", 2, *chosen)[1].run_s for chosen in [(), (AHEAD,)])
     assert hides_s < waits_s
 
@@ -173,7 +173,7 @@ def test_bytes_on_links_match_the_closed_forms():
     assert wire("fsdp", 4, AGAIN) == wire("fsdp", 4, AHEAD) == wire("fsdp", 4)
 
 
-def test_bytes_on_links_under_hybrid_sharding():
+def test_bytes_on_links_are_as_expected_under_hybrid_sharding():
     """Of 2 groups of 2: 4 x (3 n / 2 within + 2 n / 2 / 2 between them)."""
     assert wire("fsdp", 4, HYBRID) == pytest.approx(4 * (3 / 2 + 1 / 2) * PARAMETERS)
     assert wire("fsdp", 4, "algorithm.shard_size=1") == pytest.approx(6 * PARAMETERS)
@@ -213,7 +213,7 @@ def test_a_worker_keeps_only_its_shard(hardware):
     assert found == {"parameter": own, "gradient": own, "optimizer": 2 * own, "activation": activations}
 
 
-def test_memory_under_hsdp_and_zero1():
+def test_hsdp_and_zero1_shard_the_expected_kinds_of_memory():
     whole = taken("fsdp", 4, "algorithm.shard_size=1")
     assert [whole[name] for name in ("parameter", "gradient", "optimizer")] == [PARAMETERS, PARAMETERS, 2 * PARAMETERS]
     hybrid = taken("fsdp", 4, HYBRID)

@@ -89,7 +89,7 @@ COMPRESSED = ["algorithm=stochastic_gradient_push", "algorithm/compression=qsgd"
 
 
 @pytest.mark.parametrize("overlap", ["true", "false"])
-def test_compressed_push_sum_agrees_across_clocks_and_is_near_uncompressed(overlap):
+def test_compressed_push_sum_is_equal_in_real_and_simulated_runs_and_near_uncompressed(overlap):
     there = [*COMPRESSED, f"algorithm.overlap={overlap}", "hardware.num_workers=3"]
     real, spreads = models(*there, "hardware=cpu")
     simulated, _ = models(*there, "hardware=sim_ethernet")

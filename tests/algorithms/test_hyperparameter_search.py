@@ -83,7 +83,7 @@ def test_asha_is_replayed_in_virtual_time():
         assert one == pytest.approx(other, rel=1e-9)
 
 
-def test_the_best_trial_is_sgd_with_its_settings():
+def test_the_best_trial_equals_an_sgd_run_with_its_settings():
     """Of the samples that are not held out, in their order: the model that counts is reproduced by hand."""
     from algorithms.parts.optimizers.built_in import Momentum
     from algorithms.parts.search.trainer import Trainer
@@ -109,7 +109,7 @@ def test_the_best_trial_is_sgd_with_its_settings():
     assert len(held_out) == 144 and not held_out & {*trainer._training.tolist()}
 
 
-def test_trials_that_diverge_are_a_result():
+def test_diverged_trials_are_recorded_as_results():
     wild = ["algorithm.space={learning_rate: 'one_of(0.1, 1e200)', batch_size: null, momentum: null}"]
     wild += ["algorithm.strategy=grid", "budget.epochs=1"]
     done = run(ETHERNET, "hardware.num_workers=2", *wild)
@@ -163,7 +163,7 @@ def test_a_budget_below_one_sample_per_trial_is_refused():
         run(ETHERNET, *chosen, f"budget.epochs={least / 1438:.6g}")
 
 
-def test_a_search_that_finds_nothing_has_diverged_and_names_its_own_setting():
+def test_a_search_without_a_finite_trial_diverges_and_names_the_setting_to_change():
     space = ["algorithm.space.learning_rate='log_uniform(1e200,1e202)'", "algorithm.trials=2", ETHERNET]
     composed = setup(*SEARCH, *space)
     done = trial.execute(composed, run_info(composed, {}, None), "", Progress(Console(quiet=True)))

@@ -104,7 +104,7 @@ def test_streaming_diloco_equals_a_plain_loop_of_its_algorithm(inner, hardware):
 @pytest.mark.parametrize(
     ("inner", "overlap"), only([("fsdp", True)], product(["fsdp", "tensor", "pipeline"], [True, False]))
 )
-def test_gossip_mixes_the_same_shards_of_neighbours(inner, overlap):
+def test_gossip_mixes_each_shard_with_the_same_shard_of_neighbouring_replicas(inner, overlap):
     problem, star = made(hard_chain, PLAN), [[1 / 3, 1 / 3, 1 / 3], [1 / 3, 2 / 3, 0], [1 / 3, 0, 2 / 3]]
     chosen = "algorithm=gossip", "algorithm/mixing=star", f"algorithm.overlap={overlap}"
     assert_equal(trained(problem, inner, *chosen, replicas=3)[1], plain_outer.gossip(*plain(problem, 3), star, overlap))
@@ -144,7 +144,7 @@ def test_servers_follow_the_schedule_of_all_reduce():
         ],
     ),
 )
-def test_asynchronous_replicas_equal_their_rule_in_the_order_of_their_messages(name, inner, hardware):
+def test_asynchronous_replicas_match_a_reference_applied_in_message_order(name, inner, hardware):
     problem, size = made(hard_chain, PLAN), INNER[inner][1]
     slow = ["hardware.stragglers={0:3.0}"] if hardware != "cpu" else []
     chosen = f"algorithm={name}", "algorithm.period=2", "budget.epochs=2", f"hardware={hardware}", *slow
@@ -188,7 +188,7 @@ def test_statistics_of_batch_norm_are_averaged_over_replicas():
         (with_batch_norm, "pipeline", "algorithm=async_diloco", "pipeline stage would not reach the server's model"),
     ],
 )
-def test_compositions_that_would_train_another_model_are_refused(make, inner, settings, message):
+def test_compositions_that_would_train_the_model_wrongly_are_refused(make, inner, settings, message):
     with pytest.raises(UserError, match=message):
         run(checked, made(make, PLAN), inner, *([] if "algorithm=" in settings else ["algorithm=diloco"]), settings)
 
@@ -207,7 +207,7 @@ class WithoutReplica(LocalSGD):
             pass
 
 
-def test_a_subclass_that_builds_no_replica_is_refused_an_inner_step():
+def test_a_subclass_that_builds_no_replica_cannot_have_an_inner_step():
     setup, _ = run(checked, made(with_dropout), "fsdp", "algorithm=local_sgd")
     setup = replace(setup, algorithm=WithoutReplica(**vars(setup.algorithm)))
     failure = setup.machine.execute(setup.program(), lambda samples: None).failure

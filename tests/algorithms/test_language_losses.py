@@ -45,7 +45,7 @@ def assert_trains_as_in_plain_pytorch(problem, way):
 
 
 @pytest.mark.parametrize("name", only(["sequence"], sorted(WAYS)))
-def test_a_loss_in_chunks_trains_as_in_plain_pytorch(name):
+def test_a_chunked_loss_trains_as_in_plain_pytorch(name):
     samples = f"samples={2 * GLOBAL_BATCH + 3 * WAYS[name].replicas}"  # the last micro-batches are padded
     assert_trains_as_in_plain_pytorch(problem_of(*LLAMA, CHUNKS, samples), WAYS[name])
 
@@ -61,7 +61,7 @@ FREEING += [("one_f_one_b", "sim_ethernet")]
 
 
 @pytest.mark.parametrize(("name", "hardware"), only(FREEING[:1], FREEING))
-def test_stages_that_free_what_they_have_sent_train_as_in_plain_pytorch(name, hardware):
+def test_stages_that_free_sent_activations_train_as_in_plain_pytorch(name, hardware):
     problem = problem_of(*LLAMA, "width=16", "context=24")
     assert KEPT_BYTES < 3 * 16 * 24 * 8  # a micro-batch's activations
     assert_trains_as_in_plain_pytorch(
@@ -70,7 +70,7 @@ def test_stages_that_free_what_they_have_sent_train_as_in_plain_pytorch(name, ha
 
 
 @pytest.mark.slow
-def test_pipedream_has_the_same_weights_with_a_loss_in_chunks():
+def test_pipedream_has_the_same_weights_with_a_chunked_loss():
     assert_equal(*(PIPEDREAM(by_twinclock, problem_of(*LLAMA, *more)) for more in ((), (CHUNKS,))))
 
 
@@ -94,11 +94,11 @@ class Squashed(Llama):
 
 
 @pytest.mark.slow
-def test_a_loss_in_chunks_leaves_out_ignored_labels():
+def test_a_chunked_loss_leaves_out_ignored_labels():
     assert_trains_as_in_plain_pytorch(of_kind(Masked, problem_of(*LLAMA, CHUNKS)), WAYS["sequence"])
 
 
-def test_a_subclass_with_another_loss_gets_no_loss_of_shards_or_chunks():
+def test_a_subclass_with_its_own_loss_gets_no_sharded_or_chunked_loss():
     assert not of_kind(Smoothed, problem_of(*LLAMA)).has_objective_of_part
     with pytest.raises(UserError, match="loss_chunk_tokens must be null if the model or a subclass computes the loss"):
         of_kind(Smoothed, problem_of(*LLAMA, CHUNKS))
@@ -135,7 +135,7 @@ def peak_bytes(*settings):
         ],
     ),
 )
-def test_predicted_memory_falls_with_logits_of_16_bits_and_more_with_chunks(layout):
+def test_predicted_memory_falls_with_16_bit_logits_and_more_with_a_chunked_loss(layout):
     sizes = *layout.split(), "problem.vocabulary=8192", "problem.context=4096", "algorithm.batch_size=1"
     ways = "float32_logits=true", "float32_logits=false", "loss_chunk_tokens=128"
     usual, narrow, chunked = (peak_bytes(*sizes, f"problem.{each}") for each in ways)

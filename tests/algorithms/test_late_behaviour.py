@@ -113,7 +113,7 @@ def test_a_teacher_that_the_forward_pass_updates_reaches_the_federated_server(ac
         ],
     ),
 )
-def test_a_later_write_that_would_be_lost_ends_the_run(route, act):
+def test_a_parameter_write_that_starts_mid_run_and_would_be_lost_ends_the_run(route, act):
     assert "after its trial pass, which this algorithm would lose" in ROUTES[route](failure_of, chain(act, at=2))
 
 
@@ -134,7 +134,7 @@ def test_a_parameter_that_later_leaves_the_flat_vector_ends_the_run(act, message
     ("route", "act"),
     only([("ddp", assigned)], among=[*product(["ddp", "zero1_plain"], [through_data, assigned]), ("ddp", clamped)]),
 )
-def test_a_later_write_that_is_kept_gives_the_model_of_a_plain_loop(route, act):
+def test_a_supported_parameter_write_that_starts_mid_run_matches_a_plain_loop(route, act):
     problem = chain(act, once=False)
     assert_equal(ROUTES[route](by_twinclock, problem), by_pytorch(problem, "sgd"))
 
@@ -152,13 +152,13 @@ class LateCodebook(nn.Linear):
         return (super().forward(x) + 0.1 * self.code.clone()).tanh()
 
 
-def test_checkpointing_updates_a_buffer_once_that_begins_to_change_later():
+def test_checkpointing_does_not_update_a_buffer_twice_if_it_starts_changing_mid_run():
     problem = made(lambda: nn.Sequential(LateCodebook(), nn.Linear(4, CLASSES)))
     assert_equal(ROUTES["fsdp"](by_twinclock, problem, CHECKPOINTING), by_pytorch(problem, "sgd"))
 
 
 @pytest.mark.slow
-def test_a_buffer_that_two_stages_begin_to_change_later_ends_the_run():
+def test_a_buffer_that_two_stages_start_changing_mid_run_ends_the_run():
     def model():
         first, second = LateCodebook(), LateCodebook()
         second.code = first.code = first.code.double()
@@ -181,7 +181,7 @@ class ByRank(nn.Module):
         return self.head(x)
 
 
-def test_workers_that_later_call_other_blocks_end_the_run():
+def test_workers_that_start_calling_different_blocks_mid_run_end_the_run():
     assert "FSDP has mixed up their shards" in ROUTES["fsdp"](failure_of, made(ByRank))
 
 
@@ -219,7 +219,7 @@ class CentredLater(nn.Module):
         return x - x.mean(-1, keepdim=True) if self.passes > 3 else x
 
 
-def test_a_tensor_plan_that_stops_fitting_ends_the_run():
+def test_a_tensor_plan_that_stops_matching_the_model_ends_the_run():
     problem = made(lambda: nn.Sequential(Block(CentredLater()), nn.Linear(4, CLASSES)), PLAN)
     assert "and now the problem's tensor_plan does not work" in ROUTES["tensor_parallel"](failure_of, problem)
 
@@ -245,7 +245,7 @@ def test_a_model_that_fills_a_cache_is_not_refused_for_counting_its_passes(route
     assert_equal(ROUTES[route](by_twinclock, problem), by_pytorch(problem, "sgd"))
 
 
-def test_a_subclass_of_sequential_may_have_a_layer_that_counts():
+def test_a_subclass_of_sequential_may_have_a_layer_that_counts_its_calls():
     class Chain(nn.Sequential):
         pass
 

@@ -51,7 +51,7 @@ def test_period_one_equals_all_reduce(hardware, optimizer):
     torch.testing.assert_close(model(local), whole.observations[-1].parameters, **EXACT)
 
 
-def test_post_local_sgd_equals_all_reduce_only_until_its_epoch():
+def test_post_local_sgd_equals_all_reduce_only_until_its_switch_epoch():
     chosen = ["algorithm.all_reduce_epochs=0.125", "algorithm.period=100"]
     post_local = run("algorithm=local_sgd", *chosen, *SIMULATED, observations=4)
     whole = run("algorithm=all_reduce", *SIMULATED, observations=4)
@@ -95,7 +95,7 @@ def test_bytes_fall_as_the_period_grows():
         assert sent * steps == pytest.approx(all_reduce * (steps // period))
 
 
-def test_the_period_grows_by_the_setting_growth_in_each_round():
+def test_the_period_grows_each_round_by_the_configured_growth():
     algorithm = setup("algorithm=local_sgd", "algorithm.growth=3", "algorithm.period=2", *MLP).algorithm
     assert [algorithm.steps(rounds, epoch=0) for rounds in range(4)] == [2, 5, 8, 11]
 

@@ -127,7 +127,7 @@ def test_a_bare_all_reduce_equals_the_plain_loop_with_unused_parameters(kind, ha
     assert_equal(final_weights(execution, problem), by_pytorch(problem, "adamw"))
 
 
-def test_zero_grad_is_predicted_like_zeroing_in_place():
+def test_zero_grad_has_the_same_prediction_as_zeroing_in_place():
     def predicted(habit):
         setup = predicting.setup_of("algorithm=all_reduce", "hardware.num_workers=2", "problem.layers=1")
         setup = replace(setup, algorithm=WithTorchOptimizer(0.1, 2, habit, accumulate=2))
@@ -147,7 +147,7 @@ def test_zero_grad_of_some_parameters_keeps_the_gradients_of_the_others():
     assert gradient.tolist() == [1, 1, 2]
 
 
-def test_a_model_that_is_flattened_again_is_bound_to_the_new_vectors_and_freed_at_once():
+def test_flattening_a_model_again_rebinds_its_gradients_and_leaves_no_reference_cycle():
     flatten_(model := nn.Linear(2, 1))
     _, gradient = flatten_(model)
     model.zero_grad()
@@ -164,7 +164,7 @@ def test_a_model_that_is_flattened_again_is_bound_to_the_new_vectors_and_freed_a
 
 @pytest.mark.parametrize("attribute", ["grad", "data"])
 @pytest.mark.parametrize("then", ["backward", "step"])
-def test_a_replaced_tensor_is_refused(attribute, then):
+def test_replacing_a_tensor_of_a_flattened_model_is_refused(attribute, then):
     flatten_(model := nn.Linear(2, 1))
     setattr(model.bias, attribute, torch.zeros(1))
     with pytest.raises(UserError, match=rf"replaced bias\.{attribute}, .* parameter\.{attribute}\.copy_"):
@@ -197,7 +197,7 @@ def test_a_subclass_trains_with_its_own_average(base, option):
         pytest.param(2, 1, "cpu", marks=slow),
     ],
 )
-def test_a_model_under_fully_shard_is_observed(workers, replicas, hardware):
+def test_snapshots_of_a_model_under_fully_shard_match_plain_pytorch(workers, replicas, hardware):
     problem = problem_of(Architecture(width=5, depth=3, frozen=1))
     execution = executed(Sharded, problem, f"hardware={hardware}", workers=workers, replicas=replicas)
     assert_equal(final_weights(execution, problem, workers), by_pytorch(problem, "adamw"))

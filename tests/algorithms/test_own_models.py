@@ -97,7 +97,7 @@ def test_batch_norm_equals_ddp_under_torchrun(tmp_path):
 
 
 @pytest.mark.parametrize("algorithm", ["ddp", "diloco", "federated"])
-def test_twins_have_equal_weights_with_dropout_and_augmentation(algorithm):
+def test_real_and_simulated_runs_have_equal_weights_with_dropout_and_augmentation(algorithm):
     chosen = [f"algorithm={algorithm}", *OTHERS.get(algorithm, "").split()]
     assert_equal(by_twinclock(problem_of(RANDOM), *chosen, "hardware=cpu"), by_twinclock(problem_of(RANDOM), *chosen))
 
@@ -212,6 +212,6 @@ def test_unsupported_models_are_refused_before_the_run(chosen, message):
         own_models.checked(problem_of(BATCH_NORM), "algorithm=ddp", *chosen.split())
 
 
-def test_a_group_that_selects_nothing_gives_a_note():
+def test_a_parameter_group_that_matches_no_parameter_gets_a_note():
     _, notes = own_models.checked(problem_of(BATCH_NORM), "algorithm=ddp", "algorithm.optimizer.groups=[{names:[ln]}]")
     assert any("selects no parameter; their names are like 0.0.weight" in note for note in notes)

@@ -144,7 +144,7 @@ def test_error_feedback_with_backup_workers_is_refused():
     setup(*MLP, *chosen, "algorithm.compression.error_feedback=false")
 
 
-def test_the_workers_own_models_are_averaged_for_evaluation():
+def test_evaluation_averages_the_local_models_of_the_workers():
     from harness.core.contract.place import Observation
 
     own = [

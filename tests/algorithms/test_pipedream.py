@@ -58,7 +58,7 @@ def digits(hardware, workers):
     ("hardware", "workers"),
     [("sim_ethernet", 1), ("sim_dgx", 4), ("cpu", 3)],
 )
-def test_pipedream_equals_its_sequential_replay(hardware, workers):
+def test_pipedream_equals_a_sequential_reference_with_the_same_stale_weights(hardware, workers):
     model, replayed, done = digits(hardware, workers)
     torch.testing.assert_close(model, replayed, rtol=1e-12, atol=1e-14)
     assert done.metrics["async/staleness_max"] == workers - 1
@@ -88,7 +88,7 @@ def test_earlier_stages_have_staler_gradients(workers):
 
 
 @pytest.mark.parametrize("workers", [1, 4])
-def test_the_pipeline_is_filled_once(workers):
+def test_pipedream_fills_its_pipeline_once_and_never_flushes(workers):
     steps = 10
     _, done = run(pipedream(1), workers, workers, steps)
     assert done.run_s == pytest.approx(3 * (steps + workers - 1), rel=1e-9)

@@ -143,7 +143,7 @@ def test_the_last_batch_may_have_fewer_samples_than_micro_batches(samples):
     torch.testing.assert_close(parameters, one[-1].parameters, rtol=1e-12, atol=1e-14)
 
 
-def test_batches_are_divided_as_equally_as_can_be():
+def test_batches_are_divided_into_micro_batches_as_equally_as_possible():
     assert sizes(2, 4) == [1, 1, 0, 0]
     assert filled([2, 1, 0]).tolist() == [0, 1, 2, 0, 0, 0]
 
@@ -180,7 +180,7 @@ def test_invalid_settings_are_refused_in_one_sentence(overrides, message):
         setup(*DEEP, *STEPS, "algorithm=pipeline", "hardware=sim_ethernet", "hardware.num_workers=2", *overrides)
 
 
-def test_a_model_that_is_no_chain_of_layers_cannot_be_cut():
+def test_a_model_that_is_not_a_chain_of_layers_cannot_be_pipelined():
     with pytest.raises(
         UserError,
         match=r"problem=\w+.*chain.*problem=cnn\|digits_mlp\|resnet20\|transformer",
@@ -195,7 +195,7 @@ def test_measured_balance_is_refused_with_fake_tensors(algorithm):
         setup(f"algorithm={algorithm}", "problem=transformer_8b", "hardware=sim_dgx", "algorithm.balance=measured")
 
 
-def test_the_predicted_bubble_is_a_metric():
+def test_the_predicted_bubble_is_reported_as_a_metric():
     for workers, waits in ((4, 3 / 11), (1, 0.0)):
         chosen = ["algorithm=pipeline", "hardware=sim_ethernet", f"hardware.num_workers={workers}"]
         assert setup(*DEEP, *STEPS, *chosen).preflight.metrics == {"pipeline/bubble_frac": waits}

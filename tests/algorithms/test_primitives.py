@@ -22,7 +22,7 @@ def named(found):
 
 
 @pytest.mark.parametrize("hardware", ["cpu", "sim_numa2", "sim_ethernet", "sim_dgx"])
-def test_every_primitive_takes_time_everywhere(hardware):
+def test_every_primitive_is_timed_on_every_hardware(hardware):
     found = timed(f"hardware={hardware}", "hardware.num_workers=2")
     assert named(found) == NAMES
     assert all(value > 0 for key, value in found.items() if "/sync_s" in key)

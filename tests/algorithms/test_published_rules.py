@@ -59,7 +59,7 @@ def by_rule(rule, problem):
         among=product(RULES, ["sim_ethernet", "cpu"]),
     ),
 )
-def test_a_preset_equals_a_plain_loop_of_its_rule(name, hardware):
+def test_each_preset_equals_a_plain_loop_of_its_published_update_rule(name, hardware):
     (chosen, rule), problem = RULES[name], setup(*MLP).problem
     budget = f"budget.epochs={WORKERS * STEPS * BATCH / problem.num_samples}"
     done = execution(*f"algorithm={chosen}".split(), *MLP, budget, f"hardware={hardware}", "hardware.num_workers=3")

@@ -74,7 +74,7 @@ EXACT = [
 
 
 @pytest.mark.parametrize("case", EXACT, ids=lambda case: "-".join(map(str, case)))
-def test_recipes_train_the_unsplit_model(case):
+def test_recipes_give_the_weights_of_the_unsplit_model(case):
     found = trained(*meshed(*case, batch=8), TWO_STEPS, "problem.dtype=float64")
     assert_equal(found, plain_loop("float64", 1))
 

@@ -73,7 +73,7 @@ def variance_and_error(walk):
 
 
 @pytest.mark.parametrize("step", [0.2, 0.01])
-def test_one_worker_has_the_stationary_variance(step):
+def test_sgld_on_one_worker_has_the_stationary_variance(step):
     kernel, weights = LangevinKernel(linear(), TEMPERATURE), torch.zeros(FEATURES, dtype=torch.float64)
     walk = []
     for look, samples in enumerate(drawn(30_000, seed=0)):
@@ -87,7 +87,7 @@ def test_one_worker_has_the_stationary_variance(step):
     assert bias > 0.5 if step == 0.2 else bias < 0.05
 
 
-def test_two_workers_have_the_stationary_variance():
+def test_sgld_on_two_workers_has_the_stationary_variance():
     """A gradient that is one update late changes the variance by about eta |H| = 2%."""
     step, looks = 0.02, 1_500
 
@@ -127,7 +127,7 @@ def test_dense_noise_by_torch_has_the_posterior_variance():
     assert variance == pytest.approx(2 / 40 / (1 - 0.05 / 2), rel=4 * (2 / 370) ** 0.5)
 
 
-def test_noise_is_standard_normal_and_determined_by_the_update():
+def test_noise_is_standard_normal_and_a_function_of_the_update_number():
     count = 100_000
 
     def drawn(coordinate):
@@ -174,7 +174,7 @@ def test_one_worker_samples_the_same_under_any_data_placement(hardware, data):
 
 
 @pytest.mark.parametrize("hardware", ["cpu", "sim_numa2"])
-def test_a_padded_model_gets_noise_by_memory_offset(hardware):
+def test_a_padded_model_draws_its_noise_by_memory_offset(hardware):
     """Noise apart, padding changes nothing: at a temperature near 0 the walks are one, at 1 they are not."""
     one = [*WALK, f"hardware={hardware}", "hardware.num_workers=1"]
     cold, cold_padded, padded, warm = (
@@ -189,7 +189,7 @@ def test_a_padded_model_gets_noise_by_memory_offset(hardware):
 
 
 @pytest.mark.parametrize("options", [["data=sharded_per_node", "data.order=permuted"], ["algorithm.layout=padded"]])
-def test_two_simulated_workers_sample_with_moved_rows(options):
+def test_two_simulated_workers_run_sgld_on_relocated_data_rows(options):
     done = execution(*WALK, "hardware=sim_numa2", "hardware.num_workers=2", *options)
     assert done.failure is None
     assert done.observations[-1].samples == 1080  # two epochs of what is not held out

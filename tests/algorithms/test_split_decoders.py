@@ -124,7 +124,7 @@ def test_a_decoder_with_sequence_parallelism_trains_as_in_plain_pytorch(tmp_path
         slow("llama", 0, "fsdp_plain"),
     ],
 )
-def test_a_decoder_with_a_loss_in_chunks_trains_as_in_plain_pytorch(tmp_path, kind, lora_rank, name):
+def test_a_decoder_with_a_chunked_loss_trains_as_in_plain_pytorch(tmp_path, kind, lora_rank, name):
     assert_trains_as_in_plain_pytorch(decoder(tmp_path, kind, lora_rank, **CHUNKS), name, "groups")
 
 
@@ -155,7 +155,7 @@ def test_fsdp_gathers_a_decoder_block_by_block(tmp_path):
     assert untied(blocks, model) == [*model.model.layers, model.model.norm]
 
 
-def test_a_decoder_that_computes_between_its_modules_is_not_cut(tmp_path):
+def test_a_decoder_that_computes_between_its_modules_cannot_be_pipelined(tmp_path):
     with pytest.raises(UserError, match="does more than call one layer after the other"):
         SPLITS["gpipe"](checked, decoder(tmp_path, "granite"))
 

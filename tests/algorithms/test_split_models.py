@@ -51,7 +51,7 @@ def assert_plain(split, problem, *more, optimizer="groups", atol=1e-10):
 
 
 @pytest.mark.parametrize("name", [ci(name) if name in ("hsdp", "2d", "3d") else name for name in SPLITS])
-def test_tied_frozen_and_unused_parameters_with_groups_and_clipping(name):
+def test_tied_frozen_and_unused_parameters_match_plain_pytorch_with_groups_and_clipping(name):
     assert_plain(SPLITS[name], made(hard_chain, PLAN))
 
 
@@ -75,7 +75,7 @@ def test_random_architectures_train_as_in_plain_pytorch_when_split(name, archite
 
 
 @pytest.mark.parametrize("name", ["fsdp", "fsdp_plain", "tensor_parallel", "one_f_one_b", ci("3d_sharded")])
-def test_a_non_elementwise_optimizer_with_gradient_accumulation(name):
+def test_a_non_elementwise_optimizer_with_accumulation_matches_plain_pytorch(name):
     assert_plain(SPLITS[name], made(hard_chain, PLAN), "algorithm.accumulate=2", optimizer="adafactor")
 
 
@@ -99,7 +99,7 @@ def test_blocks_are_the_modules_with_self_contained_parameters():
     assert in_blocks(model, made(Net))[1] == [model.viewed, *model.blocks, model.head]
 
 
-def test_ranks_may_call_different_modules():
+def test_fsdp_trains_a_model_whose_ranks_call_different_modules():
     assert_plain(SPLITS["fsdp"], made(Router))
     assert "gathered all at once" in "".join(SPLITS["fsdp"](checked, made(Router))[1])
 
@@ -117,7 +117,7 @@ def detaching():
 
 
 @pytest.mark.parametrize("name", ["fsdp", "fsdp_plain"])
-def test_layers_before_a_detached_input_are_unused(name):
+def test_layers_before_a_detached_input_count_as_unused(name):
     assert_plain(SPLITS[name], made(detaching))
 
 
@@ -136,7 +136,7 @@ def test_zero_bubble_trains_a_weight_that_one_stage_uses_twice():
     assert_plain(SPLITS["zero_bubble"], made(make))
 
 
-def test_zero_bubble_calls_a_hook_after_accumulation():
+def test_zero_bubble_calls_post_accumulate_grad_hooks():
     def keep_upper_triangle(parameter):
         parameter.grad.triu_()
 
@@ -154,7 +154,7 @@ def test_a_layer_may_overwrite_its_input(name):
     assert_plain(SPLITS[name], problem)
 
 
-def test_a_replicated_parameter_between_column_and_row_has_its_gradient_summed():
+def test_a_replicated_parameter_between_column_and_row_parallel_layers_gets_a_summed_gradient():
     problem = made(lambda: nn.Sequential(Block(nn.PReLU())), PLAN | {"0.inside": "partial"})
     assert_plain(SPLITS["tensor_parallel"], problem)
 
@@ -201,7 +201,7 @@ def test_buffers_are_updated_once_for_each_micro_batch(split, count, more):
     assert_equal(split(by_twinclock, problem, *more), model.state_dict())
 
 
-def test_fsdp_has_the_batch_norm_and_the_dropout_of_ddp():
+def test_fsdp_matches_ddp_with_batch_norm_and_dropout():
     problem = made(lambda: with_dropout() + with_batch_norm(), augmented=True)
     expected = by_twinclock(problem, "algorithm=ddp")
     assert_equal(by_twinclock(problem, "algorithm=fsdp", CHECKPOINTING), expected)
@@ -220,7 +220,7 @@ class Shuffled(Planned):
     [(mesh(1, 2, 2), []), (PIPEDREAM, []), (SPLITS["tensor_parallel"], []), (SPLITS["gpipe"], ["data=streamed"])],
     ids=["3d", "pipedream", "tensor", "streamed"],
 )
-def test_ranks_that_read_one_batch_get_one_augmentation(split, more):
+def test_ranks_that_read_the_same_batch_get_the_same_augmentation(split, more):
     problem = made(frozen_start, PLAN, kind=Shuffled)
     assert_equal(split(by_twinclock, problem, *more), by_pytorch(problem, "sgd"))
 
@@ -244,7 +244,7 @@ def test_dropout_masks_differ_between_shards_and_not_between_replicas():
 
 
 @pytest.mark.parametrize("other", [CHECKPOINTING, ci("hardware=cpu")])
-def test_random_numbers_depend_on_neither_checkpointing_nor_the_clock(other):
+def test_random_numbers_are_the_same_with_checkpointing_and_on_real_or_simulated_hardware(other):
     problem, split = made(with_dropout, PLAN, augmented=True), mesh(1, 2, 2)
     assert_equal(split(by_twinclock, problem, other), split(by_twinclock, problem))
 

@@ -43,7 +43,7 @@ RUNS = [
 
 
 @pytest.mark.parametrize(("settings", "workers"), RUNS)
-def test_the_mean_of_equal_updates_is_that_update(settings, workers):
+def test_the_mean_of_equal_16_bit_updates_equals_that_update(settings, workers):
     chosen = [*settings.split(), "algorithm.learning_rate=1", "algorithm.batch_size=1"]
     (model,) = executed(problem_of(Architecture(), "bfloat16", Slope), *chosen, workers=workers)[1]
     assert model[0].weight.item() == 1

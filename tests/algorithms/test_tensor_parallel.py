@@ -71,7 +71,7 @@ def on_links(done):
     return {name: link["payload_bytes"] for name, link in done.facts["links"].items() if name.endswith(".out")}
 
 
-def test_sequence_parallelism_sends_no_more_than_all_reduces():
+def test_sequence_parallelism_sends_no_more_bytes_than_all_reduces_do():
     """Korthikanti et al., section 4.2.2, in a ring: but for the gradients of norms, that of the embedding the same."""
     workers = 4
     reduced, scattered = (on_links(run(LLAMA, "sim_dgx", workers, RING, *more)) for more in ((), (SEQUENCE,)))
@@ -154,7 +154,7 @@ def test_models_that_cannot_be_split_are_refused():
     assert "must divide problem.context=6" in short
 
 
-def test_a_plan_changes_nothing_for_one_worker():
+def test_a_tensor_plan_changes_nothing_for_one_worker():
     problem = setup(*LLAMA).problem
     model = problem.build_model(torch.device("cpu"), 0)
     before = copy.deepcopy(model.state_dict())

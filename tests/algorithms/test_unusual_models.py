@@ -80,7 +80,7 @@ def test_an_in_place_weight_constraint_trains_like_an_assignment_in_the_plain_lo
 
 
 @pytest.mark.parametrize(("algorithm", "replicas"), [("ddp", 2), ("fsdp_plain", 2), ("pipeline", 1)])
-def test_a_hook_after_accumulation_is_kept_by_the_algorithms_that_a_refusal_recommends(algorithm, replicas):
+def test_the_algorithms_that_a_refusal_recommends_keep_post_accumulate_grad_hooks(algorithm, replicas):
     problem = problem_of(Unusual(habit="hooks_afterwards"))
     assert_equal(by_twinclock(problem, f"algorithm={algorithm}", replicas=replicas), by_pytorch(problem, "sgd"))
 
@@ -95,7 +95,7 @@ def test_a_lost_memory_format_is_reported():
     assert any("0.conv.weight loses its memory format" in note for note in notes)
 
 
-def test_a_recurrent_layer_cannot_move_its_weights(monkeypatch):
+def test_a_recurrent_layer_cannot_move_its_weights_out_of_the_flat_vector(monkeypatch):
     layer, calls = problem_of(Unusual(habit="recurs")).build_model(CPU, 0)[0].lstm, []
     monkeypatch.setattr(nn.RNNBase, "flatten_parameters", lambda self: calls.append(self))
     layer.flatten_parameters()
@@ -113,7 +113,7 @@ class WithGenerator(Own):
 
 
 @pytest.mark.parametrize("kind", [WithGenerator, Own])
-def test_a_generator_of_a_problem_class_is_reported(kind):
+def test_a_problem_class_with_its_own_random_generator_gets_a_note(kind):
     _, notes = checked(problem_of(Architecture(augmented=True), kind=kind), "algorithm=ddp")
     assert any("a generator of its own" in note for note in notes) == (kind is WithGenerator)
 
@@ -149,7 +149,7 @@ class Noise:
         return [self.numpy.random(), self.python.random(), self.transforms[0](), OF_MODULE.rand()], 0
 
 
-def test_generators_of_a_dataset_follow_the_stream_of_the_rank():
+def test_random_generators_of_a_dataset_follow_the_ranks_random_stream():
     def drawn(batches, rank):
         with RandomStream.of_rank(0, rank).active():
             return torch.cat([batches.read([0])[0][0] for _ in range(2)])

@@ -23,7 +23,7 @@ def test_a_missing_gpu_is_reported_in_one_sentence(monkeypatch):
         accelerator.main()
 
 
-def test_a_device_chooses_its_file(monkeypatch):
+def test_the_gpus_name_selects_the_device_file(monkeypatch):
     monkeypatch.setattr("sys.argv", ["accelerator"])
     monkeypatch.setattr(accelerator, "_files", lambda: ["h100", "h200"])
     assert accelerator._chosen("NVIDIA H100 80GB HBM3") == "h100"
@@ -81,7 +81,7 @@ class Event:
         return (end.at_s - self.at_s) * 1e3
 
 
-def test_a_row_compares_three_figures(monkeypatch):
+def test_a_result_row_compares_the_measured_host_and_device_times_with_the_prediction(monkeypatch):
     for name, stand_in in {"Event": Event, "synchronize": lambda: None, "_sleep": lambda cycles: None}.items():
         monkeypatch.setattr(torch.cuda, name, stand_in)
     monkeypatch.setattr(torch.cuda, "empty_cache", lambda: None)

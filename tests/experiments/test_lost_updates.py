@@ -52,7 +52,7 @@ def test_help_imports_nothing_heavy():
     assert done.returncode == 0 and "--config-dir" in done.stdout and "key=value" in done.stdout
 
 
-def test_groups_of_the_user_s_own_are_found(capsys, tmp_path):
+def test_config_groups_of_the_user_are_found(capsys, tmp_path):
     (tmp_path / "problem").mkdir()
     yaml = "defaults: [logistic_regression]\n_target_: mine_to_count.Mine\n"
     (tmp_path / "problem/mine.yaml").write_text(yaml)
@@ -72,7 +72,7 @@ def test_groups_of_the_user_s_own_are_found(capsys, tmp_path):
         (["--config-dir", "/nowhere"], "--config-dir must be a folder, got '/nowhere'"),
     ],
 )
-def test_a_mistake_is_one_sentence(capsys, mistake, words):
+def test_a_users_mistake_is_reported_in_one_sentence(capsys, mistake, words):
     assert main(mistake) == 1
     said = capsys.readouterr()
     assert said.out == "" and said.err.startswith(f"error: {words}") and said.err.count("\n") == 1

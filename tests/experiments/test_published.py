@@ -105,7 +105,7 @@ def test_only_asynchronous_methods_escape_a_permanent_straggler():
     assert bsp_s > 2 * max(backup_s, gossip_s)
 
 
-def test_a_head_start_on_a_permanent_straggler_is_gained_only_once():
+def test_ssp_gains_on_a_permanent_straggler_only_once_and_not_every_epoch():
     def gained_s(epochs):
         length = f"budget.epochs={epochs}", "budget.observations=1"
         bsp, ssp = (staleness_row("straggler", f"SSP {s}", *length) for s in (0, 3))
@@ -114,7 +114,7 @@ def test_a_head_start_on_a_permanent_straggler_is_gained_only_once():
     assert gained_s(6) < 1.2 * gained_s(2)
 
 
-def test_strong_scaling_gains_and_then_loses():
+def test_strong_scaling_speeds_up_and_then_slows_down():
     short = ("budget.epochs=0.5", "budget.observations=1")
     few, peak, many = (
         run("communication_bound", *short, latency_s=2e-4, workers=workers)["perf/samples_per_s"]
@@ -123,7 +123,7 @@ def test_strong_scaling_gains_and_then_loses():
     assert few < peak > many
 
 
-def test_servers_beat_a_ring_at_high_latency_alone():
+def test_parameter_servers_beat_a_ring_only_at_high_latency():
     def samples_per_s(latency_s, method):
         return run("sharded_servers", latency_s=latency_s, method=method)["perf/samples_per_s"]
 
@@ -146,7 +146,7 @@ def test_gossip_wins_in_throughput_at_high_latency_but_not_in_epochs():
     assert epochs[0] > epochs[1]
 
 
-def test_gossip_hides_messages_as_long_as_its_computing_lasts():
+def test_gossip_hides_messages_only_if_they_take_no_longer_than_its_computing():
     def gain(method, bandwidth):
         ours, theirs = (gossip(name, 1e-6, bandwidth)["perf/samples_per_s"] for name in (method, "all-reduce"))
         return ours / theirs
@@ -199,7 +199,7 @@ def test_ddp_sends_less_than_fsdp_and_fsdp_less_than_tensor_parallelism():
     assert copies > 1.3 * shards > 1.3 * split
 
 
-def test_micro_batches_win_until_they_are_too_small():
+def test_more_micro_batches_are_faster_until_they_are_too_small():
     one_batch = ("budget.epochs=0.7",)
     whole, some, tiny = (
         run("pipeline_depth", *one_batch, workers=2, micro_batches=m)["perf/samples_per_s"] for m in (1, 4, 64)
@@ -229,7 +229,7 @@ def test_sharding_divides_memory_and_checkpointing_frees_activations():
     assert forgetful["mem/activation_bytes_max"] < sharded["mem/activation_bytes_max"] / 4
 
 
-def test_computing_hides_communication_until_that_takes_longer():
+def test_computing_hides_communication_until_communication_takes_longer():
     def row(method, bandwidth):
         return run("overlap_limit", "problem.samples=16", method=method, bandwidth=bandwidth)
 
@@ -240,7 +240,7 @@ def test_computing_hides_communication_until_that_takes_longer():
     assert plain["perf/overlap_frac"] == 0 and plain["perf/compute_frac"] < fast["perf/compute_frac"]
 
 
-def test_a_shared_model_collapses_across_sockets_and_replicas_do_not():
+def test_a_shared_model_stops_scaling_across_sockets_and_replicas_do_not():
     def speed(sharing, workers):
         short = ("problem.synthetic_samples=4000", "budget.epochs=4", "budget.observations=4")
         return run("sockets", *short, sharing=sharing, workers=workers)["perf/samples_per_s"]
@@ -251,7 +251,7 @@ def test_a_shared_model_collapses_across_sockets_and_replicas_do_not():
     assert speed("shared", 16) < speed("replica_per_node", 16) < speed("replica_per_worker", 16)
 
 
-def test_the_flattest_mesh_hides_its_communication():
+def test_a_mesh_without_tensor_parallelism_exposes_less_communication():
     def row(tensor):
         small = ("problem.layers=2", "problem.vocabulary=1024", "hardware.num_workers=16", "problem.samples=16")
         return run("best_mesh", *small, tensor=tensor, pipeline=1, checkpointing=True)
@@ -261,7 +261,7 @@ def test_the_flattest_mesh_hides_its_communication():
     assert flat["predicted/exposed_comm_frac"] < split["predicted/exposed_comm_frac"]
 
 
-def test_on_four_sites_streaming_beats_diloco_and_that_data_parallel_training():
+def test_on_four_sites_streaming_beats_diloco_and_diloco_beats_data_parallelism():
     experiment = module("four_sites").EXPERIMENT  # test_stored_results.py runs some of these rows again
     plain, diloco, streaming = experiment.figures(experiment.rows()).values()
     assert all(a < b < c for a, b, c in zip(*(each["utilisation"] for each in (plain, diloco, streaming)), strict=True))

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.ci
 HEADER = "# a comment\ngpus\tlayers\twidth\theads\tseq\tglobal_batch\ttp\tframework\tstatus\tstep_s\tallocated_gib\n"
 
 
-def test_errors_are_relative_to_the_table_and_what_is_not_modelled_is_counted(tmp_path, monkeypatch, capsys):
+def test_errors_are_relative_to_published_figures_and_unmodelled_rows_are_counted(tmp_path, monkeypatch, capsys):
     row = dict(zip(HEADER.split()[3:10], map(str, (2, 1, 64, 2, 32, 2, 2)), strict=True)) | {"vocabulary": "256"}
     found, cells = published_steps.compared(row, []), "\t".join([*row.values()][:-1])
     table = tmp_path / "steps.tsv"
@@ -37,7 +37,7 @@ def test_a_large_all_reduce_takes_the_time_of_its_bytes_plus_the_ramp():
 
 
 @pytest.mark.parametrize(("price", "passes"), [(gpu_operators.all_reduce_s, 2), (gpu_operators.all_to_all_s, 1)])
-def test_a_collective_between_hosts_loses_a_ramp_for_each_doubling_of_its_ranks(price, passes, monkeypatch):
+def test_a_collective_between_hosts_costs_one_more_ramp_per_doubling_of_its_ranks(price, passes, monkeypatch):
     hardware = gpu_operators.machine("b200", 16)
     rows = [{"gpu": "b200", "gpus": "16", "bytes": str(size), "us": "1"} for size in (2**28, 1_600_000)]
     usual = [price(row)[0] for row in rows]
@@ -47,7 +47,7 @@ def test_a_collective_between_hosts_loses_a_ramp_for_each_doubling_of_its_ranks(
     assert lost == pytest.approx([share * passes * 4 * hardware.protocol.network_ramp_s for share in (1, 0.1)])
 
 
-def test_an_all_to_all_in_a_host_has_the_rate_of_pairs():
+def test_an_all_to_all_inside_a_host_runs_at_the_point_to_point_bandwidth():
     predicted_s, _ = gpu_operators.all_to_all_s({"gpu": "a100", "gpus": "4", "bytes": str(2**32), "us": "1"})
     assert predicted_s == pytest.approx(0.75 * 2**32 / (0.83 * 2.4e11) + 9e-5, rel=1e-3)
 

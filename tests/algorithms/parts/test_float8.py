@@ -121,7 +121,7 @@ def test_scaled_matmuls_equal_matmuls_of_the_rounded_matrices(recipe):
 
 
 @pytest.mark.parametrize("recipe", ["tensorwise", "rowwise"])
-def test_torchs_kernel_takes_the_casts_and_agrees_with_the_emulation(recipe):
+def test_torchs_scaled_mm_accepts_our_casts_and_agrees_with_the_emulation(recipe):
     left, right = (RECIPES[recipe].cast(torch.randn(rows, 32)) for rows in (5, 16))
     given = left.data, right.data.mT, left.scale, right.scale.mT, 0, torch.float32
     torch.testing.assert_close(by_kernel(*given), emulated(*given))
@@ -146,13 +146,13 @@ SPLIT = {
 
 
 @pytest.mark.parametrize("layout", only(["pieces"], SPLIT))
-def test_scales_of_blocks_do_not_depend_on_tensor_parallelism(layout):
+def test_blockwise_scales_do_not_depend_on_tensor_parallelism(layout):
     found = transformer("algorithm.float8=mxfp8", "algorithm.mesh.tensor=2", *SPLIT[layout])
     assert_equal(found, transformer("algorithm.float8=mxfp8", workers=1))
 
 
 @pytest.mark.parametrize("layout", only([], [*SPLIT][1:]))
-def test_gathering_in_float8_rounds_as_casting_afterwards_does(layout):
+def test_a_float8_all_gather_rounds_like_a_cast_after_the_gather(layout):
     run = partial(transformer, "algorithm.float8=true", "algorithm.mesh.tensor=2")
     assert_equal(run(*SPLIT[layout]), run())
 
@@ -168,7 +168,7 @@ class Mixture(nn.Module):
 
 
 @pytest.mark.parametrize("recipe", only(["rowwise"], RECIPES))
-def test_experts_take_steps_within_the_rounding_of_float8(recipe):
+def test_float8_updates_of_experts_differ_from_exact_ones_only_by_rounding(recipe):
     problem = made(lambda: nn.Sequential(Mixture(), nn.Linear(WIDTH, 4)), width=WIDTH)
     exact, found = (mesh(1, 1, 1)(by_twinclock, problem, f"algorithm.float8={each}") for each in ("false", recipe))
     for name, initial in job(problem)[0].state_dict().items():
@@ -176,7 +176,7 @@ def test_experts_take_steps_within_the_rounding_of_float8(recipe):
             assert 0.01 < (found[name] - exact[name]).norm() / (exact[name] - initial).norm() < 0.15
 
 
-def test_the_output_layer_adapters_and_odd_sizes_are_left_out():
+def test_float8_skips_the_output_layer_adapters_and_layers_of_odd_size():
     adapted = nn.ModuleDict({"base_layer": nn.Linear(16, 16), "lora_A": nn.Linear(16, 16)})
     model = nn.Sequential(nn.Linear(10, 16), Block(), adapted, Mixture(), nn.Linear(16, 16))
     assert chosen_layers(model, []) == ["1.up", "1.down", "2.base_layer", "3.experts"]
@@ -192,7 +192,7 @@ def test_the_output_layer_adapters_and_odd_sizes_are_left_out():
         (["hardware=sim_dgx", "algorithm.float8=mxfp8"], "H100.* lacks: set algorithm.float8=tensorwise"),
     ],
 )
-def test_mistakes_get_a_sentence(settings, message):
+def test_invalid_float8_settings_are_refused_in_one_sentence(settings, message):
     with pytest.raises(UserError, match=message):
         checked(PROBLEM, "algorithm=ddp", "algorithm.float8=true", *settings)
 
@@ -204,7 +204,7 @@ def test_gradients_of_gradients_are_refused():
         torch.autograd.grad(y.sum(), x, create_graph=True)
 
 
-def test_a_run_says_if_float8_is_emulated_or_has_no_layer():
+def test_a_run_notes_if_float8_is_emulated_or_applies_to_no_layer():
     assert "float8 is emulated on CPUs" in " ".join(checked(PROBLEM, "algorithm=ddp", "algorithm.float8=true")[1])
     narrow = made(lambda: nn.Sequential(nn.Linear(4, 4), nn.Linear(4, 4)))
     assert "float8=tensorwise has no effect" in " ".join(checked(narrow, "algorithm=ddp", "algorithm.float8=true")[1])
@@ -236,7 +236,7 @@ def decoder(folder, kind, lora_rank=0):
         ("gpt2", 0, mesh(1, 1, 2, ZERO_BUBBLE)),
     ],
 )
-def test_split_decoders_train_as_whole_ones_do(tmp_path, kind, lora_rank, split):
+def test_split_decoders_train_in_float8_like_unsplit_decoders(tmp_path, kind, lora_rank, split):
     problem, recipe = decoder(tmp_path, kind, lora_rank), "algorithm.float8=mxfp8"
     found = split(by_twinclock, problem, recipe)
     assert_equal(found, mesh(1, 1, 1)(by_twinclock, problem, recipe), atol=1e-8)  # norms of transformers are float32
@@ -282,7 +282,7 @@ def test_float8_is_predicted_to_save_time_and_bytes_of_fsdp():
 
 
 @pytest.mark.slow
-def test_kept_casts_take_two_bytes_a_weight_and_save_time():
+def test_caching_float8_casts_costs_two_bytes_per_weight_and_saves_time():
     settings = "algorithm.float8=true", "algorithm.micro_batches=2"
     kept, anew = (prediction(*settings, f"algorithm.float8_cache={each}") for each in ("true", "false"))
     more_bytes = kept["peak_memory_bytes_max"] - anew["peak_memory_bytes_max"]
@@ -291,6 +291,6 @@ def test_kept_casts_take_two_bytes_a_weight_and_save_time():
 
 
 @pytest.mark.parametrize(("gpus", "per_rack"), [(72, 72), (144, 72), (256, 64)])
-def test_racks_are_filled_evenly(gpus, per_rack):
+def test_nvl72_spreads_gpus_evenly_over_racks(gpus, per_rack):
     hosts = unchecked("hardware=sim_nvl72", f"hardware.num_workers={gpus}").hardware.network.hosts(gpus)
     assert [*hosts] == [rank // per_rack for rank in range(gpus)]

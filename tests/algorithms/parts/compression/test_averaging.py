@@ -96,7 +96,7 @@ def test_the_payload_is_one_message_per_worker(compressor):
 
 
 @pytest.mark.parametrize("compression", [*COMPRESSORS[:5], PowerSGD(1, True, True)], ids=str)
-def test_averages_in_flight_in_groups_equal_blocking_averages_of_as_many_workers(compression):
+def test_background_averages_in_groups_equal_blocking_averages_of_the_same_size(compression):
     shapes = [torch.Size(shape) for shape in [(0, 4), *SHAPES, (11,)]]
 
     def in_groups(worker):
@@ -183,7 +183,7 @@ def test_compressed_pushes_solve_a_convex_problem(compression, consistency):
 
 
 @pytest.mark.parametrize("compression", only(["top_k", "power_sgd"], among=options("algorithm/compression")))
-def test_compressed_changes_of_models_solve_a_convex_problem(compression):
+def test_compressed_model_deltas_solve_a_convex_problem(compression):
     chosen = f"algorithm/compression={compression}", *FEW.get(compression, ())
     reached, target = loss("algorithm=local_sgd", "algorithm.period=2", *chosen)
     assert reached < target

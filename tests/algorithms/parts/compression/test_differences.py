@@ -37,7 +37,7 @@ def test_sender_and_receiver_estimates_agree_and_converge(compressor):
 
 
 @pytest.mark.parametrize("compressor", LOSSY, ids=str)
-def test_a_pull_leaves_the_compression_error_unchanged(compressor):
+def test_a_shift_that_both_sides_know_leaves_the_compression_error_unchanged(compressor):
     """A vector that all know to be pulled is as well known as one that is not: differences are of its own steps."""
     vectors, pull = steps(8), torch.full((SIZE,), 0.3, dtype=torch.float64)
     pulls = pull * torch.arange(8, dtype=torch.float64)[:, None]

@@ -32,7 +32,7 @@ def test_messages_plus_residual_sum_to_the_inputs(compressor):
 
 
 @pytest.mark.parametrize("compressor", LOSSY, ids=str)
-def test_a_repeatedly_sent_vector_arrives_in_the_mean(compressor):
+def test_with_error_feedback_the_messages_of_a_repeated_vector_average_to_that_vector(compressor):
     """The mean of T messages is off by the residual / T, which is bounded for a contraction."""
     vector = vectors(1)[0]
     heard, _ = said(compressor, vector.expand(400, SIZE))

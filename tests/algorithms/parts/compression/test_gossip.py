@@ -56,7 +56,7 @@ PUSHED = [directed(*each) for each in product([TopK(True, 0.2), Sign(True), QSGD
 
 
 @pytest.mark.parametrize(("compressor", "mixing"), PUSHED, ids=str)
-def test_push_sum_of_compressed_differences_comes_to_the_true_mean(compressor, mixing):
+def test_push_sum_of_compressed_differences_converges_to_the_true_mean(compressor, mixing):
     start, totals, weights, _ = after(compressor, 200, mixing, step=0.1)
     mean = start.mean(dim=0)
     torch.testing.assert_close(totals.mean(dim=0), mean, rtol=1e-10, atol=1e-12)

@@ -50,7 +50,7 @@ def means(compression, workers=3, dtype=torch.float64):
 
 
 @pytest.mark.parametrize("compressor", NEW, ids=str)
-def test_flat_vectors_of_any_size_and_dtype_are_contracted(compressor):
+def test_compressors_are_contractions_on_flat_vectors_of_any_size_and_dtype(compressor):
     for size, dtype in [(1, torch.float32), (67, torch.bfloat16), (203, torch.float32), (5001, torch.float64)]:
         vector = drawn(size, dtype=dtype)
         decoded = coded(compressor, vector)
@@ -78,7 +78,7 @@ def test_float4_sums_in_float32():
     assert results(body, 5) == [260 / 5] * 5
 
 
-def test_float4_by_all_to_all_rounds_the_mean_again_and_its_time_does_not_grow():
+def test_float4_all_to_all_rounds_twice_and_is_no_slower_with_more_workers():
     sliced = replace(FLOAT4, collective="all_to_all")
     assert torch.equal(means(sliced, 4), coded(FLOAT4, means(FLOAT4, 4)))  # slices of 56 elements are whole blocks
     assert (means(sliced, 3) - means(FLOAT4, 3)).norm() < 0.4 * means(FLOAT4, 3).norm()  # roundings of up to a third
@@ -101,7 +101,7 @@ def test_bins_follow_the_published_rule(bits):
     torch.testing.assert_close(coded(Bins(False, 1.0, bits), vector), expected, rtol=0, atol=1e-12)
 
 
-def test_the_mean_over_workers_divides_also_by_workers_that_sent_no_entry():
+def test_the_mean_over_workers_counts_workers_that_sent_no_entry():
     def body(worker):
         vectors = [torch.tensor([[4.0, 1.0], [2.0, 1.0], [1.0, 6.0]][worker.rank]) for _ in range(2)]
         for over, vector in zip(("workers", "senders"), vectors, strict=True):
@@ -112,7 +112,7 @@ def test_the_mean_over_workers_divides_also_by_workers_that_sent_no_entry():
 
 
 @pytest.mark.parametrize(("k", "index_bits", "published_bytes"), [(32, 8.9, 5.45e6), (128, 6.6, 17.21e6)])
-def test_sparseloco_sends_the_entries_of_its_table_with_longer_indices(k, index_bits, published_bytes):
+def test_sparseloco_sends_the_published_bytes_except_for_its_longer_indices(k, index_bits, published_bytes):
     """Table 1 of Sarfi et al. has 512M parameters, and entropy-coded indices; its figures have three digits."""
     compressor = setup("algorithm=sparseloco", f"algorithm.compression.k={k}", "tracking=none").algorithm.compression
     ours = compressor.num_bytes(torch.empty(512_000_000, device="meta"))
@@ -140,7 +140,7 @@ LARGE = [Sign(True), QSGD(True, 4, False), TopK(True, 0.2), RandomK(True, 0.2, F
 
 @pytest.mark.usefixtures("large")
 @pytest.mark.parametrize("compressor", LARGE, ids=str)
-def test_error_feedback_in_place_loses_nothing(compressor):
+def test_in_place_error_feedback_loses_no_part_of_the_input(compressor):
     sender, sequence = compressor.sender(torch.Generator()), drawn((5, SIZE))
     decoded = sum(compressor.decode(sender.encode(vector), vector) for vector in sequence)
     residual = 0 if sender.feedback is None else sender.feedback.residual
@@ -186,7 +186,7 @@ BITS |= {"block_top_k": 28 / 64, "quantized_top_k": 14 / 64, "dct_top_k": 28 / 1
 
 
 @pytest.mark.parametrize("name", only(["random_k"], among=options("algorithm/compression")))
-def test_every_compression_is_predicted_with_its_bytes(name):
+def test_predictions_count_the_compressed_bytes_of_every_compressor(name):
     chosen = "algorithm=all_reduce", f"algorithm/compression={name}", "problem.layers=1", "hardware.num_workers=2"
     composed, done = executed(*chosen)
     assert done.failure is None, done.failure

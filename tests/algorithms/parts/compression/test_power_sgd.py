@@ -60,7 +60,7 @@ def test_power_sgd_sends_one_dimensional_parameters_uncompressed():
     torch.testing.assert_close(mean[0, 108:115], vectors[:, 0, 108:115].mean(0), rtol=1e-12, atol=1e-13)
 
 
-def test_warm_starts_find_the_best_approximation():
+def test_warm_started_power_sgd_converges_to_the_best_low_rank_approximation():
     """Subspace iteration on a matrix that stays the same converges to the leading singular vectors."""
     vectors = drawn(WORKERS, 1, SIZE).expand(-1, 60, -1)
     left, values, right = torch.linalg.svd(vectors.mean(0)[0, :108].view(12, 9))
@@ -73,7 +73,7 @@ def test_warm_starts_find_the_best_approximation():
 
 
 @pytest.mark.parametrize("warm_start", [True, False])
-def test_error_feedback_telescopes(warm_start):
+def test_power_sgd_outputs_plus_residual_sum_to_the_inputs(warm_start):
     vectors = drawn(WORKERS, 20, SIZE)
     ends = averages(PowerSGD(1, warm_start, True), vectors)
     owed = torch.stack([residual for _, residual in ends])

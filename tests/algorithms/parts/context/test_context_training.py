@@ -118,13 +118,13 @@ def test_context_parallelism_trains_a_hugging_face_decoder_like_a_plain_loop(tmp
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "words"), [("bloom", "this model has none"), ("lfm2", "layers.1 mixes positions")])
-def test_a_decoder_that_mixes_positions_otherwise_is_refused(tmp_path, kind, words):
+def test_a_decoder_that_mixes_positions_outside_attention_is_refused(tmp_path, kind, words):
     with pytest.raises(UserError, match=words):
         split(2)(checked, decoder(tmp_path, kind))
 
 
 @pytest.mark.slow
-def test_a_large_model_resumes_with_another_context_and_workers_evaluate_it(tmp_path):
+def test_a_large_model_resumes_with_another_context_size_and_is_evaluated_on_workers(tmp_path):
     problem, folder = decoder(tmp_path, "qwen3"), tmp_path / "run"
     usual = (
         *ADAMW,
@@ -253,7 +253,7 @@ def test_context_parallelism_trains_a_users_model_like_a_plain_loop(make, how):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["context_attention=ring", EXCHANGE])
-def test_checkpointing_draws_the_same_dropout_again(way):
+def test_activation_checkpointing_recomputes_the_same_dropout_masks(way):
     problem = made(partial(chain, 0.5), kind=Shifted)
     assert_equal(trained(problem, split(2, way, "checkpointing=true")), trained(problem, split(2, way)))
 
@@ -268,7 +268,7 @@ def test_checkpointing_draws_the_same_dropout_again(way):
         slow("reads", "blocks before blocks.1 to be used by the next block alone"),
     ],
 )
-def test_a_model_that_would_train_otherwise_is_refused(fault, words):
+def test_a_model_that_context_parallelism_would_train_wrongly_is_refused(fault, words):
     with pytest.raises(UserError, match=words):
         split(2)(checked, made(partial(Packed, fault), kind=Shifted))
 

@@ -31,7 +31,7 @@ def test_every_ring_step_has_equal_work_and_keys_return_to_their_rank(size, monk
     assert all(map(torch.equal, present, own))
 
 
-def test_the_backward_pass_of_dropout_has_the_mask_of_the_forward_pass():
+def test_ring_attention_uses_the_forward_dropout_mask_in_the_backward_pass():
     query, key, value = (torch.randn(2, heads, 6, 4, dtype=torch.float64, requires_grad=True) for heads in (4, 2, 2))
     call, gradient = Call(query, key, value, None, 0.25, True, 0.5), torch.randn(2, 4, 6, 4, dtype=torch.float64)
     output, sums, kept = (kernel := kernel_for(call)).forward(call)
@@ -75,7 +75,7 @@ def test_collapse_and_replay_do_not_change_the_prediction(more):
 
 
 @pytest.mark.slow
-def test_long_sequences_divide_time_and_activations_and_hide_the_ring():
+def test_context_parallelism_divides_step_time_and_activations_and_overlaps_the_ring():
     """Combining the results of chunks takes some more time, and the output needs no transposed copy."""
     long = "problem.context=131072", "problem.layers=8", "problem.width=2048", "problem.heads=16"
     one, ring, exchange = (

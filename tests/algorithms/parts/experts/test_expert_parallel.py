@@ -86,7 +86,7 @@ def test_expert_parallelism_matches_plain_pytorch_with_each_optimizer(name, opti
 
 @slow
 @pytest.mark.parametrize("inner", [(), (ZERO,), (SHARD,)])
-def test_replicas_of_an_outer_algorithm_divide_their_experts(inner):
+def test_replicas_of_an_outer_algorithm_can_use_expert_parallelism(inner):
     problem, settings = made(mixtures), [each.replace("algorithm.", "algorithm.inner.") for each in inner]
     outer = "algorithm=diloco", "algorithm.period=2", "algorithm/inner=parallel_3d", "algorithm.inner.num_workers=2"
     found, expected = (
@@ -101,7 +101,7 @@ def test_replicas_of_an_outer_algorithm_divide_their_experts(inner):
 @pytest.mark.parametrize(
     ("first", "second"), [("zero1", "zero1"), ("fsdp", "tensor"), ("pipeline", "fsdp"), ("plain", "everything")]
 )
-def test_a_run_resumes_in_any_layout_and_workers_save_it(first, second, make, tmp_path):
+def test_an_expert_parallel_run_resumes_in_any_layout_and_workers_save_its_weights(first, second, make, tmp_path):
     problem, usual = made(make, PLAN), (*ADAMW, FROZEN_TOO, "tracking=files", "target.loss=null", "checkpoint.keep=1")
     for name, steps in ((first, 2), (second, 5)):
         budget = "budget.epochs=null", f"budget.steps={steps}", "evaluate_on=workers"

@@ -86,7 +86,7 @@ def test_flops_count_the_chosen_experts(setup_of):
 
 @slow
 @pytest.mark.parametrize("kind", KINDS)
-def test_no_matrix_of_scores_is_kept(kind, setup_of):
+def test_predicted_expert_models_keep_no_attention_score_matrix(kind, setup_of):
     short, long = (
         executed(setup_of(kind, "algorithm.mesh.expert=4", f"problem.context={length}")).metrics
         for length in (2**13, 2**14)
@@ -98,13 +98,13 @@ def test_no_matrix_of_scores_is_kept(kind, setup_of):
 
 @slow
 @pytest.mark.parametrize("kind", OTHERS)
-def test_other_mixtures_of_transformers_are_predicted(kind, setup_of):
+def test_other_hugging_face_mixtures_of_experts_are_predicted(kind, setup_of):
     metrics = executed(setup_of(kind, "algorithm.mesh.expert=4")).metrics
     assert 0 < metrics["predicted/mfu"] < 1
 
 
 @slow
-def test_a_window_saves_time_and_a_missing_layer_is_named(setup_of):
+def test_sliding_window_attention_saves_time_and_an_unmodelled_layer_gets_a_note(setup_of):
     long = "problem.context=32768"
     windows, full = (
         executed(setup_of("gpt_oss", long, f"+problem.config.sliding_window={size}")).metrics for size in (128, 32768)

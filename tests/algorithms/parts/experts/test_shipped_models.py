@@ -99,14 +99,14 @@ def test_the_auxiliary_loss_is_that_of_each_workers_batch(problem_of, settings):
 
 @slow
 @pytest.mark.parametrize("layout", [(1, 2, 1), (1, 2, 1, SEQUENCE), (2, 1, 1, SHARD, "algorithm.shard_frozen=true")])
-def test_adapters_of_the_attention_train_beside_frozen_experts(problem_of, layout):
+def test_attention_adapters_train_while_the_experts_stay_frozen(problem_of, layout):
     pytest.importorskip("peft")
     problem = problem_of("deepseek_v3", "lora_rank=2", "lora_modules=[q_b_proj,kv_a_proj_with_mqa,kv_b_proj]")
     assert_equal(divided(2, *layout)(by_twinclock, problem, *ADAMW, CLIPPED), by_pytorch(problem), IN_FLOAT32)
 
 
 @slow
-def test_adapters_of_divided_experts_are_refused(problem_of):
+def test_adapters_on_sharded_experts_are_refused(problem_of):
     pytest.importorskip("peft")
     problem = problem_of("qwen3_moe", "lora_rank=2", "lora_modules=[q_proj,gate_proj,up_proj,down_proj]")
     with pytest.raises(UserError, match="cannot divide experts that have LoRA adapters"):

@@ -32,7 +32,7 @@ def microseconds(*seconds):
     return np.array([round(each * 1e6) for each in seconds])
 
 
-def test_a_client_is_available_from_its_begin_until_before_its_end():
+def test_a_client_is_available_from_the_start_of_its_interval_up_to_but_not_at_its_end():
     timetable = Timetable(np.array([2, 4, 2]), microseconds(1, 2, 5), microseconds(3, 4, 6), None)
     found = {time_s: timetable.among(ALL, time_s).tolist() for time_s in (0, 1, 2, 2.999999, 3, 4, 5.5, 7)}
     assert found == {0: [], 1: [2], 2: [2, 4], 2.999999: [2, 4], 3: [4], 4: [], 5.5: [2], 7: []}
@@ -41,7 +41,7 @@ def test_a_client_is_available_from_its_begin_until_before_its_end():
     assert timetable.opening_s(np.array([4]), 0) == 2
 
 
-def test_a_trace_that_is_repeated_begins_anew():
+def test_a_repeated_availability_trace_wraps_around():
     timetable = Timetable(np.array([1]), microseconds(2), microseconds(4), 10_000_000)
     assert [len(timetable.among(ALL, time_s)) for time_s in (1, 2, 3, 4, 11, 12, 13, 14)] == [0, 1, 1, 0] * 2
     assert [timetable.opening_s(ALL, time_s) for time_s in (0, 5, 17.5)] == [2, 12, 22]
@@ -138,7 +138,7 @@ def test_a_trace_that_ends_too_early_ends_the_run(algorithm, tmp_path):
         ("6,1,2\n", r"algorithm\.num_clients.*6.*trace\.csv.*6"),
     ],
 )
-def test_a_bad_trace_is_refused_by_its_line(text, message, tmp_path):
+def test_a_bad_trace_is_refused_with_its_line_number(text, message, tmp_path):
     with pytest.raises(UserError, match=message):
         setup(*ROUNDS, *trace(tmp_path, text))
 

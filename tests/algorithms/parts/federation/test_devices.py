@@ -46,7 +46,7 @@ def test_device_classes_have_the_given_fractions():
     assert abs(drawn.count(4.0) - 500) < 5 * (2000 * 0.25 * 0.75) ** 0.5  # five standard deviations
 
 
-def test_lognormal_devices_are_spread_by_sigma_and_none_is_faster():
+def test_lognormal_device_slowdowns_have_spread_sigma_and_are_at_least_one():
     drawn = np.array([LogNormal(0.5).slowdown(client, seed=0) for client in range(4000)])
     assert drawn.min() >= 1
     # |z| has a second moment of 1; its square a variance of 2

@@ -54,7 +54,7 @@ def test_rows_match_the_mixing_matrix():
     assert hub.receives == {1: 0.25, 2: 0.25, 3: 0.25} and leaf.own == matrix[2, 2] == 0.75
 
 
-def test_directed_rows_send_to_others_than_they_receive_from():
+def test_in_a_directed_graph_a_worker_sends_to_and_receives_from_different_peers():
     first, second, third = OnePeerExponential("uniform").rows(8, 0)
     assert [row.sends for row in (first, second, third)] == [(1,), (2,), (4,)]
     assert [list(row.receives) for row in (first, second, third)] == [[7], [6], [4]]

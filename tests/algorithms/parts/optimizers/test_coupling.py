@@ -110,7 +110,7 @@ def test_pipedream_takes_the_same_steps_whether_or_not_the_optimizer_is_split_by
 
 
 @pytest.mark.slow
-def test_an_ensemble_and_pipedream_are_evaluated_at_the_evaluation_point():
+def test_ensemble_and_pipedream_evaluate_the_optimizers_eval_mode_weights():
     """After two steps the mean has gone 30 % of the second, and `eval` goes halfway back to it."""
     problem, sizes = made(frozen_start), ("algorithm.batch_size=60", "budget.epochs=2")
     for route in (Split(("algorithm=ensemble", "algorithm.members=1"), 1), PIPEDREAM):
@@ -139,7 +139,7 @@ def test_a_run_with_a_scheduler_resumes(route, name, tmp_path):
 
 
 @pytest.mark.parametrize("route", only(["zero1_plain"], among=["zero1_plain", "gpipe", "servers"]))
-def test_a_note_says_that_the_optimizer_gets_the_whole_model_and_a_false_promise_is_refused(route):
+def test_a_coupling_optimizer_gets_a_note_and_is_refused_with_per_tensor_true(route):
     problem = made(hard_chain)
     assert any("per_tensor=true" in note for note in ROUTES[route](checked, problem, *named(LATE))[1])
     with pytest.raises(UserError, match="per_tensor must be false"):
@@ -147,12 +147,12 @@ def test_a_note_says_that_the_optimizer_gets_the_whole_model_and_a_false_promise
 
 
 @pytest.mark.parametrize("route", only(["servers"], among=["servers", "distributed", "inner"]))
-def test_an_evaluation_point_that_would_be_lost_is_refused(route):
+def test_an_optimizer_with_eval_mode_is_refused_where_its_eval_weights_would_be_lost(route):
     with pytest.raises(UserError, match=r"has train\(\) and eval\(\)"):
         ROUTES[route](checked, made(hard_chain), *named(AVERAGING))
 
 
 @pytest.mark.parametrize("route", ["zero1", "zero1_plain"])
-def test_the_evaluation_point_of_a_sharded_state_is_refused(route):
+def test_a_sharded_optimizer_with_eval_mode_is_refused(route):
     with pytest.raises(UserError, match="without per_tensor=true"):
         ROUTES[route](checked, made(hard_chain), *named(AVERAGING), "algorithm.optimizer.per_tensor=true")

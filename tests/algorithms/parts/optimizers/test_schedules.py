@@ -33,7 +33,7 @@ def last(*overrides):
         ),
     ],
 )
-def test_factors_match_torchs_lr_schedulers(mine, theirs):
+def test_schedule_factors_match_torchs_lr_schedulers(mine, theirs):
     optimizer = torch.optim.SGD([torch.nn.Parameter(torch.zeros(1))], lr=1.0)
     scheduler = theirs(optimizer)
     for epoch in range(10):

@@ -124,7 +124,7 @@ def test_torch_schedulers_give_the_weights_of_a_plain_loop(algorithm, optimizer,
 
 
 @pytest.mark.parametrize(("interval", "samples"), [("step", 1), ("epoch", 30)])
-def test_a_native_kernel_has_the_rate_of_each_sample(interval, samples):
+def test_a_native_kernel_uses_the_scheduled_learning_rate_of_each_sample(interval, samples):
     chosen = ["problem=least_squares", "problem.samples=30", "problem.features=3", "problem.dtype=float64"]
     chosen += ["algorithm=sgd", "algorithm.learning_rate=0.02", "budget.epochs=3", "hardware=sim_cpu", "tracking=none"]
     chosen += [*typed(f"{TORCH}.ExponentialLR", "gamma:0.9"), f"algorithm.schedule.interval={interval}"]
@@ -166,14 +166,14 @@ def test_the_baseline_steps_its_scheduler_after_as_many_samples_as_the_run():
         (["algorithm=hogwild", "hardware=sim_cpu", *typed(f"{TORCH}.OneCycleLR")], "cycle_momentum=false"),
     ],
 )
-def test_what_cannot_work_is_refused_before_the_run(settings, message):
+def test_unusable_schedulers_are_refused_before_the_run(settings, message):
     with pytest.raises(UserError, match=message):
         checked(PROBLEM, "algorithm=ddp", *settings)
 
 
 @pytest.mark.ci
 @pytest.mark.parametrize("shape", [None, "linear", "cosine", "1-sqrt"])
-def test_linear_and_wsd_are_the_schedules_of_transformers(shape):
+def test_linear_and_wsd_schedules_match_those_of_hugging_face_transformers(shape):
     from transformers import optimization
 
     optimizer = torch.optim.SGD([torch.nn.Parameter(torch.zeros(1))], lr=1.0)

@@ -38,7 +38,7 @@ def layers(*sizes):
     return nn.Sequential(*[layer for size in sizes for layer in (nn.Linear(4, 4), *[nn.ReLU()] * size)])
 
 
-def test_a_layer_without_parameters_stays_with_the_previous_one():
+def test_a_layer_without_parameters_stays_in_the_stage_of_the_previous_layer():
     model = nn.Sequential(nn.Flatten(), *layers(2, 0, 1))
     assert [len(unit) for unit in units(model)] == [4, 1, 2]
     assert [len(unit) for unit in units(nn.Sequential(nn.ReLU(), *model))] == [5, 1, 2]

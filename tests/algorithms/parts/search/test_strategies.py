@@ -51,7 +51,7 @@ def test_trials_that_diverge_are_not_promoted():
     assert len(done(Rungs(4, 2, 400), [math.nan] * 4)) == 4
 
 
-def test_asha_promotes_as_soon_as_it_can():
+def test_asha_promotes_a_trial_as_soon_as_it_qualifies():
     """Algorithm 2 with eta 2, r 1, R 4: the best of every two goes on, the highest rung first."""
     jobs = done(Asha(1, 4, 2, 11), [4, 3, 2, 1, 0, 0, 0])
     expected = [(0, 0, 1), (1, 0, 1), (1, 1, 2), (2, 0, 1), (2, 1, 2), (2, 2, 4), (3, 0, 1), (3, 1, 2), (3, 2, 4)]
@@ -77,7 +77,7 @@ def test_asha_rounds_each_rung_separately(least, most, reduction, ends):
     assert sorted({job.end for job in jobs}) == ends
 
 
-def test_asha_waits_for_nobody_and_stops_at_the_budget():
+def test_asha_hands_out_jobs_without_waiting_for_results_and_stops_at_the_budget():
     plan = Asha(10, 1000, 4, 95)
     assert [plan.next() for _ in range(11)] == [Job(trial, 0, 10) for trial in range(10)] + [None]
     assert plan.over
@@ -86,7 +86,7 @@ def test_asha_waits_for_nobody_and_stops_at_the_budget():
 @pytest.mark.parametrize(
     ("text", "low", "high"), [("uniform(0, 2)", 0, 2), ("log_uniform(1e-3, 10)", 1e-3, 10), ("one_of(1, 3)", 1, 3)]
 )
-def test_draws_are_spread_over_the_range(text, low, high):
+def test_sampled_hyperparameters_cover_their_range(text, low, high):
     values = Range.read("x", text)
     random = np.random.default_rng(0)
     drawn = np.array([values.draw(random) for _ in range(2000)])

@@ -55,7 +55,7 @@ def assert_as_given(found, given, layout, sharing="shared"):
         among=product(["cpu", "sim_numa2"], LAID, SHARING),
     ),
 )
-def test_one_worker_gets_the_same_weights(hardware, layout, sharing):
+def test_one_worker_gets_the_same_weights_in_every_memory_layout(hardware, layout, sharing):
     given, found = (
         one_worker(hardware, f"algorithm.layout={how}", f"algorithm.sharing={sharing}") for how in ("as_given", layout)
     )
@@ -116,7 +116,7 @@ def neighbours():
     return SparseLinearKernel(rows, torch.ones(2), SQUARES)
 
 
-def test_padded_coordinates_begin_a_cache_line_each():
+def test_each_padded_coordinate_starts_its_own_cache_line():
     for number_bytes, between in ((8, 8), (4, 16), (2, 32), (1, 64)):
         layout = laid_out(neighbours(), "padded", number_bytes, seed=0)
         assert layout.places.tolist() == [0, between]
@@ -137,7 +137,7 @@ class Blocks:
 
 
 @pytest.mark.parametrize(("block", "between"), [(1, 16), (5, 80), (16, 16), (24, 48)])
-def test_padded_blocks_begin_a_cache_line_each(block, between):
+def test_each_padded_block_starts_its_own_cache_line(block, between):
     layout = laid_out(Blocks(block), "padded", number_bytes=4, seed=0)
     assert layout.places.tolist() == [*range(block), *range(between, between + block)]
     assert len(layout.lay(torch.ones(2 * block))) == 2 * between
@@ -152,7 +152,7 @@ def test_restore_undoes_the_layout(layout):
     assert (layout == "as_given") == torch.equal(found.lay(model), model)
 
 
-def test_workers_share_the_kernel_and_the_order_depends_on_the_seed():
+def test_workers_share_one_scattered_kernel_whose_permutation_depends_on_the_seed():
     rows, labels = sparse_rows(20, 40, 5, 0.1, 0)
     kernel = SparseLinearKernel(rows, labels, LOGISTIC)
     first, again = (laid_out(kernel, "scattered", 8, seed=1) for _ in range(2))
@@ -224,7 +224,7 @@ def test_invalid_layouts_are_refused(overrides, words):
         setup("algorithm=hogwild", "hardware=cpu", *overrides)
 
 
-def test_kernels_that_cannot_be_renumbered_are_refused():
+def test_kernels_whose_coordinates_cannot_be_renumbered_are_refused():
     algorithm = setup("algorithm=hogwild", "hardware=cpu", *ROWS, "algorithm.layout=padded").algorithm
     toy = program().problem
     assert isinstance(toy.kernel, ToyKernel)

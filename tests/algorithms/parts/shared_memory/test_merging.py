@@ -73,17 +73,17 @@ def merge_s(memory, writer, compute=COMPUTE):
     ("writer", "line_s"),
     [(None, 80e-9), (0, 0.0), (1, 120e-9), (2, 50e-9)],  # memory; the own cache; another socket's; another core's
 )
-def test_a_merge_fetches_the_lines_that_another_core_merged_into(writer, line_s):
+def test_a_merge_pays_for_cache_lines_that_another_core_has_written(writer, line_s):
     memory = replace(MEMORY, migrates=True)  # what is read of another core's is owned, and written for nothing
     assert merge_s(memory, writer) == pytest.approx(PASS_S + LINES * line_s)
 
 
-def test_misses_of_a_merge_overlap():
+def test_cache_misses_of_a_merge_overlap():
     memory = replace(MEMORY, migrates=True, outstanding_misses=8)
     assert merge_s(memory, 1) == pytest.approx(PASS_S + LINES * 120e-9 / 8)
 
 
-def test_a_merge_of_more_than_a_cache_holds_is_streamed():
+def test_a_merge_larger_than_the_cache_is_charged_as_streaming():
     free = shared_memory(cache_bytes=2 * SIZE * 4, local_bytes_per_s=1e9, remote_bytes_per_s=1e9)
     assert merge_s(free, None) == pytest.approx(6 * SIZE * 4 / 1e9)
     assert merge_s(replace(free, cache_bytes=3 * SIZE * 4), None) == pytest.approx(PASS_S)

@@ -27,7 +27,7 @@ def test_one_gpu_computes_what_one_cpu_does(words):
 
 
 @pytest.mark.parametrize("sharing", ["shared", "replica_per_node"])
-def test_two_gpus_both_apply_their_gradients_of_the_same_weights(sharing):
+def test_two_gpu_updates_from_the_same_weights_equal_one_step_over_both_batches(sharing):
     """Two such updates are one step over both batches with twice the learning rate."""
     two = f"algorithm=hogwild algorithm.sharing={sharing} hardware.num_workers=2"
     hogwild = weights(f"{two} algorithm.learning_rate=0.01 budget.epochs=1")
@@ -42,7 +42,7 @@ def test_a_gpu_step_is_charged_two_copies_and_the_update_of_the_shared_model():
     assert run(f"algorithm=hogwild {slow}").workers[0].comm_s == pytest.approx(4 * (2 * 1 + 3 * 10))
 
 
-def test_single_samples_use_autograd_with_a_note():
+def test_batch_size_one_on_gpus_uses_autograd_with_a_note():
     chosen, notes = checked(*SMALL.split(), "algorithm=hogwild", "hardware=sim_dgx", "hardware.num_workers=8")
     assert chosen.problem.kernel is None and any("slow on GPUs" in note for note in notes)
 

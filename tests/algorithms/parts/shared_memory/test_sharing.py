@@ -48,13 +48,13 @@ def count(locking, updates):
 
 
 @pytest.mark.parametrize("locking", LOSSLESS)
-def test_simulated_counters_are_exact(locking):
+def test_simulated_locks_lose_no_increment_of_a_shared_counter(locking):
     for counts in results(count(locking, 1000), 4, memory=NUMA_WITH_LOCKS, compute=KERNELS_ALONE):
         assert counts == [4 * 1000, 0, 4 * 1000]
 
 
 @pytest.mark.parametrize("locking", LOCKING)
-def test_real_counters_are_exact_under_every_lock_also_of_more_workers_than_cores(locking):
+def test_real_locks_lose_no_increment_even_with_more_workers_than_cores(locking):
     """Who spins for a lock gives up the core, which its holder may need: else each look would last a time slice."""
     workers = len(os.sched_getaffinity(0)) + 2
     composed = setup("algorithm=hogwild", "hardware=cpu", f"hardware.num_workers={workers}", *ROWS, *ONCE)
@@ -162,7 +162,7 @@ def test_replicas_learn_what_sequential_sgd_learns(hardware, sharing, merge):
 
 
 @pytest.mark.parametrize(("merge", "share"), [("delta_sum", 1.0), ("ring", 1.0), ("average", 1 / 3)])
-def test_merged_replicas_lose_nothing(merge, share):
+def test_merging_replicas_loses_no_update(merge, share):
     """Three workers add 1 to their replicas 100 times each; `average` keeps a third of it, all others everything."""
 
     def body(worker):

@@ -24,7 +24,7 @@ def test_each_worker_is_in_one_group_per_axis(axis):
         assert [getattr(shape.coordinates(rank), axis) for rank in line] == list(range(getattr(shape, axis)))
 
 
-def test_context_lies_between_tensor_and_data_and_experts_are_neighbours():
+def test_the_context_axis_lies_between_tensor_and_data_and_expert_ranks_are_adjacent():
     shape = Mesh(data=None, tensor=2, pipeline=2, context=2, expert=8).shape(32)
     assert shape == Shape(tensor=2, data=4, pipeline=2, context=2, expert=8)
     assert [shape.along(axis, 19) for axis in ("context", "data")] == [[17, 19], [19, 23, 27, 31]]
@@ -33,7 +33,7 @@ def test_context_lies_between_tensor_and_data_and_experts_are_neighbours():
         Mesh(data=None, tensor=2, pipeline=2, expert=4).shape(12)
 
 
-def test_a_shape_is_a_tuple_of_three_and_keeps_its_other_axes():
+def test_a_mesh_shape_acts_as_a_3_tuple_and_keeps_its_context_and_expert_sizes():
     assert Mesh(data=None, tensor=2, pipeline=2).shape(16) == (2, 4, 2)
     shape = Shape(2, 4, 2, context=2, expert=8)
     assert shape != Shape(2, 4, 2) and copy.deepcopy(shape) == shape
