@@ -57,13 +57,13 @@ def update(lines, rank, line=0):
 
 
 @pytest.mark.parametrize("migrates", [False, True])
-def test_a_line_nobody_wrote_comes_from_memory_once(migrates):
+def test_a_cache_line_that_no_core_wrote_is_fetched_from_memory_once(migrates):
     lines = caches(migrates=migrates)
     assert [read(lines, rank) for rank in (0, 0, 1, 1, 2)] == [80, 0, 140, 0, 80]
 
 
 @pytest.mark.parametrize(("reader", "seconds"), [(2, 50), (1, 120)])
-def test_a_written_line_comes_from_its_writer(reader, seconds):
+def test_a_written_cache_line_is_fetched_from_the_core_that_wrote_it(reader, seconds):
     lines = caches()
     assert update(lines, 0) == (80, (0, False))
     assert update(lines, 0) == (0, (0, False))
@@ -97,7 +97,7 @@ def test_a_write_clashes_if_another_core_took_the_line_since_the_read(migrates):
     assert read(lines, 1) == 120
 
 
-def test_many_copies_are_invalidated_at_once():
+def test_all_copies_of_a_cache_line_are_invalidated_at_the_same_time():
     lines = caches(migrates=True)
     for rank in range(4):
         read(lines, rank)
@@ -147,7 +147,7 @@ def rows(num_samples, nonzeros, features, seed=0):
     return SparseLinearKernel(data, torch.ones(num_samples), SQUARES)
 
 
-def test_misses_and_claims_overlap_and_clashes_overlap_less():
+def test_cache_misses_overlap_and_clashing_writes_overlap_less():
     lines = caches(num_lines=10, outstanding_misses=4, outstanding_clashes=2)
     shift, one, touched = np.uint64(4), np.uint64(1), np.arange(0, 160, 16, dtype=np.int32)  # of float32, a line each
     costs = Costs(one, shift, (0.0, 0.0))
@@ -168,7 +168,7 @@ def test_misses_and_claims_overlap_and_clashes_overlap_less():
 
 @pytest.mark.parametrize("locking", ["none", "atomic"])
 @pytest.mark.parametrize("workers", [2, 8, 64])
-def test_a_line_comes_to_one_core_at_a_time(workers, locking):
+def test_a_cache_line_is_transferred_to_one_core_at_a_time(workers, locking):
     """However many write it, it moves once in `same_socket_s`, and at most once for two updates of one core."""
     kernel, move_s = rows(200, 1, 1), 50e-9
 
@@ -287,7 +287,7 @@ def test_invalid_costs_are_refused(field, value):
         shared_memory(**{field: value})
 
 
-def test_every_field_has_a_line_in_a_device_file():
+def test_every_shared_memory_field_has_an_entry_in_device_files():
     from dataclasses import fields
 
     from harness.calibration.files import MEMORY

@@ -51,7 +51,7 @@ def slice_ns():
 
 
 @pytest.mark.skipif(slice_ns() is None, reason="needs a kernel that lets threads choose their slices")
-def test_an_urgent_thread_has_the_shortest_slice():
+def test_an_urgent_thread_gets_the_shortest_scheduler_time_slice():
     slices_ns = []
     for is_urgent in (True, False):
         scheduling.hurry(0, is_urgent)

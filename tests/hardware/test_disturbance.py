@@ -32,7 +32,7 @@ def test_only_time_taken_by_other_programs_counts_as_disturbance(case):
     assert disturbance.disturbance(usages)["perf/disturbed_frac"] == pytest.approx(expected, abs=TICK_S)
 
 
-def test_counters_are_read_where_the_system_has_them(tmp_path, monkeypatch):
+def test_disturbance_counters_are_read_if_the_system_provides_them(tmp_path, monkeypatch):
     def write(delay_ns, idle):
         stat = f"cpu0 1 1 1 {9 * idle} 0 0 0 0 0 0\ncpu1 {idle} 1 1 {idle} 0 0 0 0 0 0\nctxt 5\n"
         files = {"stat": stat, "thread-self/schedstat": f"7 {delay_ns} 1", "sys/kernel/random/boot_id": "a"}

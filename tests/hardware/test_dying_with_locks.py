@@ -59,7 +59,7 @@ def test_a_simulated_rank_that_dies_with_the_locks_of_coordinates_ends_the_run()
 
 
 @pytest.mark.parametrize("locking", LOCKING)
-def test_a_dead_rank_stops_updating_and_the_others_continue(locking):
+def test_a_dead_rank_stops_updating_and_the_other_ranks_continue(locking):
     """Rank 1 dies at 3.5 s: without locks after 3 of its updates; with them while it waits, or before it began."""
     counts = {}
     begin_s = [0.0, 3.75 if len(lock_words(locking, 3)) else 0.0, 0.0]

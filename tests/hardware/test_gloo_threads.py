@@ -26,7 +26,7 @@ def placed():
     return {(os.sched_getscheduler(each), tuple(sorted(os.sched_getaffinity(each)))) for each in ids}
 
 
-def test_gloo_threads_are_found_and_get_the_policy_and_the_cores(group):
+def test_gloo_threads_are_found_and_get_the_scheduling_policy_and_the_cores(group):
     cpus = os.sched_getaffinity(0)
     wait_until(lambda: gloo_threads.place(os.SCHED_BATCH, {min(cpus)}) > len(NAMES))  # threads name themselves
     assert placed() == {(os.SCHED_BATCH, (min(cpus),))}
@@ -52,7 +52,7 @@ def test_other_programs_count_as_busy_if_they_take_much_of_the_core(busy_s, own_
     assert gloo_threads.are_others_busy(passed_s=1.0, busy_s=busy_s, own_s=own_s) == others
 
 
-def test_the_time_of_a_core_is_that_of_all_programs_on_it():
+def test_the_busy_time_of_a_core_includes_all_programs_on_it():
     before = gloo_threads.busy_s({0}), gloo_threads.busy_s(os.sched_getaffinity(0))
     assert 0 < before[0] <= gloo_threads.busy_s({0})
     assert before[1] <= gloo_threads.busy_s(os.sched_getaffinity(0))
@@ -96,7 +96,7 @@ def test_evaluation_during_a_pause_does_not_count_as_another_program(monkeypatch
 
 
 @pytest.mark.parametrize(("is_crowded", "times"), [(False, 1), (True, 0)])
-def test_a_worker_gives_way_to_its_own_threads_but_not_to_other_programs(monkeypatch, is_crowded, times):
+def test_a_worker_yields_to_its_own_threads_but_not_to_other_programs(monkeypatch, is_crowded, times):
     given = []
     monkeypatch.setattr(os, "sched_yield", lambda: given.append(1))
     monkeypatch.setattr(gloo_threads, "are_others_busy", lambda *seconds: is_crowded)

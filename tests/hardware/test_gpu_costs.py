@@ -65,7 +65,7 @@ def with_attention(kernel):
     return replace(h100(), kernels=replace(h100().kernels, attention=kernel))
 
 
-def test_attention_depends_on_length_heads_and_kernel():
+def test_attention_time_depends_on_sequence_length_heads_and_kernel():
     long = attention_rate(256, 2**15)
     assert max(attention_rate(4096, 1024), attention_rate(2, 4096)) < 0.7 * long
     assert attention_rate(256, 2**15, with_attention("flash")) < 0.7 * long
@@ -148,7 +148,7 @@ FUSED = {  # activations that the two passes read and write, and that the forwar
 
 
 @pytest.mark.parametrize("name", FUSED)
-def test_a_fused_kernel_moves_inputs_and_outputs_and_saves_only_inputs(name):
+def test_a_fused_kernel_is_charged_for_inputs_and_outputs_and_saves_only_inputs(name):
     """Weights, targets and statistics of rows are below 0.05 activations."""
     forward, shapes, moved, left = FUSED[name]
     kernels, left_bytes, _ = passes(forward, shapes, in_bytes(True))
@@ -187,7 +187,7 @@ def test_a_preset_chooses_fusion_and_attention_unless_the_hardware_does():
 
 
 @pytest.mark.parametrize("fused", [True, "partial"])
-def test_a_fused_optimizer_moves_each_tensor_once_and_keeps_its_state(fused):
+def test_a_fused_optimizer_is_charged_for_each_tensor_once_and_keeps_its_state(fused):
     kernels, memory = [], DeviceMemory()
     with FakeTensors():
         weight = torch.nn.Parameter(torch.empty(ROWS, WIDTH, dtype=torch.bfloat16))
@@ -199,6 +199,6 @@ def test_a_fused_optimizer_moves_each_tensor_once_and_keeps_its_state(fused):
     assert sum(kernels) == pytest.approx(4 + 3, abs=0.01) and memory.peak_bytes / UNIT == pytest.approx(2, abs=0.01)
 
 
-def test_a_cpu_fuses_nothing():
+def test_no_operators_are_fused_on_a_simulated_cpu():
     with pytest.raises(UserError, match=r"hardware\.compute\.fused must be false on a CPU"):
         replace(h100(), streams=False, fused=True)

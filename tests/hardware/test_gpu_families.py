@@ -50,7 +50,7 @@ def snapshots(done):
 
 
 @pytest.mark.parametrize("algorithm", sorted(set(options("algorithm")) - KERNELS_ONLY))
-def test_values_equal_those_on_cpus(algorithm, num_gpus, tmp_path):
+def test_every_family_computes_the_same_values_on_gpus_as_on_cpus(algorithm, num_gpus, tmp_path):
     """The CPUs replay the timing of the GPUs. The tolerance allows for float64 sums in another order."""
     words = f"{SMALL} algorithm={algorithm} hardware.num_workers=2 {SETTINGS.get(algorithm, '')}"
     if (needed := setup(*words.split(), "hardware=cpu").num_workers) > num_gpus:

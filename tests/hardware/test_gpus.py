@@ -65,7 +65,7 @@ def test_missing_gpus_are_refused(machine, count, nccl, workers, backend, senten
         gpus(workers, backend).check()
 
 
-def test_a_machine_without_a_device_is_refused_before_data_is_loaded(machine, monkeypatch):
+def test_a_machine_without_a_gpu_is_refused_before_data_is_loaded(machine, monkeypatch):
     machine(0, True)
     monkeypatch.setattr("harness.problems.mlp.DigitsMLP.num_samples", None)
     with pytest.raises(UserError, match=r"hardware=gpus.*CUDA.*hardware=sim_dgx"):
@@ -185,7 +185,7 @@ def stream_stopwatch(device):
     return StreamStopwatch(record, device.settle)
 
 
-def test_notes_of_a_stream_are_when_the_device_gets_there():
+def test_a_stream_stopwatch_records_when_the_device_reaches_each_mark():
     device = Device()
     begin_s = time.perf_counter()
     watch = stream_stopwatch(device)
@@ -215,7 +215,7 @@ def test_a_stream_stopwatch_resolves_its_pending_events_during_the_run(monkeypat
     assert np.diff(watch.seconds(np.array(notes))) == pytest.approx(np.ones(39))
 
 
-def test_a_backward_pass_waits_for_the_worker_in_a_thread_of_the_device(monkeypatch):
+def test_a_wait_in_a_backward_thread_counts_as_the_workers_wait(monkeypatch):
     meter, log = Meter(), metered_group.Log()
     places = [meter.start(log, 0) for _ in range(2)]
 
@@ -259,7 +259,7 @@ def test_connecting_inside_a_pause_is_not_subtracted_twice():
     assert len(clock.pauses) == 2
 
 
-def test_a_settled_stopwatch_waits_for_the_device_before_reading_the_clock():
+def test_a_settled_stopwatch_synchronizes_the_device_before_reading_the_clock():
     waited = []
     watch = SettledStopwatch(lambda: waited.append(time.perf_counter()))
     assert watch.now() >= waited[0]
@@ -336,7 +336,7 @@ def operations(rank, segment, ranks, place, backend):
         pytest.param(2, "cuda:{rank}", "pretended", marks=pytest.mark.ci),
     ],
 )
-def test_every_operation_is_right_and_measured(ranks, place, backend):
+def test_every_collective_on_gpus_gives_the_right_values_and_is_metered(ranks, place, backend):
     context, segment = start_fork_server([]), Segment()
     processes = [
         context.Process(target=operations, args=(rank, segment, ranks, place, backend)) for rank in range(ranks)
@@ -374,7 +374,7 @@ def test_the_summary_has_the_peak_memory_of_the_devices():
 @pytest.mark.gpu
 @pytest.mark.parametrize("backend", ["nccl", "gloo"])
 @pytest.mark.parametrize("algorithm", ["sgd", "all_reduce"])
-def test_one_device_equals_the_cpu(algorithm, backend):
+def test_one_gpu_gives_the_same_result_as_the_cpu(algorithm, backend):
     """To rtol 1e-12: sums are in another order, exponentials and logarithms another library's."""
     chosen = (algorithm, "algorithm.batch_size=24", "hardware.num_workers=1")
     device, host = run("gpus", *chosen, f"hardware.backend={backend}"), run("cpu", *chosen)
@@ -382,7 +382,7 @@ def test_one_device_equals_the_cpu(algorithm, backend):
 
 
 @pytest.mark.gpu
-def test_two_workers_on_one_device_equal_the_cpu():
+def test_two_workers_on_one_gpu_give_the_same_result_as_the_cpu():
     chosen = ("all_reduce", "algorithm.batch_size=12", "hardware.num_workers=2")
     device, host = run("gpus", *chosen, "hardware.backend=gloo"), run("cpu", *chosen)
     torch.testing.assert_close(parameters(device), parameters(host), rtol=1e-12, atol=1e-12)

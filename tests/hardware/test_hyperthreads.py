@@ -33,7 +33,7 @@ def test_the_worker_limit_is_the_number_of_hardware_threads():
         machine(33, memory=PAIRED)
 
 
-def test_lines_do_not_travel_between_siblings():
+def test_hyperthread_siblings_need_no_cache_line_transfers():
     lines = CacheLines(PAIRED, 4)
     lines.add(64, node=0)
     assert lines.read_s(1, [(0, 1)], now_s=0.0) == 80e-9  # from memory
@@ -69,7 +69,7 @@ def test_a_sibling_that_waits_for_a_lock_leaves_the_core_to_the_other():
     assert first_s == pytest.approx(ALONE_S * (99 + 2 / 1.25) / 100)
 
 
-def test_operators_take_longer_with_a_busy_sibling():
+def test_operators_take_longer_if_the_sibling_hyperthread_is_busy():
     def body(worker):
         torch.ones(1000).sum()
         return worker.clock.now()
@@ -79,7 +79,7 @@ def test_operators_take_longer_with_a_busy_sibling():
     assert paired == pytest.approx([2 / 1.25 * seconds for seconds in apart])
 
 
-def test_two_threads_of_one_core_beat_two_cores_that_fight_for_lines():
+def test_two_threads_of_one_core_beat_two_cores_that_contend_for_cache_lines():
     """And the other way round, where a model is too large for conflicts."""
 
     def throughput(policy, *problem):
@@ -101,7 +101,7 @@ def test_two_threads_of_one_core_beat_two_cores_that_fight_for_lines():
         ({"siblings_throughput": 2.5}, "siblings_throughput"),
     ],
 )
-def test_impossible_cores_are_refused(change, field):
+def test_impossible_core_settings_are_refused(change, field):
     with pytest.raises(UserError) as refusal:
         replace(PAIRED, **change)
     assert refusal.value.field.rpartition(".")[2] == field

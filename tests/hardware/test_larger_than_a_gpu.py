@@ -21,7 +21,7 @@ def summary(folder):
 
 
 @pytest.mark.slow
-def test_fsdp_on_gpus_that_hold_a_quarter_of_the_model(tmp_path):
+def test_fsdp_trains_a_model_four_times_as_large_as_a_gpus_memory(tmp_path):
     problem, folder = unchecked(*RUN.split(), "problem.fake=false").problem, tmp_path / "run"
     gpus = {"PRETENDED_GPUS": str(GPUS), "PRETENDED_GPU_BYTES": str(4 * problem.num_parameters // 4)}
     first = f"{RUN} {REAL} hardware=gpus budget.epochs=1 checkpoint.every_epochs=1 checkpoint.keep=1"

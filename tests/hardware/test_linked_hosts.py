@@ -20,7 +20,7 @@ from harness.errors import UserError
 MLP = ["problem=digits_mlp", "problem.dtype=float64", "budget.epochs=0.2", "budget.observations=3", "tracking=none"]
 
 
-def test_real_and_simulated_hosts_read_the_same_links():
+def test_real_and_simulated_hosts_read_the_same_link_settings():
     real, simulated = (composed.node(f"hardware/{name}") for name in ("netns4", "sim_netns4"))
     links = OmegaConf.load(composed.CONF / "hardware/network/namespaces.yaml")
     assert real.num_workers == simulated.num_workers == 4
@@ -37,7 +37,7 @@ def test_real_and_simulated_hosts_read_the_same_links():
         ("hardware.timeout_s=0", r"hardware\.timeout_s.*0\.0"),
     ],
 )
-def test_links_and_hosts_that_cannot_be_are_refused(override, sentence):
+def test_impossible_link_and_host_settings_are_refused(override, sentence):
     with pytest.raises(UserError, match=sentence):
         setup("algorithm=all_reduce", "hardware=netns4", override, *MLP)
 
@@ -54,13 +54,13 @@ def test_missing_permissions_are_reported_with_the_fix(monkeypatch):
 
 @pytest.mark.parametrize("bandwidth", [1e6, 1.25e7, 1.25e8, 1.25e10])
 @pytest.mark.parametrize("latency_s", [0.0, 0.01])
-def test_a_link_catches_up_when_the_kernel_is_late(bandwidth, latency_s):
+def test_a_links_burst_size_holds_at_least_two_packets(bandwidth, latency_s):
     """It may send a second packet at once; with room for one alone, every delay would be lost to the link."""
     links = Links(latency_s, bandwidth)
     assert FRAME_BYTES <= links.packet_bytes <= links.burst_bytes / 2
 
 
-def test_a_delay_keeps_packets_whole_and_in_order_and_ends_with_its_parent():
+def test_the_delay_process_keeps_packets_whole_and_in_order_and_ends_with_its_parent():
     """The kernel's side of the device is a socket here, which keeps packets apart too."""
     kernel, device = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     device.setblocking(False)

@@ -49,7 +49,7 @@ PRESETS = sorted({path.stem for path in (CONF / "hardware" / "memory").glob("*.y
 
 @pytest.mark.parametrize("preset", PRESETS)
 @pytest.mark.parametrize("locking", LOCKING)
-def test_reported_losses_match_counters_with_a_device_file(locking, preset):
+def test_reported_lost_updates_match_counters_with_the_constants_of_a_device_file(locking, preset):
     memory = build(composed([f"hardware/memory={preset}", "hardware=sim_numa2"]).hardware, "hardware").memory
     made, found, metrics = counted(16, locking, memory=memory)
     assert metrics["async/lost_frac"] == (made - found) / made
@@ -68,7 +68,7 @@ def test_reported_lost_updates_match_counters(locking, workers):
 
 @pytest.mark.parametrize("memory", [FREE, NUMA_WITH_LOCKS])
 @pytest.mark.parametrize("locking", LOCKING)
-def test_one_worker_is_sequential_bit_for_bit(locking, memory):
+def test_one_worker_equals_sequential_sgd_bit_for_bit(locking, memory):
     rows, labels = sparse_rows(500, 300, 10, 0.1, 0)
     kernel, words = SparseLinearKernel(rows, labels, LOGISTIC), lock_words(locking, 300)
     order = torch.randperm(500, generator=torch.Generator().manual_seed(0)).int()
@@ -93,7 +93,7 @@ def test_a_lost_update_loses_its_whole_block(block):
 
 
 @pytest.mark.parametrize("locking", [each for each in LOCKING if each != "none"])
-def test_locks_lose_no_block(locking):
+def test_no_block_update_is_lost_under_locks(locking):
     made, found, metrics = counted(4, locking, block=3)
     assert made == found and metrics["async/lost_frac"] == 0.0
 
@@ -175,7 +175,7 @@ def test_the_later_store_overwrites_the_earlier_one():
 
 
 @pytest.mark.parametrize(("dtype", "in_line"), [(torch.float32, 16), (torch.float64, 8)])
-def test_sixteen_locks_of_coordinates_share_a_line_whatever_the_model_is(dtype, in_line):
+def test_sixteen_coordinate_locks_share_a_cache_line_for_any_model_dtype(dtype, in_line):
     """Two workers on coordinates of their own, on lines of their own but for the locks of those less than 16 apart."""
 
     def run_s(apart):

@@ -73,7 +73,7 @@ def test_missing_kernel_features_are_refused_in_a_sentence(monkeypatch):
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT, signal.SIGTERM])
-def test_a_run_that_is_ended_leaves_nothing(tmp_path, number):
+def test_an_ended_run_leaves_nothing_behind(tmp_path, number):
     much = ["budget.epochs=100000", "hardware.network.latency_s=0.001", f"runs_dir={tmp_path}"]
     chosen = ["algorithm=all_reduce", "hardware=netns4", "hardware.num_workers=2", *LITTLE, *much]
     run = [sys.executable, str(ROOT / "run.py"), *chosen]

@@ -74,7 +74,7 @@ def test_global_batches_of_the_readme_do_not_grow_with_the_machine(machine):
 
 
 @pytest.mark.parametrize(("quota", "threads", "processes"), [(None, 64, 8), (2.0, 2, 2), (0.5, 1, 1)])
-def test_calibration_keeps_to_the_quota_and_starts_few_processes(machine, quota, threads, processes):
+def test_calibration_respects_the_cpu_quota_and_starts_few_processes(machine, quota, threads, processes):
     machine(64, 8, 2, quota)
     planned = []
     everything.Calibration(SimpleNamespace(call=lambda name, measure: planned.append(measure) or {})).rounds.measure()
@@ -87,7 +87,7 @@ def twin(algorithm, workers, cores):
     return [f"algorithm={algorithm}", "hardware=sim_here", "hardware.memory.threads_per_core=1", *sizes, *TINY]
 
 
-def test_the_twin_accepts_a_server_beyond_its_cores():
+def test_a_simulated_twin_accepts_a_server_for_which_it_has_no_core():
     settings = twin("elastic_averaging", 2, cores=2)
     assert any("2 workers and 1 server share 2 cores" in note for note in checked(*settings)[1])
     done = execution(*settings)
@@ -120,7 +120,7 @@ def test_denied_pinning_is_noted_and_recorded(sandbox):
     assert done.failure is None and done.facts["pinning"] is None
 
 
-def test_simulations_need_no_pinning_and_calibration_says_that_it_does(sandbox):
+def test_simulations_run_without_pinning_and_calibration_says_that_it_needs_pinning(sandbox):
     assert execution(*twin("all_reduce", 2, cores=2)).failure is None
     with pytest.raises(UserError, match="needs sched_setaffinity"):
         everything.Calibration()
@@ -132,7 +132,7 @@ def test_arm_processors_have_different_names(tmp_path, monkeypatch):
     assert system.processor().endswith(" 0x41 0xd40")
 
 
-def test_the_limit_of_open_files_rises_with_the_workers(monkeypatch):
+def test_the_open_file_limit_rises_with_the_number_of_workers(monkeypatch):
     limit = {resource.RLIMIT_NOFILE: (1024, 4096)}
     monkeypatch.setattr(resource, "getrlimit", limit.get)
     monkeypatch.setattr(resource, "setrlimit", limit.__setitem__)
@@ -141,5 +141,5 @@ def test_the_limit_of_open_files_rises_with_the_workers(monkeypatch):
         assert limit[resource.RLIMIT_NOFILE] == (soft, 4096)
 
 
-def test_gloo_takes_the_first_of_several_interfaces():
+def test_gloo_takes_the_first_of_several_network_interfaces():
     assert card._address_of("lo,eth9") == "127.0.0.1"

@@ -51,7 +51,7 @@ dist.destroy_process_group()
 """
 
 
-def test_of_a_users_module_only_twinclock_and_known_libraries_are_preloaded(monkeypatch):
+def test_the_fork_server_preloads_only_twinclock_and_known_libraries_of_a_users_imports(monkeypatch):
     mine, helper = ModuleType("mine"), ModuleType("my_helper")
     vars(mine).update(helper=helper, DDP=DDP, nn=torch.nn, metrics=sklearn.metrics, pytest=pytest)
     monkeypatch.setitem(sys.modules, "mine", mine)

@@ -54,7 +54,7 @@ def model_bytes():
     return run(setup_of("algorithm=all_reduce", *TWO))["memory/weights_bytes"]
 
 
-def test_a_period_has_its_steps_and_one_exchange(model_bytes):
+def test_the_time_of_a_period_is_its_inner_steps_plus_one_synchronization(model_bytes):
     found = run(setup_of(*DILOCO, *SLOW))
     assert (found["period"], found["steps"], found["simulated_ranks"]) == (5, 5, 1)
     assert 1 < found["exchange_s"] / (model_bytes / BYTES_PER_S) < 1.25  # NCCL does not reach the full bandwidth
@@ -65,7 +65,7 @@ def test_a_period_has_its_steps_and_one_exchange(model_bytes):
     assert found["memory/optimizer_bytes"] >= 3.99 * model_bytes
 
 
-def test_a_period_that_is_not_stated_is_found_by_running_on(model_bytes):
+def test_an_undeclared_period_is_found_by_simulating_more_steps(model_bytes):
     found = rare(every=20)
     assert found["period"] == 20 and found["steps"] % 20 == 0
     assert 1 < 20 * found["step_s"] / (model_bytes / BYTES_PER_S) < 1.25
@@ -73,7 +73,7 @@ def test_a_period_that_is_not_stated_is_found_by_running_on(model_bytes):
 
 
 @pytest.mark.parametrize(("steps", "seen"), [(7, "some workers sent nothing"), (12, "did not repeat")])
-def test_steps_that_cannot_show_the_period_give_no_figure(steps, seen):
+def test_too_few_steps_to_find_the_period_give_no_step_time(steps, seen):
     found = rare(8, f"budget.steps={steps}")
     assert "step_s" not in found and seen in found["unknown"] and "raise the budget" in found["unknown"]
 
@@ -89,14 +89,14 @@ def test_a_subclass_does_not_inherit_a_period():
     assert run(replace(setup, algorithm=Slower(**vars(setup.algorithm))))["period"] == 6
 
 
-def test_a_budget_below_a_stated_period_gives_no_rates():
+def test_a_budget_shorter_than_the_declared_period_gives_no_rates():
     _, execution = executed(*DILOCO, *TWO, "budget.steps=5")
     summary = with_predicted_rates(execution.metrics | {"perf/samples_per_s": 1.0}, 100)
     assert "a period of 5 needs 7 steps" in summary["run/warning"]
     assert not {"predicted/step_s", "perf/samples_per_s"} & summary.keys()
 
 
-def test_the_default_budget_does_not_cut_a_period():
+def test_the_default_budget_covers_whole_periods():
     assert run(setup_of(*DILOCO, *TWO, "problem.samples=1"))["steps"] == 5
 
 
@@ -111,7 +111,7 @@ def test_replicas_that_differ_are_all_simulated():
     assert uneven["simulated_ranks"] == 2 and uneven["inner_step_s"] > 2 * even["inner_step_s"]
 
 
-def test_slow_links_have_no_known_error():
+def test_predictions_with_slow_links_report_no_known_error():
     assert "step_error_frac" in run(setup_of("algorithm=all_reduce", *TWO))
     assert "step_error_frac" not in run(setup_of("algorithm=all_reduce", *SLOW))
 
@@ -150,7 +150,7 @@ FAMILIES = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("settings", FAMILIES)
-def test_every_family_is_predicted_over_its_period(settings):
+def test_every_algorithm_family_is_predicted_over_its_whole_period(settings):
     found = run(setup_of(*f"algorithm={settings}".split(), "problem.layers=1", "hardware.num_workers=4"))
     assert found["period"] == FAMILIES[settings] and found["steps"] % found["period"] == 0
     fractions = [found[f"{name}_frac"] for name in ("compute", "exposed_comm", "bubble", "host")]

@@ -84,7 +84,7 @@ def test_workers_with_different_tensors_are_all_simulated():
     ("gpu", "ending"),
     [("a100", "of FSDP on A100s"), ("b200", "on B200s"), ("v100", "be larger"), ("gb200", "be larger")],
 )
-def test_the_known_error_is_that_of_the_gpu(gpu, ending):
+def test_the_known_error_depends_on_the_gpu_model(gpu, ending):
     devices = [setup_of(*SHARDED, f"hardware/compute={gpu}").hardware.compute]
     found = known_error(devices, (), host_frac=0.0)
     low, high, worst = (found[f"predicted/step_error_frac_{end}"] for end in ("low", "high", "max"))
@@ -101,7 +101,7 @@ def test_the_known_error_names_features_that_the_measured_steps_lacked():
     assert found["predicted/step_error_frac_high"] > dense["predicted/step_error_frac_high"]
 
 
-def test_rates_follow_from_the_step():
+def test_throughput_and_mfu_follow_from_the_step_time():
     setup, execution = executed(*SHARDED)
     step_s, problem = execution.metrics["predicted/step_s"], setup.problem
     assert execution.metrics["predicted/steps"] == 1 and step_s > 0

@@ -66,7 +66,7 @@ def test_communication_under_computation_is_hidden():
     assert breakdown.overlap_frac == pytest.approx(1 - 1 / 3.5)
 
 
-def test_a_collective_waited_for_in_cpp_counts_from_the_workers_last_call():
+def test_a_wait_in_cpp_for_a_collective_is_counted_from_the_workers_last_call():
     buckets = [(1, NEVER, NEVER, 3), (4, NEVER, NEVER, 7), (5, NEVER, NEVER, 8)]
     report = broken_down([ledger(buckets)]).workers[0]
     assert report.comm_s == pytest.approx((3 - 1) + (7 - 5) + (8 - 7))
@@ -141,7 +141,7 @@ class SlowArray(array):
         return length
 
 
-def test_operations_of_several_threads_lose_nothing():
+def test_the_meter_loses_no_operation_of_concurrent_threads():
     meter = Meter()
     meter.messages.times = SlowArray("d")
     with ThreadPoolExecutor(4) as threads:
@@ -169,7 +169,7 @@ def test_the_clock_stands_still_in_a_pause():
 
 
 @pytest.mark.parametrize("make", [LocalCounters, lambda: SharedCounters(Segment(8 * len(COUNTERS)))])
-def test_counters_return_the_previous_value(make):
+def test_adding_to_a_counter_returns_its_previous_value(make):
     counters = make()
     assert [counters.add("samples", 3), counters.add("samples", 4), counters.add("updates", 1)] == [0, 3, 0]
     assert (counters.value("samples"), counters.value("dealt")) == (7, 0)
@@ -181,7 +181,7 @@ def count(segment, times):
         counters.add("dealt", 1)
 
 
-def test_counters_of_several_processes_lose_nothing():
+def test_counters_shared_by_several_processes_lose_no_increment():
     segment = Segment(8 * len(COUNTERS))
     context = start_fork_server([])
     processes = [context.Process(target=count, args=(segment, 2000)) for _ in range(3)]
@@ -219,7 +219,7 @@ def test_a_parcel_cannot_be_corrupted():
     assert parcel.open().sum() == 0
 
 
-def test_segments_leave_no_file_descriptor():
+def test_shared_memory_segments_leak_no_file_descriptor():
     before = len(os.listdir("/proc/self/fd"))
     segment = Segment(4096)
     assert segment.grow(10) == 4096 and segment.append(memoryview(b"abc")) == 4160

@@ -57,7 +57,7 @@ def test_placement_on_an_unknown_processor_is_recorded(monkeypatch):
     assert tensor.fill_(2.0).tolist() == [2.0] * 4
 
 
-def test_several_nodes_may_be_bound_to():
+def test_memory_may_be_bound_to_several_numa_nodes():
     tensor, applied = allocate((ELEMENTS,), torch.float64, f"bind:{','.join(map(str, NODES))}", NODES)
     assert applied.startswith("bind:")
     tensor.fill_(1.0)
@@ -86,7 +86,7 @@ def test_virtual_sockets_are_bound_to_their_physical_numa_node(native, monkeypat
 
 
 @pytest.mark.parametrize("native", [True, False])
-def test_workers_that_are_not_pinned_sit_on_one_node(native):
+def test_unpinned_workers_count_as_one_node(native):
     facts, nodes = shared_on_nodes(native, num_nodes=2, pinning=False)
     assert nodes == [0.0, 0.0, 1.0]
     assert facts["nodes"] == [{"numa_nodes": NODES[:2], "workers": [0, 1]}]
@@ -101,7 +101,7 @@ def test_nodes_are_numbered_by_the_sockets_that_hold_workers(monkeypatch):
     assert (three.nodes, three.num_nodes, three.policy(0), three.policy(1)) == ([0, 1, 1], 2, "bind:3", "bind:5")
 
 
-def test_a_virtual_socket_may_lie_across_nodes(monkeypatch):
+def test_a_virtual_socket_may_span_two_numa_nodes(monkeypatch):
     cores = tuple(Core((cpu,), cpu // 3, cpu // 3) for cpu in range(6))
     monkeypatch.setattr("hardware.real.machine.read_topology", lambda: Topology(cores))
     crew = machine(6, num_nodes=3)._crew
@@ -109,7 +109,7 @@ def test_a_virtual_socket_may_lie_across_nodes(monkeypatch):
 
 
 @pytest.mark.parametrize(("policy", "nodes", "num_nodes"), [("spread", [0, 1], 2), ("fill", [0, 0], 1)])
-def test_filling_leaves_a_node_without_workers(monkeypatch, policy, nodes, num_nodes):
+def test_pin_policy_fill_may_leave_a_numa_node_without_workers(monkeypatch, policy, nodes, num_nodes):
     cores = tuple(Core((cpu,), cpu // 2, cpu // 2) for cpu in range(4))
     monkeypatch.setattr("hardware.real.machine.read_topology", lambda: Topology(cores))
     crew = machine(2, pin_policy=policy)._crew
@@ -143,7 +143,7 @@ def test_shared_tensors_lie_on_the_requested_node(native, memory_policy):
 
 @pytest.mark.numa
 @pytest.mark.parametrize("policy", ["spread", "fill"])
-def test_two_nodes_are_counted_by_the_cores_in_use(policy):
+def test_the_number_of_numa_nodes_follows_from_the_cores_in_use(policy):
     cores = read_topology().cores
     crew = machine(2, num_nodes=2, strict=True, pin_policy=policy)._crew
     used = [next(core.node for core in cores if set(cpus) <= set(core.cpus)) for cpus in crew.cpus]
@@ -166,7 +166,7 @@ def test_pages_lie_where_the_policy_says_on_two_numa_nodes(policy, expected):
 @pytest.mark.numa
 @pytest.mark.parametrize("native", [True, False])
 @pytest.mark.parametrize(("policy", "expected"), [("bind:1", {"1": 1}), ("first_touch", {"0": 1})])
-def test_two_nodes_hold_the_shared_model(native, policy, expected):
+def test_the_shared_model_lies_on_two_numa_nodes_as_its_policy_says(native, policy, expected):
     execution = machine(2, num_nodes=2, memory_policy=policy).execute(program(Wild, native=native), no_progress)
     assert execution.failure is None
     assert execution.facts["placement"]["model"] == {"policy": policy, "pages_by_node": expected}
@@ -182,7 +182,7 @@ def test_interleaved_pages_are_split_evenly_between_two_nodes(native):
 
 
 @pytest.mark.numa
-def test_two_nodes_pin_a_worker_each():
+def test_two_workers_are_pinned_to_one_numa_node_each():
     execution = machine(2, num_nodes=2, strict=True).execute(program(ReportsCPUs), no_progress)
     cores = read_topology().cores
     masks = [int(mask) for mask in execution.observations[-1].parameters]

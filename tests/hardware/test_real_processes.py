@@ -128,7 +128,7 @@ def test_worker_processes_train_one_model_in_shared_memory():
     assert execution.facts["placement"]["model"] == {"policy": "interleave", "pages_by_node": {"0": 1}}
 
 
-def test_disagreement_about_shared_tensors_is_an_error():
+def test_workers_that_disagree_about_shared_tensors_get_an_error():
     failure = run(WildOdd, problem=Counts, native=False).failure
     assert isinstance(failure, UserError) and "worker 1 shares 'model 1'" in str(failure)
 
@@ -142,7 +142,7 @@ def test_a_worker_finishes_before_its_background_activities():
     assert execution.workers[0].finish_s < execution.metrics["toy/background_end_s_max"]
 
 
-def test_an_error_of_a_background_activity_ends_the_run_while_all_wait():
+def test_an_error_of_a_background_activity_ends_the_run_even_while_all_workers_wait():
     failure = run(HelperRaises).failure  # told at the end only, a worker's timeout would come first
     assert str(failure) == "a background activity of worker 1 raised ZeroDivisionError: by design"
     assert "in fail" in failure.details
@@ -186,7 +186,7 @@ def test_progress_is_reported():
     assert seen == sorted(seen) and seen[-1] == 256
 
 
-def test_interrupt_ends_the_workers_and_is_returned(tmp_path, monkeypatch):
+def test_an_interrupt_ends_the_workers_and_is_returned_as_the_failure(tmp_path, monkeypatch):
     monkeypatch.setenv("TOY_PIDS", str(tmp_path / "pids"))
 
     def interrupt(samples):
@@ -214,7 +214,7 @@ def temporary():
         yield Path(folder)
 
 
-def test_a_path_too_long_for_a_socket_is_one_sentence(tmp_path):
+def test_a_path_too_long_for_a_socket_is_reported_in_one_sentence(tmp_path):
     folder = tmp_path / ("long" * 25)
     folder.mkdir()
     done = python("-c", UNGUARDED, TMPDIR=str(folder))

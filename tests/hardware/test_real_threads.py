@@ -82,7 +82,7 @@ def test_the_failure_of_one_thread_ends_all_workers():
     assert execution.workers == []
 
 
-def test_what_was_published_before_a_failure_is_kept():
+def test_snapshots_published_before_a_failure_are_kept():
     execution = machine(2).execute(program(WildPublishing), no_progress)
     assert lacks(execution.failure, "worker 1", "ZeroDivisionError: by design") == []
     values = {"toy/rank_mean": 0.5, "toy/rank_p95": 1, "toy/rank_max": 1, "toy/rank_hist": [1, 1]}
@@ -125,7 +125,7 @@ def stuck(monkeypatch):
     ("algorithm", "who"),
     [(WildStuckAndRaises, "worker 0"), (WildStuckAndHelperRaises, "a background activity of worker 1")],
 )
-def test_a_worker_that_cannot_be_ended_is_left_behind(algorithm, who):
+def test_a_thread_that_cannot_be_stopped_is_abandoned(algorithm, who):
     failure = machine(2).execute(program(algorithm, budget=10**6, milestones=[10**6]), no_progress).failure
     assert isinstance(failure, WorkerFailed)
     assert lacks(failure, f"{who} raised ZeroDivisionError: by design", "worker 1 did not stop") == []
@@ -152,13 +152,13 @@ def test_an_interrupt_ends_the_run_although_a_worker_is_stuck():
     assert ["worker 1 did not stop" in note for note in failure.__notes__] == [True]
 
 
-def test_torch_threads_are_restored():
+def test_torchs_thread_count_is_restored_after_the_run():
     before = torch.get_num_threads()
     machine(2, intra_op_threads=1).execute(program(Wild), no_progress)
     assert torch.get_num_threads() == before
 
 
-def test_interrupt_ends_the_threads_and_is_returned():
+def test_an_interrupt_ends_the_threads_and_is_returned_as_the_failure():
     def interrupt(samples):
         os.kill(os.getpid(), signal.SIGINT)
 

@@ -58,7 +58,7 @@ def test_an_early_rank_waits_for_the_last(tmp_path):
     assert late["compute"] == [("compute", 0, 3), ("compute", 4, 10)] and "wait" not in late
 
 
-def test_a_message_begins_when_both_sides_are_there(tmp_path):
+def test_a_message_begins_when_both_sender_and_receiver_have_called(tmp_path):
     receives = [("recv", 4, "0", 7, 1, 0), ("recv_anysource", 4, "0", 7, ANYONE, 0)]
     sends = [("send", 4, "0", 7, 0, 1), ("send", 4, "0", 7, 1, 0)]
     receiver = ledger(messages=[(1, 2, 5, 5), (6, 6, 7, 7)], calls=receives)
@@ -69,7 +69,7 @@ def test_a_message_begins_when_both_sides_are_there(tmp_path):
     assert one["communication"] == [("send", 2, 3), ("send", 4, 4.5)]  # which waits for no receiver
 
 
-def test_a_pause_is_a_moment_of_the_run_and_a_time_of_the_host(tmp_path):
+def test_a_pause_has_zero_length_in_the_timeline_and_records_its_wall_time(tmp_path):
     (alone,) = written(tmp_path, [ledger(waits=[(7, 8)], pauses=[(2, 5)])])
     assert alone == {
         "compute": [("compute", 0, 4), ("compute", 5, 7)],
@@ -84,7 +84,7 @@ def test_kernel_calls_of_threads_appear_as_compute_in_the_timeline(tmp_path):
     assert alone == {"compute": [("compute", 0, 3), ("compute", 4, 9)]}
 
 
-def test_hidden_communication_ends_when_it_is_over(tmp_path):
+def test_overlapped_communication_ends_at_its_completion_not_at_its_wait(tmp_path):
     operations = [(1, 4, 4, 3), (5, NEVER, NEVER, 6), (7, ASIDE, 9, 8)]
     (alone,) = written(tmp_path, [ledger(operations)])
     assert [times_s for _, *times_s in alone["communication"]] == [[1, 3], [5, 6], [7, 8]]

@@ -42,7 +42,7 @@ def test_cpu_lists_in_the_kernels_format_are_parsed(text, cpus):
     assert parse_cpu_list(text) == cpus
 
 
-def test_two_nodes_spread_round_robin_cores_before_siblings(tree):
+def test_workers_are_spread_round_robin_over_two_nodes_on_cores_before_siblings(tree):
     topology = read_topology(tree(TWO_NODES), set(range(8)))
     assert (topology.num_sockets, topology.num_cores, topology.virtual) == (2, 4, False)
     assert cpus_of(topology, 9) == [(0,), (2,), (1,), (3,), (4,), (6,), (5,), (7,), (0,)]
@@ -81,7 +81,7 @@ def test_siblings_share_a_core_before_the_next_one_is_taken(tree):
     assert cpus_of(topology, 3, cpus_per_worker=2, policy="siblings") == [(0, 4), (1, 5), (2, 6)]
 
 
-def test_siblings_begin_with_a_core_that_has_them(tree):
+def test_pin_policy_siblings_starts_at_a_core_that_has_siblings(tree):
     topology = read_topology(tree(TWO_NODES), {0, 1, 5})
     assert cpus_of(topology, 3, policy="siblings") == [(1,), (5,), (0,)]
 
@@ -90,7 +90,7 @@ def test_siblings_begin_with_a_core_that_has_them(tree):
     ("policy", "expected"),
     [("spread", [(0,), (1,), (2,), (3,), (4,), (5,)]), ("fill", [(0,), (1,), (2,), (3,), (4,), (5,)])],
 )
-def test_no_second_thread_is_used_while_any_socket_has_a_free_core(tree, policy, expected):
+def test_no_second_hyperthread_is_used_while_any_socket_has_a_free_core(tree, policy, expected):
     """Sockets of one and three cores, the first core and the first of the other three with two threads."""
     topology = read_topology(tree([[(0, 4)], [(1, 5), (2,), (3,)]]), set(range(6)))
     assert cpus_of(topology, 6, policy=policy) == expected
@@ -191,14 +191,14 @@ def test_a_pin_policy_without_pinning_gets_a_note(monkeypatch):
     assert machine(2, pinning=False).check() == []
 
 
-def test_siblings_are_refused_where_no_core_has_any(monkeypatch):
+def test_pin_policy_siblings_is_refused_without_hyperthreads(monkeypatch):
     replaced(monkeypatch, ONE_NODE)
     with pytest.raises(UserError, match=r"hardware\.pin_policy=siblings .* hardware=sim_cpu"):
         machine(2, pin_policy="siblings").check_there()
     machine(2, pinning=False, pin_policy="siblings").check_there()  # nobody is bound to anything
 
 
-def test_siblings_are_as_many_places_as_there_are_hardware_threads(monkeypatch, tree):
+def test_pin_policy_siblings_offers_one_worker_per_hardware_thread(monkeypatch, tree):
     replaced(monkeypatch, read_topology(tree(TWO_NODES), set(range(8))).cores)
     machine(2, pin_policy="siblings").check_there()
     assert machine(None, pin_policy="siblings").workers_offered == 8
@@ -211,7 +211,7 @@ def test_memory_on_a_numa_node_that_does_not_exist_is_refused():
         machine(memory_policy="bind:77").check()
 
 
-def test_this_machine_is_read():
+def test_the_topology_of_this_machine_is_read():
     topology = read_topology()
     assert {cpu for core in topology.cores for cpu in core.cpus} == os.sched_getaffinity(0)
 

@@ -27,7 +27,7 @@ def assert_as_on_one_thread(run_s, parameters, *words):
     torch.testing.assert_close(parameters, done.observations[-1].parameters, rtol=1e-10, atol=1e-10)
 
 
-def test_ranks_get_the_threads_and_all_cores():
+def test_simulated_ranks_get_the_threads_of_values_on_and_all_cores():
     before = torch.get_num_threads()
     seen = results(lambda worker: (torch.get_num_threads(), os.sched_getaffinity(0)), 2, values_on=3)
     assert seen == [(3, os.sched_getaffinity(0))] * 2 and torch.get_num_threads() == before
@@ -46,7 +46,7 @@ def test_a_rank_that_waits_keeps_no_threads():
     )  # torch has another pool; OpenMP alone would add 4 * 7
 
 
-def test_threads_change_no_result():
+def test_computing_values_on_several_threads_changes_no_result():
     chosen = setup(*RUN, "hardware.values_on=2")
     done = chosen.machine.execute(chosen.program(), lambda samples: None)
     assert_as_on_one_thread(done.run_s, done.observations[-1].parameters, *RUN)
@@ -55,7 +55,7 @@ def test_threads_change_no_result():
 @pytest.mark.parametrize(
     "pretended", [pytest.param(True, marks=pytest.mark.ci), pytest.param(False, marks=pytest.mark.gpu)]
 )
-def test_a_gpu_changes_no_result(pretended):
+def test_computing_values_on_a_gpu_changes_no_result(pretended):
     words = (*RUN[:5], "problem=cnn", "problem.dtype=float64")
     chosen = setup(*words)
     with ProcessPoolExecutor(1, start_fork_server([])) as pool:
@@ -70,7 +70,7 @@ def test_a_gpu_changes_no_result(pretended):
     ("words", "sentence"),
     [("0", "from 1 to"), ("gpu", "or cuda"), ("cuda", "sees no GPU"), ("2 hardware/compute=measured", "must be 1")],
 )
-def test_mistakes_are_refused(words, sentence, monkeypatch):
+def test_invalid_values_on_settings_are_refused(words, sentence, monkeypatch):
     monkeypatch.setattr(torch.cuda, "is_available", bool)
     with pytest.raises(UserError, match=rf"hardware\.values_on.*{sentence}"):
         setup(*RUN, *f"hardware.values_on={words}".split())

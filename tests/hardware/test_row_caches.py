@@ -54,7 +54,7 @@ def epochs_s(memory, parts, shared=False, epochs=2):
 
 
 @pytest.mark.parametrize("shared", [False, True])
-def test_cached_rows_cost_as_sequential_ones_from_the_second_epoch(shared):
+def test_cached_rows_cost_as_little_as_sequential_reads_from_the_second_epoch(shared):
     ((first_s, second_s),) = epochs_s(MEMORY, [range(ROWS)], shared)
     assert first_s == pytest.approx(EPOCH_S, rel=0.01 if not shared else 0.7)  # a shared model is cold
     assert second_s == pytest.approx(0.6 * EPOCH_S)
@@ -74,13 +74,13 @@ def test_workers_whose_shards_fit_the_cache_scale_superlinearly():
     assert alone_s / together_s.max() == pytest.approx(2 / 0.6)
 
 
-def test_siblings_have_one_cache_for_the_rows_of_both():
+def test_hyperthread_siblings_share_one_cache_for_their_rows():
     paired = replace(MEMORY, cache_bytes=ALL_BYTES // 2 + MODEL_BYTES, pin_policy="siblings", threads_per_core=2)
     seconds = epochs_s(paired, [range(ROWS // 2), range(ROWS // 2, ROWS)], shared=True)[:, 1]
     assert seconds == pytest.approx(EPOCH_S)  # of half the rows, at half the speed
 
 
-def test_cached_rows_of_another_socket_cost_as_local_ones():
+def test_cached_rows_of_another_socket_cost_the_same_as_local_rows():
     far = replace(MEMORY, memory_policy="bind:1", remote_bytes_per_s=1e9)
     first_s, second_s = epochs_s(far, [range(ROWS)])[0]
     assert first_s > 2 * EPOCH_S and second_s == pytest.approx(0.6 * EPOCH_S)

@@ -87,7 +87,7 @@ def test_operators_in_a_paused_block_are_not_charged():
     assert results(body, 1, compute=ROOFLINE) == [0.0]
 
 
-def test_a_collective_s_own_arithmetic_is_free():
+def test_arithmetic_inside_a_collective_is_not_charged_as_compute():
     def body(worker):
         x = torch.ones(1000)
         before = worker.clock.now()
@@ -97,7 +97,7 @@ def test_a_collective_s_own_arithmetic_is_free():
     assert results(body, 2, compute=ROOFLINE, network=Switch({}, {}, 0.5, 1e30)) == pytest.approx([1.0, 1.0], abs=1e-9)
 
 
-def test_a_message_s_own_copy_is_free():
+def test_the_copy_inside_a_send_or_recv_is_not_charged_as_compute():
     x, boxes = torch.ones(1000), [torch.empty(1000) for _ in range(2)]
 
     def body(worker):
@@ -204,7 +204,7 @@ def test_the_smallest_cache_that_fits_decides_the_bandwidth():
         assert run_s(lambda x=x: x.neg(), caches) == pytest.approx(8 * numbers / (times * RATE))
 
 
-def test_operators_have_a_launch_and_an_efficiency_of_their_own():
+def test_launch_time_and_efficiency_can_be_set_per_operator():
     compute = replace(ROOFLINE, memory_bytes_per_s=1e30, operator_launch_s={"mm": 1.0}, operator_efficiency={"mm": 0.1})
     a = torch.ones(100, 100)
     assert seconds(lambda: a @ a, compute) == pytest.approx(1.0 + OVERHEAD + 10 * 2 * 100**3 / PEAK)
@@ -231,13 +231,13 @@ def test_operators_have_a_launch_and_an_efficiency_of_their_own():
         (ROOFLINE, "attention_efficiency", 1.1),
     ],
 )
-def test_free_computing_is_refused(compute, field, value):
+def test_settings_that_make_computing_free_are_refused(compute, field, value):
     with pytest.raises(UserError) as refusal:
         replace(compute, **{field: value})
     assert field in refusal.value.field
 
 
-def test_allocating_is_free_and_filling_writes():
+def test_allocating_is_free_and_filling_is_charged_as_a_write():
     cost = Roofline("none", False, {"float32": 1e30}, 4.0, 0.0, None)  # an element a second
     x = torch.empty(10)
     assert seconds(lambda: torch.empty(100), cost) == seconds(lambda: torch.empty_like(x), cost) == 0.0
@@ -408,7 +408,7 @@ def test_linear_algebra_costs_its_flops(function, flops):
     assert seconds(lambda: function(matrix)) >= flops / PEAK
 
 
-def test_a_sparse_tensor_has_the_bytes_of_its_parts():
+def test_a_sparse_tensor_is_charged_the_bytes_of_its_indices_and_values():
     sparse = torch.eye(1000).to_sparse()
     bytes_moved = 2 * 1000 * (4 + 2 * 8)
     assert seconds(lambda: sparse.clone()) == pytest.approx(OVERHEAD + bytes_moved / RATE, rel=0.2)
@@ -439,7 +439,7 @@ TABLE, ROWS, X, Y = torch.ones(1000, 4), torch.arange(10), torch.ones(100), torc
         (lambda: torch._foreach_copy_([X], [Y]), 800),
     ],
 )
-def test_bytes_are_those_read_and_those_written(function, moved_bytes):
+def test_an_operator_is_charged_the_bytes_that_it_reads_and_writes(function, moved_bytes):
     cost = Roofline("none", False, {"float32": 1e30}, 1.0, 0.0, None)  # a byte a second
     with torch.no_grad():
         assert seconds(function, cost) == moved_bytes

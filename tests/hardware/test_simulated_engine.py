@@ -27,7 +27,7 @@ def nothing_left_behind():
     assert threading.stack_size() == stack
 
 
-def test_activities_go_in_order_of_time_then_rank():
+def test_activities_run_in_order_of_time_then_rank():
     seen = []
 
     def body(worker):
@@ -89,7 +89,7 @@ def test_error_of_one_rank_stops_all_and_unwinds_them():
     assert sorted(unwound) == [0, 1]  # 2 and 3 had not begun
 
 
-def test_no_rank_catches_the_abort():
+def test_a_rank_cannot_catch_the_abort_of_a_run():
     def body(worker):
         if worker.rank == 1:
             raise UserError("stop")
@@ -160,7 +160,7 @@ def test_ctrl_c_ends_the_run_though_a_rank_waits_for_ever(monkeypatch, released,
     assert results(lambda worker: dist.get_world_size(), 2) == [2, 2]
 
 
-def test_ctrl_c_ends_a_loop_of_python():
+def test_ctrl_c_ends_a_rank_that_loops_in_python():
     def body(worker):
         if worker.rank == 1:
             while True:
@@ -188,7 +188,7 @@ def test_ctrl_c_prints_no_destructor_errors(monkeypatch):
     assert heard == []
 
 
-def test_a_rank_that_does_not_end_is_named_and_leaves_the_caller_s_group_alone(monkeypatch, released):
+def test_a_stuck_rank_is_named_and_the_callers_process_group_stays_intact(monkeypatch, released):
     monkeypatch.setattr(engine_module, "END_S", 0.2)
 
     def body(worker):
@@ -231,7 +231,7 @@ def test_progress_is_called_from_the_calling_thread_and_at_the_end():
     assert calls[-1] == (15, threading.main_thread())
 
 
-def test_background_activity_communicates_and_is_awaited():
+def test_a_background_activity_communicates_and_the_run_waits_for_it():
     sums = {}
 
     def body(worker):
@@ -251,7 +251,7 @@ def test_background_activity_communicates_and_is_awaited():
     assert sums == {0: (2.0, 0, 2.5), 1: (2.0, 1, 2.5)}
 
 
-def test_error_in_the_background_names_it():
+def test_an_error_in_a_background_activity_names_the_activity():
     def body(worker):
         worker.asynchronous.background(lambda: 1 / 0)
         dist.barrier()
@@ -303,7 +303,7 @@ def test_a_dead_rank_stops_and_its_waiters_time_out():
     assert seen == [("tick", 1.0), ("tick", 2.0), ("gave up", 10.0)]
 
 
-def test_rank_dies_while_it_waits():
+def test_a_rank_can_die_while_it_waits():
     engine, never, ends = Engine(deaths={0: 3.0}), Signal(), []
 
     def waits():
@@ -317,7 +317,7 @@ def test_rank_dies_while_it_waits():
     assert ends == [3.0]
 
 
-def test_wait_that_is_too_long_times_out_though_it_would_end():
+def test_a_wait_times_out_even_if_its_signal_would_come_later():
     engine, late = Engine(mortal=True), Signal()
 
     def waits():
@@ -345,7 +345,7 @@ def test_an_explicit_timeout_is_kept_however_long(timeout_s):
 
 
 @pytest.mark.parametrize("timeout_s", engine_module.USUAL_S)
-def test_an_endless_wait_with_a_default_timeout_is_a_deadlock_unless_ranks_may_die(timeout_s):
+def test_an_endless_wait_with_the_default_timeout_is_a_deadlock_unless_ranks_may_die(timeout_s):
     def run(engine):
         engine.spawn(0, "rank 0", lambda: engine.wait(Signal(), "nobody", timeout_s=timeout_s), 0.0)
         with pytest.raises(WorkerFailed) as failure:

@@ -54,7 +54,7 @@ def test_polling_a_future_takes_time_and_ends():
     assert results(body, 2) == [((False, False), True, True)] * 2
 
 
-def test_a_work_registered_for_a_tensor_is_waited_for():
+def test_a_work_handle_registered_for_a_tensor_is_waited_for():
     def body(worker):
         tensor = ones()
         native._register_work(tensor, dist.all_reduce(tensor, async_op=True))
@@ -63,7 +63,7 @@ def test_a_work_registered_for_a_tensor_is_waited_for():
     assert results(body, 2) == [[2.0] * 4] * 2
 
 
-def test_callbacks_are_called_at_the_latest_at_the_end():
+def test_future_callbacks_run_by_the_end_of_the_run_at_the_latest():
     called = []
 
     def body(worker):
@@ -115,7 +115,7 @@ def test_a_failed_collective_sets_the_error_of_its_future():
     execute(body, 2, deaths={1: 50.0})
 
 
-def test_hooks_of_cpp_are_refused():
+def test_communication_hooks_written_in_cpp_are_refused():
     def body(worker):
         model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(1, 1))
         model._register_builtin_comm_hook(dist.BuiltinCommHookType.FP16_COMPRESS)

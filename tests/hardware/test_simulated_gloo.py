@@ -132,7 +132,7 @@ def test_cores_handle_small_transfers_one_by_one_and_workers_take_turns_on_them(
 WINDOW = replace(GLOO, window_bytes=3 * 2**20)
 
 
-def test_a_connection_moves_one_window_per_round_trip():
+def test_a_connection_moves_one_tcp_window_per_round_trip():
     """Measured between two hosts, 50 and 100 ms apart, with Linux's usual buffers: 21 to 22 latencies."""
 
     def body(worker):
@@ -145,7 +145,7 @@ def test_a_connection_moves_one_window_per_round_trip():
 
 
 @pytest.mark.parametrize("shortcuts", [True, False])
-def test_bandwidth_beyond_a_window_goes_to_other_transfers(shortcuts):
+def test_bandwidth_that_a_tcp_window_cannot_use_goes_to_other_transfers(shortcuts):
     """Two messages leave rank 0, over 10 MB/s: one has no more than 1 MB for each round trip of 1 s."""
     network = Switch({}, {}, latency_s=0.5, bandwidth_bytes_per_s=1e7)
     small, large = (replace(plans.message(size), window_bytes=1e6) for size in (9e5, 4e6))
@@ -160,7 +160,7 @@ def test_bandwidth_beyond_a_window_goes_to_other_transfers(shortcuts):
 SLOW = replace(GLOO, first_window_bytes=4)
 
 
-def test_a_large_message_waits_until_the_window_has_grown():
+def test_a_large_message_waits_until_the_tcp_window_has_grown():
     """28 bytes leave as 4, 8 and 16 in three round trips, and then at once, since the connection keeps its window."""
 
     def body(worker):
@@ -176,7 +176,7 @@ def test_a_large_message_waits_until_the_window_has_grown():
     assert ends == pytest.approx([message_and_barrier, 2 * message_and_barrier + 4, 3 * message_and_barrier + 4])
 
 
-def test_a_first_all_reduce_takes_as_much_longer_as_measured():
+def test_the_first_all_reduce_is_slower_by_the_measured_amount():
     """Between four hosts 10 ms apart, at 1 Gb/s, the first one of 1.2 MB took 82 ms longer than the second."""
 
     def body(worker):
@@ -262,7 +262,7 @@ def test_a_background_activity_waits_for_the_core_of_a_worker_that_computes(comp
     assert results(body, 2, network=network, protocol=replace(GLOO, slice_s=slice_s))[1] == pytest.approx(answered_s)
 
 
-def test_a_worker_yields_at_each_batch_and_loses_its_background_compute_time():
+def test_background_work_starts_between_batches_and_takes_the_workers_core_time():
     """The question arrives after 1 s, in a step of 3 s. Its answer takes 2 s of the core, and 0.5 s on the way."""
 
     def body(worker):
@@ -291,7 +291,7 @@ def test_a_worker_yields_at_each_batch_and_loses_its_background_compute_time():
         ({"own_byte_s": {"all_reduce": 0.125}}, 4.0),
     ],
 )
-def test_cost_of_two_small_all_reduces_after_long_computing(settings, longer_s):
+def test_gloo_settings_add_the_expected_time_to_all_reduces_after_long_computing(settings, longer_s):
     def body(worker):
         compute_for(worker, 4.0)
         for _ in range(2):

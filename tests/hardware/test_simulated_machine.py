@@ -214,7 +214,7 @@ def test_hogwild_through_autograd_pays_for_crossing_sockets():
     assert far > 2 * near
 
 
-def test_time_is_accounted_for():
+def test_the_time_breakdown_adds_up_to_the_run_time():
     def body(worker):
         for _ in range(5):
             compute_for(worker, 1 + worker.rank)
@@ -228,7 +228,7 @@ def test_time_is_accounted_for():
     assert done.run_s == done.workers[2].finish_s
 
 
-def test_overlap_links_and_a_timeline_are_recorded(tmp_path):
+def test_overlap_link_utilization_and_a_timeline_are_recorded(tmp_path):
     def body(worker):
         work = dist.all_reduce(torch.zeros(1000, dtype=torch.float64), async_op=True)
         compute_for(worker, 1.0)
@@ -291,7 +291,7 @@ def test_ranks_fill_a_socket_before_the_next():
     assert execute(lambda worker: None, 3, memory=memory).facts == {"sockets": [0, 0, 1]}
 
 
-def test_no_number_of_workers_means_every_core():
+def test_a_null_number_of_workers_uses_every_core():
     memory = shared_memory(cores_per_socket=3)
     assert simulated(None, memory=memory).workers_offered == 6
     with pytest.raises(UserError, match=r"hardware\.num_workers.*hardware\.memory.*null"):

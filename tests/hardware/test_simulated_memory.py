@@ -70,7 +70,7 @@ def test_one_worker_equals_the_native_kernel_bit_for_bit(memory, loss_code, dtyp
     assert torch.equal(model, native) and native.abs().sum() > 0
 
 
-def test_one_worker_without_transfers_costs_its_nonzeros():
+def test_one_worker_without_cache_transfers_is_charged_by_its_nonzeros():
     sparse, samples = kernel(), everyone(400)
     ((_, time_s),) = results(updates(sparse, samples), 1, memory=FREE, compute=COMPUTE)
     # 400 additions of float64 round differently from one product
@@ -107,7 +107,7 @@ def test_staleness_of_equal_workers_is_one_less_than_their_number(workers):
 
 
 @pytest.mark.parametrize("workers", [2, 5])
-def test_staleness_of_unequal_rows_is_the_same_on_average(workers):
+def test_rows_of_unequal_length_give_the_same_mean_staleness(workers):
     sparse = kernel(num_samples=2000)
     done = execute(updates(sparse, everyone(2000)), workers, memory=FREE, compute=Fixed("none", False, 1e-6))
     assert done.metrics["async/staleness_mean"] == pytest.approx(workers - 1, rel=0.01)  # ends of the run
@@ -133,7 +133,7 @@ def test_a_gradient_is_computed_at_the_read_and_applied_at_the_write():
     assert results(body, 2, memory=FREE, compute=COMPUTE)[1] == pytest.approx(expected[1], rel=1e-6)
 
 
-def test_conflicts_are_writes_of_others_to_the_same_coordinates():
+def test_a_conflict_is_another_workers_write_to_the_same_coordinates():
     apart = rows_of([0, 1], [2, 3])
     done = execute(
         updates(apart, lambda rank: torch.full((100,), rank, dtype=torch.int32)), 2, memory=FREE, compute=COMPUTE
@@ -178,7 +178,7 @@ def test_false_sharing_costs_as_much_as_sharing():
     assert own_lines == pytest.approx(100 * NONZERO_S + 140e-9, rel=0.05)  # one cold miss of rank 1
 
 
-def test_a_cold_model_comes_from_the_memory_of_the_first_socket():
+def test_an_uncached_model_is_fetched_from_the_memory_of_the_first_socket():
     sparse = rows_of([0], [16], features=256)
 
     def body(worker):
@@ -189,7 +189,7 @@ def test_a_cold_model_comes_from_the_memory_of_the_first_socket():
     assert results(body, 2, memory=NUMA, compute=COMPUTE) == pytest.approx([81e-9, 141e-9], rel=1e-9)
 
 
-def test_a_model_of_a_node_comes_from_the_memory_of_that_socket():
+def test_a_model_placed_on_a_node_is_fetched_from_that_sockets_memory():
     sparse = rows_of([0], [16], features=256)
 
     def body(worker):
@@ -215,7 +215,7 @@ def test_nodes_are_the_sockets_that_hold_ranks(policy, workers, nodes):
     assert seen == [(node, max(nodes) + 1) for node in nodes]
 
 
-def test_a_cluster_is_one_node():
+def test_a_simulated_cluster_reports_one_numa_node():
     assert results(lambda worker: (worker.memory.node, worker.memory.num_nodes), 3) == [(0, 1)] * 3
 
 
@@ -244,7 +244,7 @@ def test_invalid_shared_tensors_are_refused(share, words):
     assert isinstance(failure, UserError) and words in str(failure)
 
 
-def test_misses_overlap_up_to_the_outstanding_ones():
+def test_cache_misses_overlap_up_to_the_limit_of_outstanding_misses():
     sparse = rows_of([0, 16, 32, 48, 64, 80, 96, 112], features=128)
     body = updates(sparse, everyone(1))
 
@@ -385,13 +385,13 @@ def stalls(*functions, workers=1, memory=NUMA, size=64):
 
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
-def test_one_worker_s_operators_pay_for_the_first_touch_only(write):
+def test_operators_of_a_single_worker_pay_only_for_the_first_touch_of_a_cache_line(write):
     (seconds,) = stalls(write, write, torch.sum)
     assert seconds == pytest.approx([80e-9, 0.0, 0.0], abs=1e-15)  # 4 lines from memory, 4 at a time
 
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
-def test_operators_pay_for_lines_that_others_hold(write):
+def test_operators_pay_for_cache_lines_that_other_cores_hold(write):
     first, second = stalls(write, write, write, workers=2)
     assert first == pytest.approx([80e-9, 240e-9, 240e-9], abs=1e-15)  # fetched across, then taken back
     assert second == pytest.approx([240e-9] * 3, abs=1e-15)
@@ -412,12 +412,12 @@ def test_operators_pay_for_lines_that_others_hold(write):
         (lambda x: x.view(16, 16).t().detach(), 0),
     ],
 )
-def test_operators_fetch_the_lines_of_their_view(touch, lines):
+def test_operators_fetch_only_the_cache_lines_of_their_view(touch, lines):
     memory = replace(NUMA, outstanding_misses=1)
     assert stalls(touch, memory=memory, size=256) == [[pytest.approx(lines * 80e-9, abs=1e-15)]]
 
 
-def test_filling_a_model_takes_its_lines_without_reading_them():
+def test_filling_a_model_takes_ownership_of_its_cache_lines_without_reading_them():
     fill = lambda x: torch.add(torch.ones(64), 1.0, out=x)  # noqa: E731
     assert stalls(fill, fill, workers=2)[1] == pytest.approx([120e-9, 120e-9], abs=1e-15)
 

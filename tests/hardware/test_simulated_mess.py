@@ -34,7 +34,7 @@ def messy(worker):
     return times
 
 
-def test_a_messy_run_of_64_ranks_repeats_to_the_bit_under_a_loaded_host():
+def test_a_run_of_64_ranks_with_jitter_and_faults_repeats_exactly_on_a_loaded_host():
     network = FatTree({"leaf0.up": 1e5}, {"leaf3.down": {0.02: 0.5, 0.2: 1.0}}, 8, 1e-4, 1e6, 4.0)
     options = {
         "compute": Fixed("lognormal(0.3)", streams=False, seconds_per_sample=1.0),
@@ -134,7 +134,7 @@ def late(worker, seconds=100.0):
 
 
 @both_devices
-def test_a_script_that_catches_a_time_out_ends_well(compute):
+def test_a_script_that_catches_a_timeout_finishes_normally(compute):
     def body(worker):
         if worker.rank == 1:
             late(worker)
@@ -166,7 +166,7 @@ def test_aborted_operations_have_finite_times_in_the_timeline(compute, tmp_path)
 
 @both_devices
 @pytest.mark.parametrize(("wait_all_ranks", "named"), [(False, "Rank 1"), (True, "Ranks 1, 2")])
-def test_a_monitored_barrier_names_the_ranks_of_the_group_that_do_not_come(compute, wait_all_ranks, named):
+def test_a_monitored_barrier_names_the_ranks_of_the_group_that_do_not_arrive(compute, wait_all_ranks, named):
     """Though the device waits for another collective."""
     found = {}
 
@@ -222,7 +222,7 @@ def test_a_rank_that_arrives_after_the_timeout_is_named():
     assert done[0][0] == pytest.approx(30.0) and done[0][1].endswith("rank 1 has not come")
 
 
-def test_disagreement_ends_the_run_though_a_rank_catches_everything():
+def test_mismatched_collectives_end_the_run_even_if_a_rank_catches_all_exceptions():
     def body(worker):
         with suppress(Exception):
             dist.all_reduce(torch.zeros(3 + worker.rank))
@@ -231,7 +231,7 @@ def test_disagreement_ends_the_run_though_a_rank_catches_everything():
     assert str(failure).startswith("ranks disagree on collective 0")
 
 
-def test_a_link_that_breaks_lets_its_users_time_out():
+def test_ranks_that_use_a_broken_link_time_out():
     def call(worker, group):
         x = torch.zeros(1000, dtype=torch.float64)
         if worker.rank == 0:
@@ -368,7 +368,7 @@ def test_a_rank_continues_from_the_time_of_its_timeout():
     assert results(body, 3) == [11.5, 100.0, 11.5]
 
 
-def test_background_traffic_reduces_a_slowed_link():
+def test_slowing_a_link_below_its_background_traffic_is_refused():
     network = Switch({"host0.up": 6.0}, {"host0.up": {1.0: 0.5}}, 0.5, 8.0)
     with pytest.raises(UserError, match=r"changes\.host0\.up.*6 bytes/s"):
         network.check(2)

@@ -33,7 +33,7 @@ def crossing(*calls, tag=0):
 
 
 @pytest.mark.parametrize(("calls", "buffer_bytes"), [((dist.irecv, dist.isend), 4), ((dist.isend, dist.irecv), 3)])
-def test_single_messages_that_cross_deadlock(calls, buffer_bytes):
+def test_unbatched_sends_in_opposite_directions_deadlock(calls, buffer_bytes):
     failure = str(run(crossing(*calls), buffer_bytes=buffer_bytes).failure)
     assert "deadlock" in failure and "into one batch_isend_irecv" in failure
 
@@ -52,7 +52,7 @@ def test_the_messages_of_a_batch_travel_together():
     assert done.run_s == pytest.approx(1) and "comm/host_bytes_total" not in done.metrics
 
 
-def test_a_batch_does_not_match_a_single_message():
+def test_a_batched_message_does_not_match_an_unbatched_one():
     def body(worker):
         (begin_messages({0: torch.ones(1)}, {})[0] if worker.rank else dist.irecv(torch.ones(1), 1)).wait()
 
@@ -95,7 +95,7 @@ def test_the_host_route_pays_for_copies_sockets_and_the_network(senders, expecte
         (4, "algorithm=stochastic_gradient_push"),
     ],
 )
-def test_pipelines_and_gossip_keep_the_order_of_nccl(workers, words):
+def test_pipelines_and_gossip_send_in_the_order_that_nccl_requires(workers, words):
     small = "problem=digits_mlp problem.hidden_sizes=[4,4,4] budget.epochs=0.02 tracking=none"
     strict = f"hardware=sim_dgx hardware.protocol.buffer_bytes=0 hardware.num_workers={workers}"
     done = execution(*f"{small} {strict} {words}".split())

@@ -66,7 +66,7 @@ def test_one_slow_host_slows_the_ring_as_in_simgrid():
 
 
 @pytest.mark.parametrize(("depth", "expected"), [(1, 4 * 1.5), (2, 3.0 + 1.5 - 0.5 + 0.5), (8, 4.5)])
-def test_a_deeper_plan_hides_latency(depth, expected):
+def test_more_rounds_in_flight_hide_latency(depth, expected):
     """Four steps of 1 s and 0.5 s latency around a ring."""
     ring = plans.ring_all_reduce(3, 24.0).rounds[0]
     plan = Plan(3, (ring,), depth)
@@ -185,7 +185,7 @@ def random_plans(draw):
 
 @settings(max_examples=30, deadline=None)
 @given(st.sampled_from(NETWORKS), st.lists(random_plans(), min_size=1, max_size=4))
-def test_random_plans_conserve_bytes_and_beat_no_bound(network, jobs):
+def test_random_plans_conserve_bytes_and_respect_the_lower_bounds_on_time(network, jobs):
     ends, links = carried(network, 8, jobs)
     again, _ = carried(network, 8, jobs)
     assert [end.tolist() for end in ends] == [end.tolist() for end in again]
@@ -226,7 +226,7 @@ def test_the_lockstep_shortcut_matches_the_solver(num_ranks, depth, payload_byte
         assert vars(traffic) == pytest.approx(vars(slow_links.traffic()[name]), rel=1e-9)
 
 
-def test_a_plan_of_many_ranks_that_is_alone_is_not_solved():
+def test_a_lone_plan_of_many_ranks_skips_the_solver():
     num_ranks = 16_384
     jobs = [(0.0, plans.ring_all_reduce(num_ranks, 1e8), range(num_ranks))]
     ((ends,), _) = carried(ETHERNET, num_ranks, jobs)  # the solver would take minutes

@@ -18,11 +18,11 @@ def computes(worker, steps=3):
     return times
 
 
-def test_a_straggler_computes_in_proportion():
+def test_a_stragglers_compute_time_scales_with_its_factor():
     assert results(computes, 3, stragglers={1: 4.0, 2: 0.5}) == [[2, 4, 6], [8, 16, 24], [1, 2, 3]]
 
 
-def test_a_slowdown_lasts_from_its_time_to_the_next():
+def test_a_slowdown_lasts_until_the_next_change():
     changes = {1: {3.0: 2.0, 7.0: 1.0}}  # 1 s alone, 4 s at half speed, then alone again
     assert results(computes, 2, slowdowns=changes) == [[2, 4, 6], [2, 5, 8]]
 
@@ -31,7 +31,7 @@ def test_a_slowdown_and_a_straggler_multiply():
     assert Pace(factor=2.0, slowdowns={1.0: 3.0}).stretch(1.0, at_s=0.0) == 1.0 + 3.0
 
 
-def test_a_slowdown_that_began_before_counts_from_the_start():
+def test_a_slowdown_that_began_before_the_run_applies_from_its_start():
     assert Pace(slowdowns={1.0: 3.0, 5.0: 1.0}).stretch(2.0, at_s=2.0) == 3.0 + 1.0
 
 
@@ -42,7 +42,7 @@ def test_jitter_has_mean_one_and_the_given_spread(jitter, spread):
     assert np.std(factors) == pytest.approx(spread, rel=0.02)
 
 
-def test_jitter_differs_by_rank_and_by_seed_and_repeats():
+def test_jitter_differs_by_rank_and_seed_and_is_reproducible():
     compute = Fixed("lognormal(0.2)", False, 1.0)
     first = results(computes, 2, compute=compute)
     assert first == results(computes, 2, compute=compute)

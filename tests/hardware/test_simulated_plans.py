@@ -65,7 +65,7 @@ def duration_s(plan, network=ETHERNET, shortcuts=True):
 
 @pytest.mark.parametrize("shortcuts", [True, False])
 @pytest.mark.parametrize("make", CLOSED_FORMS, ids=lambda make: make.__name__)
-def test_a_plan_takes_its_closed_form(make, shortcuts):
+def test_the_time_of_a_plan_matches_its_closed_form(make, shortcuts):
     for num_ranks in EVERY_SIZE if shortcuts else SIZES[:8]:  # the solver takes longer
         expected = CLOSED_FORMS[make](num_ranks, PAYLOAD)
         assert duration_s(make(num_ranks, PAYLOAD), shortcuts=shortcuts) == pytest.approx(expected, rel=1e-9), num_ranks
@@ -79,7 +79,7 @@ def test_the_time_does_not_depend_on_the_root(make):
 
 
 @pytest.mark.parametrize("num_ranks", EVERY_SIZE)
-def test_the_barrier_takes_its_closed_form(num_ranks):
+def test_barrier_time_matches_its_closed_form(num_ranks):
     assert duration_s(plans.dissemination_barrier(num_ranks)) == pytest.approx(lg(num_ranks) * ALPHA, rel=1e-9)
 
 
@@ -97,7 +97,7 @@ def pipelined_s(num_steps, tau, depth):
 @pytest.mark.parametrize("num_ranks", [2, 3, 8])
 @pytest.mark.parametrize(("segments", "in_flight"), [(2, 2), (5, 3), (8, 8)])
 @pytest.mark.parametrize("payload", [1e3, 1e6, PAYLOAD])
-def test_pipelined_rings_take_their_closed_form(num_ranks, segments, in_flight, payload, shortcuts):
+def test_pipelined_ring_times_match_their_closed_form(num_ranks, segments, in_flight, payload, shortcuts):
     plan = plans.pipelined(plans.ring_all_reduce(num_ranks, payload), segments, in_flight)
     tau = payload / num_ranks / segments * BETA
     expected = pipelined_s(2 * (num_ranks - 1) * segments, tau, in_flight)
@@ -106,7 +106,7 @@ def test_pipelined_rings_take_their_closed_form(num_ranks, segments, in_flight, 
 
 @pytest.mark.parametrize("make", [chains.broadcast, chains.reduce])
 @pytest.mark.parametrize(("slices", "in_flight"), [(1, 8), (5, 1), (7, 2), (64, 8)])
-def test_slices_along_a_chain_take_their_closed_form(make, slices, in_flight):
+def test_the_time_of_slices_along_a_chain_matches_its_closed_form(make, slices, in_flight):
     for num_ranks, payload in product(SIZES, (1e4, PAYLOAD)):
         tau = payload / slices * BETA
         expected = (num_ranks - 2) * (tau + ALPHA) + pipelined_s(slices, tau, min(slices, in_flight))
@@ -122,7 +122,7 @@ def test_a_large_broadcast_over_nccl_takes_half_an_all_reduce(kind):
     assert one_way / both_ways == pytest.approx(0.5, rel=0.1)
 
 
-def test_segments_in_flight_do_not_exceed_the_segments():
+def test_segments_in_flight_are_limited_to_the_number_of_segments():
     with pytest.raises(ValueError, match="in_flight"):
         plans.pipelined(plans.ring_all_reduce(3, 6.0), 2, 3)
 
@@ -137,7 +137,7 @@ def double_tree_s(num_ranks, num_chunks):
 
 
 @pytest.mark.parametrize("num_ranks", EVERY_SIZE)
-def test_the_double_tree_takes_its_closed_form(num_ranks):
+def test_double_tree_time_matches_its_closed_form(num_ranks):
     for num_chunks in {max(1, int(log2(num_ranks)) - 1), 7, 16}:
         expected = double_tree_s(num_ranks, num_chunks)
         assert duration_s(trees.double_tree(num_ranks, PAYLOAD, num_chunks)) == pytest.approx(expected, rel=1e-9)
@@ -155,7 +155,7 @@ def test_a_rank_is_an_inner_node_in_only_one_of_the_two_trees(num_ranks):
 
 
 @pytest.mark.parametrize(("num_hosts", "per_host"), [(1, 4), (2, 4), (3, 2), (4, 8), (5, 1)])
-def test_the_hierarchical_plan_takes_its_closed_form(num_hosts, per_host):
+def test_hierarchical_plan_time_matches_its_closed_form(num_hosts, per_host):
     inside_alpha, inside_beta = 1e-6, 1e-11
     network = Rails({}, {}, per_host, inside_alpha, 1 / inside_beta, ALPHA, BANDWIDTH)
     hosts = network.hosts(num_hosts * per_host)
@@ -167,7 +167,7 @@ def test_the_hierarchical_plan_takes_its_closed_form(num_hosts, per_host):
 
 @pytest.mark.parametrize("inside_bandwidth", [1e10, 4e9, 2e9])
 @pytest.mark.parametrize(("num_hosts", "per_host"), [(2, 2), (3, 4), (4, 4), (5, 1), (1, 4)])
-def test_rings_on_rails_take_their_closed_form(num_hosts, per_host, inside_bandwidth):
+def test_times_of_rings_on_rails_match_their_closed_form(num_hosts, per_host, inside_bandwidth):
     inside_alpha, num_ranks = 1e-6, num_hosts * per_host
     network = Rails({}, {}, per_host, inside_alpha, inside_bandwidth, ALPHA, BANDWIDTH)
     hosts = network.hosts(num_ranks)
@@ -190,7 +190,7 @@ def test_rings_on_rails_use_all_nics_equally():
     assert [payloads[f"device{i}.out"] for i in range(12)] == pytest.approx([PAYLOAD * 11 / 12] * 12)
 
 
-def test_there_are_as_many_rings_as_the_emptiest_host_has_ranks():
+def test_the_number_of_rings_is_the_smallest_number_of_ranks_on_a_host():
     ring = plans.ring_all_gather(3, PAYLOAD)
     assert rails.on_rails(ring, np.array([0, 0, 1])) is ring
     unequal = rails.on_rails(plans.ring_all_gather(5, PAYLOAD), np.array([0, 0, 0, 1, 1]))
@@ -283,7 +283,7 @@ def test_plans_match_the_expected_transfers():
         (4e7, 2, 6 * 10, 8, 3e-6, 1.0),  # the same, around two rings, of 5 MB each in slices
     ],
 )
-def test_nccl_chooses_by_size_and_hosts(payload_bytes, num_hosts, steps, depth, setup_s, efficiency):
+def test_nccl_chooses_its_algorithm_by_size_and_hosts(payload_bytes, num_hosts, steps, depth, setup_s, efficiency):
     plan = NCCL.plan("all_reduce", np.arange(4) * num_hosts // 4, payload_bytes, 0, None)
     assert len(list(plan.steps())) == steps
     assert (plan.depth, plan.setup_s, plan.efficiency) == (depth, setup_s, efficiency)
@@ -361,7 +361,7 @@ def test_every_protocol_setting_changes_the_time():
         assert run_s(**{name: value}) != run_s(), name
 
 
-def test_a_plan_without_ranks_that_send_is_empty():
+def test_a_hierarchical_all_reduce_of_one_rank_is_a_valid_plan():
     assert isinstance(hierarchy.hierarchical_all_reduce(np.zeros(1, int), PAYLOAD), Plan)
 
 

@@ -237,7 +237,7 @@ def test_messages_around_a_ring_reach_the_next_rank(ranks):
     check(ranks, body, lambda rank: given((rank - 1) % ranks))
 
 
-def test_receive_from_anyone_takes_the_earliest():
+def test_recv_from_any_rank_takes_the_earliest_message():
     def body(worker):
         if worker.rank == 0:
             box = torch.zeros(1)
@@ -272,7 +272,7 @@ def test_subgroups_are_independent():
     check(4, body, lambda rank: given(rank) + given(rank ^ 1))
 
 
-def test_a_collective_begins_with_the_last_rank():
+def test_a_collective_begins_when_the_last_rank_arrives():
     def body(worker):
         compute_for(worker, worker.rank)
         dist.all_reduce(torch.zeros(2, dtype=torch.float64))
@@ -320,7 +320,7 @@ def test_completion_can_be_polled():
         (dist.barrier, "barrier"),
     ],
 )
-def test_disagreement_names_both_ranks_and_calls(call, words):
+def test_mismatched_collectives_name_both_ranks_and_calls(call, words):
     def body(worker):
         if worker.rank == 1:
             call()
@@ -335,7 +335,7 @@ def test_disagreement_names_both_ranks_and_calls(call, words):
     assert lacks(failure, *calls, f"rank 0, at {here}:{line + 4}", f"rank 1, at {here}:") == []
 
 
-def test_disagreement_on_the_size_of_a_part_names_both_places():
+def test_mismatched_split_sizes_name_both_call_sites():
     def body(worker):
         if worker.rank == 0:
             dist.all_to_all_single(torch.zeros(3), torch.zeros(3), [1, 2], [1, 2])
@@ -347,7 +347,7 @@ def test_disagreement_on_the_size_of_a_part_names_both_places():
     assert lacks(execute(body, 2).failure, *named) == []
 
 
-def test_disagreement_on_a_message_names_both_ranks_and_places():
+def test_a_mismatched_message_names_both_ranks_and_call_sites():
     def body(worker):
         if worker.rank == 0:
             dist.send(torch.zeros(3), 1, tag=4)
@@ -468,7 +468,7 @@ def test_ddp_communication_hooks_run_on_the_simulated_group(hook):
         torch.testing.assert_close(gradient, expected, rtol=1e-2, atol=1e-2)
 
 
-def test_parts_of_different_sizes_arrive():
+def test_collectives_deliver_parts_of_different_sizes():
     """As NCCL moves them; gloo refuses lists of different sizes."""
 
     def body(worker):
@@ -484,7 +484,7 @@ def test_parts_of_different_sizes_arrive():
         assert found == [[0.0], [1.0, 1.0], [2.0, 2.0, 2.0], *boxes]
 
 
-def test_lists_of_equal_parts_take_the_plan_of_equal_parts():
+def test_lists_of_equal_parts_cost_the_same_as_the_equal_split_collective():
     def body(worker, call):
         call([torch.zeros(2, dtype=torch.float64) for _ in range(3)])
         return worker.clock.now()
@@ -599,7 +599,7 @@ def test_calls_that_nccl_refuses_are_refused(call, words):
     assert execute(body, 3, protocol=NCCL).failure is None
 
 
-def test_dense_tensors_of_any_order_are_reduced():  # as over gloo, which adds up memory
+def test_dense_tensors_of_any_memory_order_are_reduced():  # as over gloo, which adds up memory
     def body(worker):
         rows = torch.arange(6.0).reshape(2, 3).t() + worker.rank
         dist.all_reduce(rows)

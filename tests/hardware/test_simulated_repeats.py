@@ -54,7 +54,7 @@ def metered(work, compute, repeats):
 
 @pytest.mark.parametrize("device", DEVICES)
 @pytest.mark.parametrize("work", WORKS)
-def test_work_that_changes_gets_the_charges_and_values_of_the_meter(work, device):
+def test_cached_prices_give_the_meters_charges_and_values_when_the_work_changes(work, device):
     compute = DEVICES[device]()
     assert metered(work, compute, Repeats([compute])) == metered(work, compute, Repeats())
 
@@ -72,7 +72,7 @@ def priced(monkeypatch):
     return names
 
 
-def test_meters_of_one_run_price_a_signature_once_and_charge_every_call(priced):
+def test_meters_of_one_run_price_an_operator_signature_once_and_charge_every_call(priced):
     repeats = Repeats([CORE])
     metered(adding, CORE, repeats)
     assert 1 <= priced.count("aten.add.Tensor") <= 2  # the first call of a process only makes the operator known
@@ -86,7 +86,7 @@ def test_kinds_of_devices_do_not_share_prices():
     assert metered(adding, CORE, repeats) != metered(adding, slower, repeats) == metered(adding, slower, Repeats())
 
 
-def test_forgotten_prices_are_found_again(monkeypatch):
+def test_evicted_prices_are_computed_again(monkeypatch):
     monkeypatch.setattr(mode, "KEPT_PRICES", 3)
     assert metered(WORKS[0], CORE, Repeats([CORE])) == metered(WORKS[0], CORE, Repeats())
 
@@ -102,7 +102,7 @@ def test_a_subclass_of_roofline_prices_every_call():
 
 
 @pytest.mark.parametrize("error", [ValueError, KeyboardInterrupt])
-def test_an_error_of_a_charge_reaches_the_caller_and_the_operator_has_run_once(error):
+def test_an_error_while_charging_reaches_the_caller_and_the_operator_has_run_once(error):
     def charge(launch_s, run_s):
         if (charged := next(calls)) == 5:
             raise error(charged)
@@ -145,7 +145,7 @@ RUNS = [
 
 
 @pytest.mark.parametrize("run", [*RUNS[:1], *(pytest.param(each, marks=pytest.mark.slow) for each in RUNS[1:])])
-def test_a_run_has_the_same_times_and_weights_without_the_library(monkeypatch, priced, run):
+def test_a_run_has_the_same_times_and_weights_without_the_compiled_library(monkeypatch, priced, run):
     def outcome():
         priced.clear()
         small = "problem=digits_mlp hardware.num_workers=2 budget.epochs=0.2 budget.observations=2"

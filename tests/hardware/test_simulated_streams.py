@@ -110,7 +110,7 @@ def test_reading_a_value_waits_for_the_stream_that_makes_it():
     assert results(body, 1, compute=compute) == [(0.25, 4.25)]
 
 
-def test_a_collective_waits_for_its_stream_and_the_stream_for_it():
+def test_a_collective_and_its_stream_wait_for_each_other():
     def body(worker):
         x = torch.ones(2, dtype=torch.float64)
         compute_for(worker, 3.0 + worker.rank)
@@ -124,7 +124,7 @@ def test_a_collective_waits_for_its_stream_and_the_stream_for_it():
 
 
 @pytest.mark.parametrize("async_op", [False, True])
-def test_a_barrier_blocks_the_host_until_all_streams_have_come(async_op):
+def test_a_barrier_blocks_the_host_until_all_streams_have_arrived(async_op):
     """As ProcessGroupNCCL's: what comes after it on the host can be timed."""
 
     def body(worker):
@@ -167,7 +167,7 @@ def test_messages_to_and_from_a_peer_do_not_wait_for_each_other():
     assert on_streams(body, 2) == [([1.0, 1.0], 2.5)] * 2
 
 
-def test_outside_the_simulation_and_on_a_host_the_calls_do_nothing():
+def test_stream_calls_do_nothing_outside_the_simulation_and_on_a_cpu():
     before = torch.cpu.Stream, torch.cpu.current_stream, torch.cpu.synchronize
 
     def body(worker):

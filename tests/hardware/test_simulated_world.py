@@ -53,7 +53,7 @@ def failing(worker):
 
 @pytest.mark.parametrize("body", [lambda worker: dist.barrier(), failing], ids=["finishing", "failing"])
 @pytest.mark.parametrize("streams", [False, True], ids=["host", "streams"])
-def test_all_patches_are_undone(body, streams):
+def test_all_patches_of_torch_are_undone_after_a_simulation(body, streams):
     before = state()
     execute(body, 5, compute=Fixed("none", streams=streams, seconds_per_sample=1.0))
     after = state()
@@ -74,7 +74,7 @@ def test_the_callers_real_process_group_survives():
         dist.destroy_process_group()
 
 
-def test_ranks_have_worlds_of_their_own():
+def test_each_rank_has_its_own_torch_distributed_world():
     def body(worker):
         assert dist.get_backend() == "simulated"
         return dist.get_rank(), dist.get_world_size(), not torch.autograd.is_multithreading_enabled()
@@ -82,7 +82,7 @@ def test_ranks_have_worlds_of_their_own():
     assert results(body, 3) == [(rank, 3, True) for rank in range(3)]
 
 
-def test_functional_collectives_find_the_rank_s_group():
+def test_functional_collectives_find_the_ranks_own_group():
     from torch.distributed import _functional_collectives as functional
 
     def body(worker):
@@ -91,7 +91,7 @@ def test_functional_collectives_find_the_rank_s_group():
     assert results(body, 3) == [[6.0, 6.0]] * 3
 
 
-def test_global_random_numbers_begin_at_the_seed():
+def test_global_random_generators_start_from_the_seed():
     def draw(worker):
         dist.barrier()
         return float(torch.rand(()))
@@ -114,7 +114,7 @@ def test_hundreds_of_ranks_do_not_pile_up_hooks():
     assert results(lambda worker: sys.excepthook is hook, 300) == [True] * 300
 
 
-def test_destroying_the_group_inside_is_the_user_s_mistake():
+def test_destroying_the_process_group_in_a_rank_is_reported_as_a_user_error():
     failure = execute(lambda worker: dist.destroy_process_group(), 1).failure
     assert isinstance(failure, WorkerFailed)
 

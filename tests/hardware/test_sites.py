@@ -25,14 +25,14 @@ def taken_s(machine, kind, ranks, num_ranks):
 
 @pytest.mark.parametrize(("kind", "halves"), [("all_reduce", 2), ("all_gather", 1), ("reduce_scatter", 1)])
 @pytest.mark.parametrize(("hosts_per_site", "ranks"), [(1, range(32)), (2, range(64)), (1, range(3, 32, 8))])
-def test_a_collective_of_four_sites_takes_its_closed_form(kind, halves, hosts_per_site, ranks):
+def test_the_time_of_a_collective_across_four_sites_matches_its_closed_form(kind, halves, hosts_per_site, ranks):
     machine = hardware("hardware=sim_sites", f"hardware.network.hosts_per_site={hosts_per_site}")
     expected_s = halves * 3 * (PAYLOAD / 4 / 1.25e8 / 0.93 + 0.01)
     # the levels inside a site are over a thousand times as fast
     assert taken_s(machine, kind, [*ranks], 32 * hosts_per_site) == pytest.approx(expected_s, rel=2e-3)
 
 
-def test_unequal_sites_send_as_little_between_them():
+def test_sites_of_unequal_size_send_no_more_data_between_them():
     taken = taken_s(hardware("hardware=sim_sites"), "all_reduce", [*range(28)], 28)
     assert taken == pytest.approx(6 * (PAYLOAD / 4 / 1.25e8 / 0.93 + 0.01), rel=5e-3)  # 7 ranks send to one first
 

@@ -63,7 +63,7 @@ def test_paused_time_is_not_slowed():
     assert results(body, 1) == [5.0]
 
 
-def test_an_accelerator_is_slowed_by_what_its_streams_do():
+def test_slowing_a_gpu_scales_the_work_of_its_streams():
     """The host of an accelerator runs ahead of it, and would see nothing."""
 
     def body(worker):
@@ -94,7 +94,7 @@ def test_a_replayed_run_reads_the_recorded_times():
 
 
 @pytest.mark.parametrize("kind", ["threads", "simulated"])
-def test_a_background_activity_cannot_be_slow(kind):
+def test_a_background_activity_cannot_be_slowed(kind):
     assert "worker.timing.idle(...) must be called by the worker itself" in str(run(kind, SlowsInTheBackground).failure)
 
 
@@ -112,7 +112,7 @@ def test_invalid_arguments_are_refused(call, rule):
 
 
 @pytest.mark.parametrize("order", [("measure", "conclude"), ("conclude", "measure")])
-def test_a_key_cannot_be_both_measured_and_concluded(order):
+def test_a_key_cannot_be_recorded_by_both_measure_and_conclude(order):
     def body(worker):
         for call in order:
             getattr(worker, call)("toy/value", 1.0)
@@ -121,7 +121,7 @@ def test_a_key_cannot_be_both_measured_and_concluded(order):
 
 
 @pytest.mark.parametrize("num_ranks", [1, 2])
-def test_only_one_rank_may_conclude_a_key(num_ranks):
+def test_only_one_rank_may_call_conclude_for_a_key(num_ranks):
     done = execute(lambda worker: worker.conclude("toy/value", worker.rank), num_ranks)
     words = "'toy/value' is recorded by worker.conclude on several ranks: use one rank, or worker.measure"
     assert str(done.failure or "") == ("" if num_ranks == 1 else words)

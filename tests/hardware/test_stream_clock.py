@@ -37,7 +37,7 @@ class Device:
 
 
 @pytest.mark.parametrize(("aside_late_s", "wander"), [(0.0, True), (QUEUED_S, False)])
-def test_an_hour_of_events_is_on_the_hosts_clock(monkeypatch, aside_late_s, wander):
+def test_an_hour_of_cuda_events_stays_aligned_with_the_hosts_clock(monkeypatch, aside_late_s, wander):
     """If the idle stream shares a queue with the busy one, the comparisons before and after the run remain."""
     device, queued_s = Device(wander), 0.0
     monkeypatch.setattr(time, "perf_counter", lambda: device.host_s)

@@ -98,7 +98,7 @@ def test_workers_that_wait_for_each_other_end_after_the_timeout(kind, algorithm,
 
 
 @pytest.mark.parametrize("kind", EVERYWHERE)
-def test_a_lock_is_not_taken_twice(kind):
+def test_a_worker_cannot_take_a_lock_that_it_holds(kind):
     failure = run(kind, LocksTwice, 1).failure
     assert isinstance(failure, UserError)
     assert "worker.lock('twice') is held" in str(failure)
@@ -117,7 +117,7 @@ def test_a_lock_excludes_a_worker_and_its_background_activity(kind):
 
 
 @pytest.mark.parametrize("kind", EVERYWHERE)
-def test_a_holder_that_raises_ends_the_run(kind):
+def test_a_lock_holder_that_raises_ends_the_run(kind):
     failure = run(kind, HolderRaises).failure
     assert isinstance(failure, WorkerFailed) and "ZeroDivisionError: by design" in str(failure)
 
@@ -162,7 +162,7 @@ def test_locks_are_granted_by_arrival_then_by_rank():
     assert late_first == [(0.0, 1.0), (2.0, 3.0), (1.0, 2.0), (3.0, 4.0)]
 
 
-def test_a_free_lock_costs_its_last_holder_no_time():
+def test_retaking_a_free_lock_costs_its_last_holder_no_time():
     def body(worker):
         for _ in range(10):
             with worker.lock("it"):

@@ -46,7 +46,7 @@ USUAL = ["fsdp", "streaming", "server with a straggler"]
 
 
 @pytest.mark.parametrize("name", only(USUAL, among=CASES))
-def test_times_bytes_and_staleness_are_those_of_the_large_model(name):
+def test_timed_as_reports_the_times_bytes_and_staleness_of_the_large_model(name):
     timed = setup(*RUN, *CASES[name].split(), "budget.steps=8")
     program = timed.program()
     samples = program.budget_samples
@@ -60,7 +60,7 @@ def test_times_bytes_and_staleness_are_those_of_the_large_model(name):
 
 
 @pytest.mark.parametrize("name", only(["streaming"], among=["fsdp", "streaming", "diloco over fsdp"]))
-def test_the_small_model_trains_as_on_its_own_clock(name):
+def test_timed_as_does_not_change_the_training_of_the_small_model(name):
     run = (*SITES, *LINK, *SMALL, *CASES[name].split(), "budget.steps=8", "algorithm.batch_size=1")
     timed, plain = (
         sorted(execution(*large, *run).observations, key=lambda seen: seen.member or 0) for large in (LARGE, ())
@@ -119,7 +119,7 @@ def test_a_slower_site_slows_collectives_inside_a_step_unless_it_changes_later()
     assert "only at time 0" in str(execution(*RUN, "algorithm=fsdp", "budget.steps=1", changes % 1).failure)
 
 
-def test_a_timed_run_is_neither_paired_with_a_plain_one_nor_reused_as_one():
+def test_a_timed_as_run_is_neither_paired_with_a_plain_run_nor_reused_as_one():
     run = ("algorithm=fsdp", *SITES, *SMALL, "problem.minibatch_size=1")
     setups = [setup(*large, *run) for large in ((), LARGE, (*LARGE, "timed_as.layers=3"))]
     infos = [run_info(each, {}, None) for each in setups]
@@ -135,13 +135,13 @@ def test_a_timed_run_is_neither_paired_with_a_plain_one_nor_reused_as_one():
         ("algorithm=streaming_diloco hardware=sim_dgx algorithm.fragments=3", "into 2 parts and timed_as=.* into 3"),
     ],
 )
-def test_a_mistake_gets_a_sentence(given, words):
+def test_a_mistake_in_timed_as_is_refused_in_one_sentence(given, words):
     with pytest.raises(UserError, match=words):
         checked(*LARGE, *SMALL, *given.split())
 
 
 @pytest.mark.slow
-def test_every_output_says_whose_loss_it_is_and_what_does_not_fit(tmp_path):
+def test_every_output_says_which_model_the_loss_belongs_to_and_what_does_not_fit(tmp_path):
     def run(memory_bytes):
         more = "algorithm=fsdp", "algorithm/optimizer=adamw", "budget.steps=4", "timed_as.context=128"
         memory = f"hardware.compute.memory_bytes={memory_bytes}"

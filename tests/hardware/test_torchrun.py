@@ -40,7 +40,7 @@ def documented(launcher):
 
 
 @pytest.mark.parametrize("file", ["slurm.sbatch", "skypilot.yaml"])
-def test_files_for_clusters_start_the_documented_run(file):
+def test_cluster_job_files_start_the_documented_run(file):
     (line,) = re.findall(r"twinclock run (.+) \\\n +checkpoint\.every_s=", (ROOT / "docs" / file).read_text())
     assert line.split() == documented("srun -n 8 --kill-on-bad-exit")
 
@@ -54,7 +54,7 @@ def losses(request):
     return [each["train/loss"] for each in evaluate(composed.problem, 0, in_processes(*TWO).observations)]
 
 
-def test_a_world_has_the_weights_of_processes():
+def test_torchrun_gives_the_same_weights_as_local_worker_processes():
     with world(2):
         ranks = execution(*TWO, "tracking=none", "hardware=torchrun")
     assert ranks.failure is None and [each.rank for each in ranks.workers] == [0, 1]
@@ -64,7 +64,7 @@ def test_a_world_has_the_weights_of_processes():
     assert ranks.facts["clocks"] == []  # both ranks read this kernel's
 
 
-def test_clocks_that_differ_are_compared(monkeypatch, tmp_path):
+def test_the_offset_between_the_clocks_of_hosts_is_measured(monkeypatch, tmp_path):
     """Rank 0 is made to believe that the other one's is another, where it is the same: the truth is 0."""
     monkeypatch.setattr(card, "TIME_NAMESPACE", tmp_path)
     with world(2):
@@ -74,7 +74,7 @@ def test_clocks_that_differ_are_compared(monkeypatch, tmp_path):
         assert abs(reading["offset_s"]) <= reading["wrong_by_at_most_s"]
 
 
-def test_a_ledger_moves_to_the_clock_of_rank_0():
+def test_a_ranks_recorded_times_are_converted_to_the_clock_of_rank_0():
     clock = WorldClock(None, 1, ["here", "there"])
     clock.readings = [(10.0, 100.0, 0.0), (20.0, 101.0, 0.0)]  # slower by a tenth
     table = np.array([[10.0, np.inf, np.nan, 15.0]])
@@ -136,14 +136,14 @@ def test_slurm_starts_two_ranks(tmp_path, losses):
     torch.testing.assert_close([row["train/loss"] for row in rows(tmp_path)][1:], losses, rtol=1e-12, atol=0)
 
 
-def test_tasks_of_slurm_that_ask_for_other_hardware_are_runs_of_their_own():
+def test_slurm_tasks_that_ask_for_other_hardware_are_separate_runs():
     task = slurm(1, 2, 1)
     assert joined_world(task, ["hardware=cpu"]) is None
     assert joined_world(task, ["hardware=torchrun"]) == find_world(task)
     assert joined_world(by_hand(2, 1), ["hardware=cpu"]) is not None
 
 
-def test_a_step_of_slurm_may_be_smaller_than_its_job():
+def test_a_slurm_step_may_have_fewer_tasks_than_its_job():
     job = {**slurm(1, 8, 1), "SLURM_STEP_NUM_TASKS": "2", "SLURM_STEP_NODELIST": "b[07-08]", "SLURM_STEP_ID": "3"}
     del job["MASTER_PORT"]
     found = find_world(job)
@@ -180,7 +180,7 @@ MESH = [
         ),
     ],
 )
-def test_a_world_that_does_not_fit_is_refused(ranks, arguments, sentence):
+def test_a_world_size_that_does_not_match_the_settings_is_refused(ranks, arguments, sentence):
     with world(ranks), pytest.raises(UserError, match=sentence):
         setup(*arguments, "problem=digits_mlp", "tracking=none", "hardware=torchrun")
 
@@ -248,7 +248,7 @@ def test_hardware_that_starts_workers_itself_is_refused_under_torchrun(monkeypat
 
 
 @pytest.mark.gpu
-def test_a_rank_on_a_device_equals_the_cpu():
+def test_a_rank_on_a_gpu_gives_the_same_result_as_the_cpu():
     """To rtol 1e-12: sums are in another order, exponentials and logarithms another library's."""
     with world(1):
         rank = execution(*TWO, "tracking=none", "hardware=torchrun", "hardware.backend=nccl")

@@ -73,7 +73,7 @@ def on_two_hosts(*arguments):
     return [(each.returncode, *words) for each, words in zip(agents, said, strict=True)]
 
 
-def test_two_hosts_have_the_weights_of_one(tmp_path):
+def test_two_hosts_give_the_same_weights_as_one_host(tmp_path):
     kept = [
         "--config-dir",
         str(ROOT / "tests"),
@@ -96,7 +96,7 @@ def test_two_hosts_have_the_weights_of_one(tmp_path):
     assert told["run/num_workers"] == 2 and 0 < told["time/run_s"] < 100
 
 
-def test_a_host_that_is_gone_ends_the_other(tmp_path):
+def test_losing_one_host_ends_the_ranks_of_the_other(tmp_path):
     victim = ["problem._target_=dying.Dying", "+problem.victim=1", f"+problem.pid_file={tmp_path}/pid"]
     easy = ["problem=least_squares", "problem.samples=100", "problem.features=5", "problem.dtype=float64"]
     chosen = ["--config-dir", str(ROOT / "tests"), "algorithm=all_reduce", *easy, *victim, "algorithm.batch_size=5"]

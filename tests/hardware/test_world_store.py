@@ -82,7 +82,7 @@ def test_a_value_of_several_chunks_arrives(store, monkeypatch):
         ["algorithm=ddp", *ONE_CYCLE],  # and gives this one a momentum
     ],
 )
-def test_a_rank_makes_the_program_of_rank_0_and_repeats_no_trial(chosen, monkeypatch):
+def test_a_rank_builds_the_same_program_as_rank_0_without_repeating_trial_passes(chosen, monkeypatch):
     job, program = job_of(*chosen)
     own = unchecked(*chosen, *SIMULATED, "seed=5")
     monkeypatch.setattr(type(own.problem), "loss", None)
@@ -91,7 +91,7 @@ def test_a_rank_makes_the_program_of_rank_0_and_repeats_no_trial(chosen, monkeyp
     assert joined.problem.findings() == {"_trials": {}} | program.problem.findings()
 
 
-def test_the_result_of_every_trial_can_be_received():
+def test_the_result_of_every_trial_pass_can_be_sent_between_ranks():
     files = [path for package in ("algorithms", "harness") for path in (ROOT / package).rglob("*.py")]
     files = [path for path in files if path.parent != ROOT / "harness/commands/plan"]  # a plan has no real ranks
     found = {path: re.findall(r"^@cached_on_problem\ndef (\w+)", path.read_text(), re.M) for path in files}
@@ -104,7 +104,7 @@ def test_the_result_of_every_trial_can_be_received():
         assert Decoder(result).classes.keys() <= TRIAL_RESULTS.classes.keys(), name
 
 
-def test_terms_of_a_loss_are_found_again_by_a_rank_whose_code_lies_elsewhere(monkeypatch, tmp_path):
+def test_loss_terms_are_found_by_a_rank_whose_code_is_in_another_folder(monkeypatch, tmp_path):
     job, program = job_of("algorithm=ddp")
     findings = [("loss_terms", program.problem.loss_terms), ("_weights_file", "no finding")]
     job, own = replace(job, trials=[*map(encode, findings)]), replace(program.problem)
@@ -174,7 +174,7 @@ def test_on_one_host_the_store_and_gloo_listen_on_loopback():
     close_store()
 
 
-def test_a_rank_whose_rank_0_never_comes_ends_with_one_sentence(monkeypatch, capfd):
+def test_a_rank_exits_with_one_sentence_if_rank_0_never_joins(monkeypatch, capfd):
     monkeypatch.setattr(world_store, "JOIN_S", 0.1)
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     assert follower.follow(find_world(by_hand(2, free_port(), rank=1)), None) == 1
@@ -249,7 +249,7 @@ def test_ranks_of_srun_resume_with_the_batch_that_rank_0_has_derived(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_mismatch_between_ranks_is_one_sentence_of_rank_0(tmp_path):
+def test_rank_0_reports_a_mismatch_between_ranks_in_one_sentence(tmp_path):
     rate = "algorithm.learning_rate=${oc.env:RATE}"
     first, second = two_ranks(tmp_path, {"RATE": "0.1"}, {"RATE": "0.2"}, "algorithm=ddp", rate)
     assert (first.returncode, second.returncode, second.stderr) == (1, 1, "")
@@ -257,7 +257,7 @@ def test_a_mismatch_between_ranks_is_one_sentence_of_rank_0(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_rank_whose_rank_0_dies_while_it_prepares_ends_with_one_sentence(tmp_path):
+def test_a_rank_exits_with_one_sentence_if_rank_0_dies_during_setup(tmp_path):
     _, second = two_ranks(tmp_path, {"DIES": "1"}, {}, "algorithm=ddp")
     assert second.returncode == 1
     said = second.stderr.splitlines()[-1]  # the fork server has imported torch before its log level is set
