@@ -128,13 +128,13 @@ def cases():
         yield pytest.param(*values, id=name, marks=pytest.mark.slow if name in LIKE_OTHERS else ())
 
 
-def test_a_run_that_is_refused_leaves_nothing(tmp_path):
+def test_a_refused_run_leaves_no_files(tmp_path):
     assert command(*QUICK, *SIMULATED, "algorithm.batch_size=0", runs_dir=tmp_path).returncode == 1
     assert not [*tmp_path.iterdir()]
 
 
 @pytest.mark.parametrize(("arguments", "named"), [*cases()])
-def test_mistake_gets_one_sentence(tmp_path, arguments, named):
+def test_a_users_mistake_is_reported_in_one_sentence(tmp_path, arguments, named):
     where = {} if any(a.startswith("runs_dir=") for a in arguments) else {"runs_dir": tmp_path}
     outcome = command(*QUICK, *arguments, **where, HOME=str(tmp_path))
     assert outcome.returncode not in (0, None), outcome.stdout
@@ -144,7 +144,7 @@ def test_mistake_gets_one_sentence(tmp_path, arguments, named):
 
 
 @pytest.mark.parametrize("fault", ["int('x')", "hydra_main.get_args_parser().add_argument('--x', action='x')"])
-def test_a_fault_of_the_program_is_not_called_a_mistake(fault):
+def test_a_bug_is_not_reported_as_a_users_mistake(fault):
     outcome = python("-c", f"from harness.commands.run import hydra_main; hydra_main.command_line(lambda: {fault})")
     assert outcome.returncode == 1 and "error: " not in outcome.stderr
     assert "Traceback" in outcome.stderr and outcome.stderr.splitlines()[-1].startswith("ValueError: ")

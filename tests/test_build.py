@@ -100,7 +100,7 @@ def test_yaml_of_a_part_builds_and_names_every_field(subgroup):
 
 
 @pytest.mark.parametrize("path", sorted(CONF.rglob("*.yaml")), ids=lambda p: p.relative_to(CONF).as_posix())
-def test_every_yaml_begins_with_a_line_for_help(path):
+def test_every_yaml_begins_with_a_description_for_the_help_page(path):
     lines = [line for line in path.read_text().splitlines() if "@package" not in line]
     assert lines[0].startswith("# ") and len(lines[0]) > 10
 
@@ -171,7 +171,7 @@ def test_nested_components_are_built():
         ({"limit": "x"}, "outer.limit must be a whole number, got 'x'"),
     ],
 )
-def test_mistake_names_the_field(changes, message):
+def test_an_invalid_value_is_refused_with_its_fields_name(changes, message):
     with pytest.raises(UserError) as error:
         build(outer(**changes), "outer")
     assert str(error.value).startswith(message)

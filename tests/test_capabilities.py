@@ -114,7 +114,7 @@ def test_staleness_is_bounded_as_declared(variant, hardware, workers):
         assert bound == (workers - 1 if algorithm == "pipedream" else 0)
 
 
-def test_a_straggler_makes_gradients_as_stale_as_the_bound_lets_it():
+def test_a_straggler_raises_staleness_to_the_declared_bound():
     chosen = ["algorithm.consistency=bounded_staleness", "algorithm.staleness=2"]
     _, _, bounded = run("parameter_server", "sim_ethernet", 2, *chosen, STRAGGLER)
     _, _, unbounded = run("parameter_server", "sim_ethernet", 2, STRAGGLER)

@@ -82,7 +82,7 @@ def test_a_baseline_of_another_problem_is_refused(tmp_path):
     assert "must name a real run: use baseline=auto, got 'simulated'" in other_clock.stderr
 
 
-def test_a_limit_of_file_sizes_is_one_sentence_and_the_run_has_failed(tmp_path):
+def test_exceeding_the_file_size_limit_fails_the_run_with_one_sentence(tmp_path):
     limit = "resource.setrlimit(resource.RLIMIT_FSIZE, (4096, 4096)); sys.argv = sys.argv[1:]"
     limit += "; sys.dont_write_bytecode = True"  # Python would leave cut .pyc files, which break later imports
     start = f"sys.path.insert(0, {str(ROOT)!r}); runpy.run_path(sys.argv[0], run_name='__main__')"
@@ -99,7 +99,7 @@ def test_a_limit_of_file_sizes_is_one_sentence_and_the_run_has_failed(tmp_path):
     assert len(history.read_text().splitlines()) > 1 and history.read_text().endswith("\n")
 
 
-def test_a_file_size_limit_below_the_config_is_one_sentence(tmp_path):
+def test_a_file_size_limit_too_small_for_the_config_is_reported_in_one_sentence(tmp_path):
     limit = "resource.setrlimit(resource.RLIMIT_FSIZE, (1024, 1024)); sys.argv = sys.argv[1:]"
     start = f"import resource, runpy, sys; {limit}; sys.path.insert(0, {str(ROOT)!r})"
     code = f"{start}; runpy.run_path(sys.argv[0], run_name='__main__')"
@@ -150,7 +150,7 @@ def test_a_run_with_sixty_four_simulated_ranks_finishes(tmp_path):
     assert summary["run/num_workers"] == 64 and summary["perf/comm_frac"] > 0
 
 
-def test_a_dead_rank_is_one_sentence(tmp_path):
+def test_a_dead_rank_is_reported_in_one_sentence(tmp_path):
     cluster = ["algorithm=all_reduce", "hardware=sim_ethernet", "hardware.num_workers=3", "hardware.deaths={1: 0.001}"]
     outcome = command(*QUICK, *cluster, "baseline=none", runs_dir=tmp_path)
     assert outcome.returncode == 1
@@ -167,7 +167,7 @@ def test_tracking_none_leaves_no_record(tmp_path):
     assert not records(tmp_path) and not (tmp_path / "index.jsonl").exists()
 
 
-def test_virtual_time_is_called_virtual(tmp_path):
+def test_the_output_labels_simulated_time_as_virtual(tmp_path):
     outcome = command(*QUICK, "algorithm=sgd", "hardware=sim_numa2", "tracking=none", runs_dir=tmp_path)
     (target,) = [line for line in outcome.stdout.splitlines() if line.strip().startswith("hardware")]
     assert "virtual" in target

@@ -126,7 +126,7 @@ def test_a_run_accounts_for_its_samples_and_time(algorithm, hardware, workers):
 @pytest.mark.parametrize(
     "algorithm", [pytest.param(each, marks=pytest.mark.slow if each in ALIKE else ()) for each in SENDING]
 )
-def test_worker_processes_import_nothing_on_the_clock(algorithm):
+def test_worker_processes_import_nothing_while_the_run_is_timed(algorithm):
     """As torch's optimisers would, at their first step, for a second."""
     composed = setup(
         f"algorithm={algorithm}",

@@ -37,7 +37,7 @@ def test_a_simulated_rank_that_dies_is_named(algorithm, rank):
 
 
 @pytest.mark.parametrize("consistency", CONSISTENCIES)
-def test_whatever_the_servers_wait_for_a_death_is_named(consistency):
+def test_a_dead_worker_is_named_under_every_consistency_setting_of_the_servers(consistency):
     chosen = ["hardware=sim_ethernet", f"algorithm.consistency={consistency}", "hardware.deaths={1: 0.004}"]
     assert lacks(failing("parameter_server", *chosen).failure, "rank 1", "0.004 s") == []
 

@@ -129,7 +129,7 @@ def test_a_run_ends_with_its_caller_and_keeps_its_files(tmp_path, ending):
     until(lambda: twinclock.load(summary.parent).summary["run/status"] == "interrupted")
 
 
-def test_surroundings_change_with_the_environment_and_with_code_that_the_server_imports(tmp_path, monkeypatch):
+def test_the_fork_servers_stamp_changes_with_the_environment_and_with_preloaded_code(tmp_path, monkeypatch):
     def stamp():
         return forking.surroundings([str(tmp_path)])
 
@@ -164,7 +164,7 @@ class Mine(DigitsMLP):
 
 
 @pytest.mark.slow
-def test_later_runs_are_forked_with_equal_results_and_the_users_present_files(tmp_path, request):
+def test_later_runs_are_forked_with_equal_results_and_see_the_users_edited_files(tmp_path, request):
     def run(version, *more):
         (tmp_path / "mine.py").write_text(OWN_PROBLEM.format(version=version))
         (tmp_path / "problem/mine.yaml").write_text("defaults: [digits_mlp, _self_]\n_target_: mine.Mine")

@@ -66,7 +66,7 @@ def test_the_start_of_python_imports_nothing_for_twinclock_and_old_imports_work(
     assert "harness.settings.folders" in imported("import harness.folders, conf, experiments.sweeping")
 
 
-def test_the_owners_command_runs_beside_a_users_folders(twinclock, tmp_path):
+def test_the_first_command_runs_next_to_user_folders_named_like_our_packages(twinclock, tmp_path):
     for name in ("algorithms/__init__", "algorithms/base", "algorithms/hogwild", "experiments/first", "run"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / f"{name}.py").write_text("raise SystemExit('a module of the user')")
@@ -76,7 +76,7 @@ def test_the_owners_command_runs_beside_a_users_folders(twinclock, tmp_path):
 
 
 @pytest.mark.slow
-def test_it_works_from_a_folder_whose_pth_file_is_not_read(twinclock, tmp_path):
+def test_the_package_works_from_a_folder_whose_pth_file_is_not_read(twinclock, tmp_path):
     subprocess.run([*PIP, "install", "--no-deps", "--target", tmp_path / "target", twinclock.wheel], check=True)
     settings = ["algorithm=ddp", "hardware=cpu", "hardware.num_workers=2", *SMALL]
     code = f"import twinclock; twinclock.run(*{settings}); import harness; print(harness.__file__)"
@@ -118,7 +118,7 @@ def test_help_and_mistakes_name_the_command_that_was_typed(twinclock, tmp_path):
         assert done.returncode == 1 and f"`twinclock {meant}`" in done.stderr
 
 
-def test_without_files_a_run_writes_nothing(twinclock, tmp_path):
+def test_with_tracking_none_a_run_writes_no_files(twinclock, tmp_path):
     """Neither into the current folder, nor into the package, nor at home, even where it may."""
     before = sorted(twinclock.packages.rglob("*"))
     places = {name: str(tmp_path / name) for name in ("HOME", "TMPDIR", "NUMBA_CACHE_DIR", "here")}

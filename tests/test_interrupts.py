@@ -143,7 +143,7 @@ WAYS = [PROCESSES, *(pytest.param(way, marks=pytest.mark.slow) for way in ASKED_
 
 
 @pytest.mark.parametrize("workers", WAYS)
-def test_an_interrupt_while_kernels_compile_says_what_is_kept(tmp_path, workers):
+def test_an_interrupt_while_kernels_compile_says_which_results_are_kept(tmp_path, workers):
     status, said = interrupted_while_compiling(tmp_path, *workers)
     first, *more = said.splitlines(keepends=True)
     assert status == 130 and first == SETTINGS_ALONE.format(directory(tmp_path))
@@ -179,7 +179,7 @@ def test_an_interrupt_in_mid_run_says_what_is_kept(tmp_path):
     assert done.stderr == f"interrupted in mid-run: the results {what} are in {where}\n"
 
 
-def test_an_interrupt_before_anything_was_observed_says_that_the_initial_model_is_kept(tmp_path):
+def test_an_interrupt_before_the_first_snapshot_says_that_the_initial_model_is_kept(tmp_path):
     done = in_mid_run(tmp_path, "budget.observations=1")
     where = directory(tmp_path)
     (initial,) = rows(where)
@@ -207,7 +207,7 @@ def test_an_interrupt_during_evaluation_keeps_the_finished_rows(tmp_path):
     assert not {"train/loss", "target/reached"}.intersection(summary)
 
 
-def test_an_interrupt_before_the_run_leaves_nothing(tmp_path):
+def test_an_interrupt_before_the_run_leaves_no_files(tmp_path):
     (tmp_path / "slow_import.py").write_text("raise KeyboardInterrupt\n")
     runs = tmp_path / "runs"
     done = command("--config-dir", str(tmp_path), "algorithm._target_=slow_import.Slow", runs_dir=runs)

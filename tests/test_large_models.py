@@ -64,7 +64,7 @@ def test_shards_start_from_the_weights_of_the_whole_model(name):
 @pytest.mark.slow
 @pytest.mark.parametrize("split", [*(SPLITS[name] for name in ("fsdp", "tensor_parallel", "gpipe")), PIPEDREAM, INNER])
 @pytest.mark.parametrize("make", [with_dropout, with_batch_norm])
-def test_weights_are_those_of_a_small_model_to_the_bit(split, make):
+def test_the_large_model_path_gives_bitwise_the_same_weights_as_the_small_model_path(split, make):
     small, big = (split(by_twinclock, each(make, PLAN, augmented=True)) for each in (made, large))
     assert_equal(big, small, atol=0)
 
@@ -79,12 +79,12 @@ def test_weights_are_those_of_a_small_model_to_the_bit(split, make):
         ("gpipe", "float64", "algorithm.balance=measured"),
     ],
 )
-def test_settings_mean_what_they_do_for_a_small_model(name, dtype, setting):
+def test_settings_have_the_same_effect_as_for_a_small_model(name, dtype, setting):
     small, big = (SPLITS[name](by_twinclock, each(frozen_start, dtype=dtype), setting) for each in (made, large))
     assert_equal(big, small, atol=1e-12 if "measured" in setting else 0)
 
 
-def test_a_rank_computes_only_its_own_rows(monkeypatch):
+def test_a_rank_initializes_only_its_own_rows(monkeypatch):
     problem, initial, counts = large(with_dropout), OnMeta.initial, []
     setup = checked(problem, "algorithm=fsdp")[0]
     monkeypatch.setattr(OnMeta, "initial", lambda *given: counts.append((found := initial(*given)).numel()) or found)
@@ -108,7 +108,7 @@ def test_trial_passes_of_a_large_model_find_the_traits_of_a_small_one(make, is_f
         assert getattr(trace_of(big), field) == getattr(trace_of(small), field), field
 
 
-def test_a_trial_with_values_has_the_memory_of_one_layer():
+def test_a_trial_pass_with_real_tensors_needs_the_memory_of_one_layer():
     model = throw_away_model(large(lambda: nn.Sequential(*(Block() for _ in range(5)))), CPU, 0)
     assert len({each.data_ptr() for each in model.parameters()}) == len([*Block().parameters()])
 
@@ -120,7 +120,7 @@ def test_a_wrong_tensor_plan_is_refused():
 
 
 @pytest.mark.slow
-def test_a_loss_whose_trial_fits_no_device_is_still_weighted(monkeypatch):
+def test_a_loss_whose_trial_pass_fits_no_device_is_still_weighted(monkeypatch):
     def gradient(passes, *losses, real=trial.TrialPasses.gradient):
         if type(next(passes._model.parameters())) is nn.Parameter:
             raise torch.OutOfMemoryError
@@ -136,7 +136,7 @@ def test_a_loss_whose_trial_fits_no_device_is_still_weighted(monkeypatch):
     assert_equal(by_twinclock(problem, "algorithm=fsdp"), expected)
 
 
-def test_weights_of_a_file_reach_the_shards(tmp_path):
+def test_weights_from_a_file_are_loaded_into_the_shards(tmp_path):
     torch.manual_seed(7)
     save_file(state := with_batch_norm()[:2].double().state_dict(), path := tmp_path / "model.safetensors")
     built = on_meta(large(lambda: with_batch_norm()[:2]).starting_from(path), 0, CPU)
@@ -166,7 +166,7 @@ def backbone():
 
 
 @pytest.mark.parametrize("make", only_first([of_numpy, in_a_thread, lambda: nn.Sequential(backbone(), Block())], 1))
-def test_a_model_that_needs_its_values_is_built_once_for_all_ranks(make):
+def test_a_model_whose_constructor_reads_its_values_is_built_once_for_all_ranks(make):
     with forked_generators(0):
         builds, expected = [], by_pytorch(made(make), "sgd")
     setup, notes = checked(problem := large(lambda: builds.append(1) or make()), "algorithm=fsdp_plain")
@@ -203,7 +203,7 @@ def test_buffers_keep_their_dtype_as_in_a_small_model():
     ("kind", "algorithm"),
     [("lora", "fsdp"), ("fresh", "pipeline"), ("pretrained", "tensor_parallel"), ("gpt2", "fsdp_plain")],
 )
-def test_models_of_transformers(kind, algorithm, tmp_path, monkeypatch):
+def test_hugging_face_models_train_when_built_as_large_models(kind, algorithm, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     monkeypatch.setattr("tqdm.tqdm.monitor_interval", 0)  # its thread would outlive the test
     config = (
@@ -265,7 +265,7 @@ def on_pretended_gpus(folder, *words, **environment):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", ["null", "0"], ids=["small", "large"])
-def test_the_warm_up_fits_where_the_step_does(size, tmp_path):
+def test_the_warm_up_needs_no_more_memory_than_a_step(size, tmp_path):
     words = TRANSFORMER, BRIEFLY, "algorithm=fsdp algorithm.checkpointing=true problem.context=128"
     words += ("hardware.num_workers=4", f"weights.large_bytes={size}")
     whole_bytes = 4 * unchecked(*TRANSFORMER.split()).problem.num_parameters

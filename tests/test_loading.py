@@ -73,7 +73,7 @@ def test_a_stream_is_loaded_ahead_and_its_length_is_reported():
 
 
 @pytest.mark.slow
-def test_ranks_of_a_world_have_loaders():
+def test_torchrun_ranks_use_loaders():
     words = [*custom("Augmented"), "algorithm=all_reduce"]
     with world(2):
         real = executed(*words, "hardware=torchrun", "loader.num_workers=1")
@@ -82,7 +82,7 @@ def test_ranks_of_a_world_have_loaders():
 
 
 @pytest.mark.slow
-def test_a_problem_of_ones_own_trains_with_loaders_as_in_plain_pytorch():
+def test_a_users_problem_trains_with_loaders_as_in_plain_pytorch():
     problem = problem_of(EVERYTHING)
     found = by_twinclock(problem, "algorithm=ddp", "algorithm.accumulate=2", *LOADERS, *ADAMW)
     assert_equal(found, by_pytorch(problem, "adamw"))
@@ -109,7 +109,7 @@ class TwoViews(Own):
 
 
 @pytest.mark.parametrize("data", ["partitioned", "replicated"])
-def test_each_reading_has_noise_of_its_own(data, monkeypatch):
+def test_each_read_of_a_sample_gets_new_augmentation_noise(data, monkeypatch):
     chosen = replace(setup(*SMALL, "algorithm=all_reduce", SIMULATED, f"data={data}", *custom("Plain")))
     problem = problem_of(Architecture(augmented=True), kind=TwoViews)
     assert problem.loss_terms and problem.traits
@@ -167,7 +167,7 @@ ENDS = {
 
 
 @pytest.mark.parametrize("act", only(["raise"], ENDS))
-def test_no_loader_outlives_its_run_and_its_error_is_a_sentence(act, tmp_path):
+def test_no_loader_outlives_its_run_and_a_loader_error_is_reported_in_one_sentence(act, tmp_path):
     one = (
         "algorithm=all_reduce",
         "hardware.num_workers=1",
@@ -200,7 +200,7 @@ def test_rows_keep_their_values_and_strides_between_processes():
     assert torch.equal(found[-1], rows[-1]) and found[-1].is_contiguous()
 
 
-def test_waiting_for_data_is_a_share_of_its_own(tmp_path):
+def test_waiting_for_data_is_reported_separately(tmp_path):
     words = [*custom("Slow"), "algorithm=sgd", "hardware=cpu", "hardware.num_workers=1"]
     execution = executed(*words)
     execution.timeline(tmp_path / "timeline.gz")

@@ -123,7 +123,7 @@ def test_modules_of_a_package_that_was_split_are_found_by_its_old_name():
         "hardware.simulated.launch",
     ],
 )
-def test_commands_keep_their_short_names_without_a_warning(name):
+def test_commands_keep_their_short_module_names_without_a_warning(name):
     done = python("-m", name, "--help")
     assert (done.returncode, done.stderr) == (0, "") and "usage" in done.stdout
 
@@ -135,7 +135,7 @@ def test_a_new_process_knows_old_names_and_imports_nothing_for_them():
     assert not {"torch", "algorithms", "harness.commands.run.hydra_main"} & set(done.stdout.split())
 
 
-def test_functions_without_a_successor_do_what_they_did(tmp_path):
+def test_deprecated_functions_without_a_successor_behave_as_before(tmp_path):
     (tmp_path / "a.gz").write_bytes(gzip.compress("é\nb".encode()))
     assert look_up("harness.datasets:read_text")(tmp_path / "a.gz") == "é\nb"
     assert look_up("harness.datasets:signs")(torch.tensor([2.0, 1.0]), "a").tolist() == [1, -1]

@@ -58,7 +58,7 @@ def test_mistake_in_a_problem_is_explained(tmp_path, before, after, words):
 
 
 @pytest.mark.parametrize(("before", "after", "words"), IN_RESULTS.values(), ids=IN_RESULTS)
-def test_doubtful_result_has_a_warning(tmp_path, before, after, words):
+def test_a_doubtful_result_gets_a_warning(tmp_path, before, after, words):
     chosen = "algorithm=my_local_sgd", "problem=digits_mlp"
     outcome, _ = run_changed("docs/guides/algorithms.md", "my_local_sgd.py", before, after, tmp_path, *chosen)
     assert outcome.returncode == 0 and words in outcome.stdout

@@ -44,14 +44,14 @@ EXACT += slow("federated", "all_reduce algorithm/compression=power_sgd", "all_re
 
 
 @pytest.mark.parametrize("case", EXACT)
-def test_every_key_is_equal_if_timing_decides_nothing(case, tmp_path, monkeypatch):
+def test_a_resumed_summary_equals_the_uninterrupted_one_if_timing_decides_nothing(case, tmp_path, monkeypatch):
     whole, resumed = summaries(composed(case), tmp_path, monkeypatch)
     assert resumed == whole
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_the_target_is_located_as_without_a_stop(is_killed, tmp_path, monkeypatch):
+def test_a_resumed_run_locates_the_target_like_an_uninterrupted_run(is_killed, tmp_path, monkeypatch):
     if is_killed:  # so that only the rows that were written during the run are kept
         monkeypatch.setattr(Outcome, "keep", lambda self, record: None)
     setup = composed("all_reduce")
@@ -64,7 +64,7 @@ def test_the_target_is_located_as_without_a_stop(is_killed, tmp_path, monkeypatc
 @pytest.mark.parametrize(
     "case", slow("parameter_server", "fedbuff", "async_diloco", "elastic_averaging", "hyperparameter_search", "hogwild")
 )
-def test_asynchronous_runs_count_all_their_executions(case, tmp_path, monkeypatch):
+def test_totals_of_a_resumed_asynchronous_run_include_all_its_executions(case, tmp_path, monkeypatch):
     """Their workers begin together after each restart, so only totals are equal."""
     whole, resumed = summaries(composed(case), tmp_path, monkeypatch)
     assert resumed.keys() == whole.keys()
@@ -76,7 +76,7 @@ def test_asynchronous_runs_count_all_their_executions(case, tmp_path, monkeypatc
 
 @pytest.mark.slow
 @pytest.mark.parametrize("case", ["ddp", "fsdp", "federated"])
-def test_every_key_of_a_real_run_is_equal_after_it_has_gone_back_to_a_checkpoint(case, tmp_path):
+def test_a_real_run_that_went_back_to_a_checkpoint_has_an_equal_summary(case, tmp_path):
     setup = composed(case, "cpu")
     (whole := outcome_of(setup, tmp_path)).keep(Record(tmp_path))
     Record(tmp_path).finish({}, "interrupted")

@@ -62,7 +62,7 @@ def test_our_packages_import_beside_a_folder_of_options(tmp_path):
 
 
 @pytest.mark.parametrize("first", ["twinclock.require", "import harness.mine"])
-def test_both_halves_of_a_package_import_in_either_order_and_once(tmp_path, first):
+def test_a_users_package_and_ours_of_the_same_name_import_once_in_either_order(tmp_path, first):
     files = {
         "harness/__init__.py": "print('init'); from .mine import Mine",
         "harness/mine.py": "print('mine'); Mine = 1",
@@ -78,14 +78,14 @@ def test_a_users_module_wins_over_an_old_module_name_of_ours(tmp_path):
     assert script(tmp_path, files, code + "; print(own, net)") == ["1", "2"]
 
 
-def test_code_of_the_users_that_nobody_asks_for_does_not_run(tmp_path):
+def test_a_users_module_with_one_of_our_names_does_not_run_unless_imported(tmp_path):
     files = {f"{name}.py": "raise SystemExit('ran')" for name in ("hardware", "harness")}
     code = "import twinclock; twinclock.require; print([getattr(each, 'sin', 0) for each in sys.modules.values()] > [])"
     assert script(tmp_path, files, code) == ["True"]
 
 
 @pytest.mark.parametrize("order", [1, -1], ids=["the user's first", "ours first"])
-def test_a_module_that_both_have_is_refused_in_a_script(tmp_path, order):
+def test_a_module_in_both_the_users_package_and_ours_is_refused_in_a_script(tmp_path, order):
     code = "; ".join(["from harness.errors import Own", "twinclock.require"][::order])
     said = script(tmp_path, {"harness/errors.py": "class Own: pass"}, f"import twinclock; {code}")
     assert f"NameClash: {tmp_path}/harness/errors.py and a module of Twinclock" in said and "my_harness" in said
@@ -101,7 +101,7 @@ def test_a_module_that_both_have_is_refused_in_a_script(tmp_path, order):
         ({"algorithms/net.py": NETWORK, "algorithms/__init__.py": "from .net import *"}, "algorithms.Net", "cpu"),
     ],
 )
-def test_a_target_may_be_in_such_a_package(tmp_path, files, model, hardware):
+def test_a_target_may_be_in_a_user_package_named_like_ours(tmp_path, files, model, hardware):
     done = trained(tmp_path, files, model, f"hardware={hardware}")
     assert done.returncode == 0, done.stderr
 
@@ -117,13 +117,13 @@ def test_a_target_may_be_in_such_a_package(tmp_path, files, model, hardware):
         ),
     ],
 )
-def test_a_target_that_needs_a_module_that_both_have_is_refused(tmp_path, files, model):
+def test_a_target_that_needs_a_module_in_both_packages_is_refused(tmp_path, files, model):
     done = trained(tmp_path, files, model)
     (said,) = done.stderr.splitlines()
     assert done.returncode == 1 and f"rename base.py, or rename your folder {tmp_path}/algorithms/" in said
 
 
-def test_a_baseline_runs_again_when_the_users_code_in_such_a_package_changes(tmp_path):
+def test_a_baseline_runs_again_when_code_in_a_user_package_named_like_ours_changes(tmp_path):
     for text in (NETWORK, NETWORK + "    edited = True\n"):
         done = trained(tmp_path, {"algorithms/net.py": text}, "algorithms.net.Net", "baseline=auto")
     assert f"measured again, since {tmp_path}/algorithms/net.py may have changed" in done.stdout

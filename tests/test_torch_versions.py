@@ -33,7 +33,7 @@ def test_an_untried_version_gets_a_note(monkeypatch, version, noted):
     assert any(f"torch {version} was not tried" in note for note in checked("algorithm=ddp", *SMALL)[1]) == noted
 
 
-def test_if_torch_lacks_a_private_name_for_ddp_other_algorithms_still_run(drop):
+def test_if_torch_lacks_a_private_name_that_ddp_needs_other_algorithms_still_run(drop):
     drop(dist, "_register_builtin_comm_hook")
     assert execution("algorithm=all_reduce", *SMALL).failure is None
     assert "needs torch.distributed._register_builtin_comm_hook" in str(execution("algorithm=ddp", *SMALL).failure)
@@ -47,7 +47,7 @@ def test_a_missing_class_can_be_imported_and_fails_when_it_is_used(drop):
         type("Derived", (FakeTensorMode,), {})()
 
 
-def test_private_modules_of_torch_are_imported_through_the_list():
+def test_private_torch_modules_are_imported_only_through_the_list_of_private_names():
     root, private = Path(__file__).parents[1], re.compile(r"^(from|import) torch\S*(\._| import _)", re.M)
     sources = [path for folder in ("algorithms", "hardware", "harness") for path in (root / folder).rglob("*.py")]
     assert [path for path in sources if private.search(path.read_text())] == [], "use harness.environment.torch_private"

@@ -34,7 +34,7 @@ def settings(advised):
 
 
 @given(st.floats(0.05, 1.0), st.floats(0.1, 0.7), st.booleans())
-def test_a_loss_curve_that_follows_a_law_is_extrapolated_to_the_target(rate, part, is_power):
+def test_a_loss_curve_that_follows_a_power_law_is_extrapolated_to_the_target(rate, part, is_power):
     """`part` is how far on its way to the target the run ended."""
     loss = (lambda epoch: epoch**-rate) if is_power else (lambda epoch: math.exp(-rate * epoch))
     needed, epochs = 10 / part, [5 + each / 4 for each in range(21)]
@@ -47,7 +47,7 @@ UNSTEADY = {"flat": [2.3] * 8, "noisy": [2.3, 2.1, 2.5, 2.2, 2.4, 2.2, 2.3, 2.2]
 
 
 @pytest.mark.parametrize("losses", UNSTEADY.values(), ids=UNSTEADY.keys())
-def test_a_curve_that_does_not_fall_steadily_is_not_continued(losses):
+def test_a_curve_that_does_not_fall_steadily_is_not_extrapolated(losses):
     assert epochs_to([*enumerate(losses, start=8)], 0.4) is None
 
 

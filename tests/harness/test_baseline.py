@@ -37,7 +37,7 @@ def test_the_baselines_schedule_is_that_of_its_file():
     assert build(node("algorithm/schedule/constant"), "algorithm.schedule") == CONSTANT
 
 
-def test_an_algorithm_that_is_its_own_baseline_has_nothing_parallel_in_it():
+def test_an_algorithm_that_is_its_own_baseline_runs_on_one_thread():
     chosen = ["hardware=cpu", "hardware.num_workers=1", "hardware.intra_op_threads=2", "problem=least_squares"]
     run = setup("algorithm=ensemble", *chosen, "tracking=none")
     assert in_sequence(run).hardware == sequential(run).hardware and in_sequence(run).hardware.intra_op_threads == 1
@@ -49,7 +49,7 @@ def test_without_a_native_kernel_the_baseline_has_the_runs_batch_size():
     assert sequential(run).algorithm == SGD(run.problem.minibatch_learning_rate, 8, 1, PlainSGD(0.0), CONSTANT)
 
 
-def test_baseline_has_the_runs_own_step_where_both_take_single_samples():
+def test_the_baseline_has_the_runs_learning_rate_if_both_take_single_samples():
     run = setup("algorithm=hogwild", *SMALL, "algorithm.learning_rate=0.003")
     assert sequential(run).algorithm == SGD(0.003, 1, 1, PlainSGD(0.0), CONSTANT)
 
@@ -65,7 +65,7 @@ def test_baseline_has_the_runs_own_step_where_both_take_single_samples():
         "algorithm=sgd",
     ],
 )
-def test_every_setting_that_affects_the_result_is_in_the_key(change):
+def test_every_setting_that_affects_the_result_is_in_the_baseline_key(change):
     assert run_key(setup("algorithm=hogwild", *SMALL)) != run_key(setup("algorithm=hogwild", *SMALL, change))
 
 
@@ -112,7 +112,7 @@ def test_a_disturbed_baseline_of_an_earlier_command_runs_again(monkeypatch, tmp_
     assert len(ran) == runs
 
 
-def test_the_target_is_part_of_the_key_since_probes_locate_it():
+def test_the_target_is_part_of_the_baseline_key_since_probes_locate_it():
     assert run_key(setup("algorithm=sgd", *SMALL)) != run_key(setup("algorithm=sgd", *SMALL, "target.loss=0.5"))
 
 

@@ -46,7 +46,7 @@ def test_the_target_is_reached_at_the_step_at_which_plain_torch_reaches_it():
 
 
 @pytest.mark.parametrize("run", [FAST, ("algorithm=hogwild", *ROWS, "hardware.num_workers=2", "target.loss=0.5")])
-def test_the_crossing_depends_on_neither_the_budget_nor_the_rows(run):
+def test_the_target_crossing_depends_on_neither_the_budget_nor_the_evaluation_points(run):
     budgets = (
         ["budget.epochs=4", "budget.observations=8"],
         ["budget.epochs=12", "budget.observations=1"],
@@ -63,7 +63,7 @@ def test_a_native_kernel_is_probed_within_its_first_chunk():
     assert crossing(outcome_of(*run, "budget.epochs=10")) == pytest.approx(crossing(exact), rel=0.05)
 
 
-def test_without_probes_a_crossing_between_distant_rows_is_rough():
+def test_without_probes_a_target_crossing_between_distant_evaluations_is_rough():
     found = outcome_of(*FAST, "budget.epochs=4", "budget.observations=2", "target.resolution=null")
     assert is_rough(found.summary) and not found.probes and len(found.rows) == 3
 
@@ -75,7 +75,7 @@ ENDING += ["local_sgd", "ddp", "zero1", "pipeline", "pipedream", "tensor_paralle
 @pytest.mark.parametrize(
     "algorithm", [pytest.param(each, marks=[pytest.mark.slow] * (number > 4)) for number, each in enumerate(ENDING)]
 )
-def test_a_run_ends_at_its_seconds_with_a_last_row(algorithm):
+def test_a_run_ends_at_its_time_budget_with_a_final_evaluation(algorithm):
     found = outcome_of(f"algorithm={algorithm}", *DIGITS, "budget.seconds=0.01")
     times_s = [row["time/run_s"] for row in found.rows]
     longest_s = max(after - before for before, after in itertools.pairwise(times_s))
@@ -84,12 +84,12 @@ def test_a_run_ends_at_its_seconds_with_a_last_row(algorithm):
 
 
 @pytest.mark.parametrize("run", [("algorithm=local_sgd", *DIGITS), ("algorithm=hogwild", *ROWS)])
-def test_real_workers_end_together_at_their_seconds(run):
+def test_real_workers_end_together_at_the_time_budget(run):
     found = outcome_of(*run, "hardware=cpu", "hardware.num_workers=2", "budget.seconds=0.1")
     assert found.rows[-1]["progress/sample"] > 0 and "train/loss" in found.rows[-1]
 
 
-def test_a_run_until_an_accuracy_ends_at_the_step_that_reaches_it():
+def test_a_run_with_an_accuracy_to_stop_at_ends_at_the_step_that_reaches_it():
     found = outcome_of(*FAST, "target.metric=eval/accuracy", "target.value=0.7", "budget.until_target=true")
     assert found.summary["eval/accuracy"] >= 0.7 and found.summary["target/mode"] == "max"
     assert 0 <= found.summary["progress/update"] - found.summary["stat/steps_to_target"] < 2
@@ -121,13 +121,13 @@ def test_rates_of_simulated_hogwild_stay_near_their_mean():
         (["target.metric=eval/acc", "target.value=0.9"], "target.metric must be a metric of .*eval/accuracy"),
     ],
 )
-def test_a_budget_or_target_that_cannot_be_kept_is_refused(settings, said):
+def test_an_impossible_budget_or_target_is_refused(settings, said):
     with pytest.raises(UserError, match=said):
         setup("algorithm=all_reduce", *DIGITS, *settings)
 
 
 @pytest.mark.parametrize(("last", "warns"), [(0.5, False), (1.5, True)])
-def test_a_run_that_only_passes_through_its_target_gets_a_warning(last, warns):
+def test_a_run_that_reaches_its_target_and_leaves_it_again_gets_a_warning(last, warns):
     rows = [{"train/loss": loss} for loss in (2.0, 0.3, last)]
     found = warning(setup(*FAST), {"target/value": 0.4, "target/time_s": 1.0}, rows, None)
     assert found.startswith("the run only passed through its target") == warns

@@ -71,7 +71,7 @@ def imaginary_lines(monkeypatch, *passes):
     monkeypatch.setattr(memory, "interleaved", lambda cpus, cases: np.array([seconds(*case) for case in cases]))
 
 
-def test_the_costs_of_lines_are_those_of_the_median_pass(monkeypatch):
+def test_cache_line_costs_come_from_the_median_pass(monkeypatch):
     """In one pass of three, a hypervisor has moved the two cores apart."""
     near, far = (1e-9, 3e-9, 14e-9, 65e-9), (4e-9, 30e-9, 40e-9, 200e-9)
     imaginary_lines(monkeypatch, near, far, near)
@@ -91,7 +91,7 @@ def test_virtual_cpus_that_are_threads_of_one_core_are_calibrated(monkeypatch):
     assert (found["outstanding_clashes"], found["outstanding_atomics"]) == pytest.approx((6 / 5, 1))
 
 
-def test_one_core_is_refused():
+def test_calibration_on_one_core_is_refused():
     with pytest.raises(UserError, match="calibrating memory needs two cores"):
         memory.pairs(Topology((Core((0, 1), node=0, socket=0),)))
 
@@ -104,7 +104,7 @@ def test_pairs_of_cores_are_chosen_within_a_socket_and_across_sockets():
 
 
 @needs_two_cores
-def test_a_folder_that_cannot_be_written_is_one_sentence(quick, tmp_path, capsys):
+def test_an_unwritable_folder_is_reported_in_one_sentence(quick, tmp_path, capsys):
     (tmp_path / "file").write_text("")
     assert main(["memory", "--output", str(tmp_path / "file")]) == 1
     assert "error: --output" in capsys.readouterr().err
@@ -118,7 +118,7 @@ def test_an_invalid_name_is_refused_before_anything_is_measured(capsys):
 
 
 @needs_two_cores
-def test_every_core_of_a_topology_is_measurable(quick):
+def test_every_memory_constant_is_measured_on_this_topology(quick):
     found = {constant.name: constant.value for constant in memory.constants(read_topology())}
     assert set(found) | {"lock_s", "sequential_rows"} == set(files.MEMORY)
     assert all(value >= 0 for value in found.values())
@@ -164,7 +164,7 @@ def test_constants_that_repetitions_disagree_on_are_named():
     assert "repetitions of lock_s often differ by more than 30 %" in warning([steady, noisy, once])
 
 
-def test_constants_of_a_fit_that_is_not_good_are_named():
+def test_constants_of_a_poor_fit_are_named():
     good, bad = (Constant(name, 1.0, "", 0.05, misfit) for name, misfit in (("latency_s", 0.05), ("setup_s", 0.4)))
     assert warning([good]) == ""
     assert "predictions of setup_s are off by more than 15 %" in warning([good, bad])
@@ -186,7 +186,7 @@ def test_the_wake_up_time_is_derived_from_mutex_handovers():
     assert memory.woken(*quick_turns()) == pytest.approx((9_000, 14_000), rel=0.02)  # to a turn
 
 
-def test_interleaved_turns_do_not_count_as_sleep_time():
+def test_a_sleep_with_a_turn_of_the_other_core_is_left_out_of_the_wake_up_time():
     owner, times = quick_turns(rounds=6)
     later = times.copy()
     later[20:] += 1e6  # in the first of five sleeps the other core had a turn

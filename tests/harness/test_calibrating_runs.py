@@ -74,13 +74,13 @@ def test_the_overlap_of_contended_misses_is_fitted_from_kernels(monkeypatch):
     assert values(sharing.fitted([measured], machine)) == pytest.approx(known, rel=0.1)  # updates change their order
 
 
-def test_a_loop_takes_as_long_as_on_its_slowest_worker():
+def test_a_calibration_loop_takes_as_long_as_its_slowest_worker():
     cases = steps.cases({"steps": steps.PLAIN["steps"]})
     doubled = {case: 2 * seconds for case, seconds in loops.seconds(MACHINE, cases).items()}
     assert loops.seconds(replace(MACHINE, stragglers={1: 2.0}), cases) == pytest.approx(doubled)
 
 
-def test_slow_rounds_count_but_a_stalled_one_only_as_twice_the_usual_time():
+def test_slow_rounds_count_but_a_stalled_round_is_capped_at_twice_the_usual_time():
     found = fit([{"step": seconds} for seconds in (1.0, 1.0, 1.0, 1.5, 100.0)], dict, {"step": 1.0})
     assert found.constants["step"] == pytest.approx(1.3)
 
@@ -111,7 +111,7 @@ def test_a_constant_on_which_nothing_depends_stays_as_it_was():
     assert found.constants == pytest.approx({"first": 2.0, "each": 0.5, "idle": 3.0}, rel=EXACTLY)
 
 
-def test_a_fit_keeps_to_its_limits():
+def test_a_fit_stays_within_its_bounds():
     found = fit([line({"first": -0.2, "each": 2.0})], line, {"first": 1.0, "each": 1.0})
     assert found.constants["first"] == 0 and found.spreads["first"] is None
     found = fit([line({"first": 2.0, "each": 2.0})], line, {"first": 1.0, "each": 1.0}, most={"each": 1.5})

@@ -44,7 +44,7 @@ def is_gone(pid):
         return True
 
 
-def test_a_measurement_in_native_code_is_killed_repeated_and_named(timed, tmp_path, monkeypatch):
+def test_a_measurement_that_hangs_in_native_code_is_killed_repeated_and_named(timed, tmp_path, monkeypatch):
     (made, said), file = timed, tmp_path / "ids"
     file.touch()
 
@@ -69,7 +69,7 @@ def test_a_measurement_whose_process_dies_is_repeated(timed, tmp_path):
     assert said == ["note: measuring locks lost its process, which has crashed or was killed, and is repeated"]
 
 
-def test_the_process_stays_after_an_impossible_result_and_ends_after_a_bug(timed):
+def test_the_measuring_process_survives_a_user_error_and_ends_after_a_bug(timed):
     call = partial(timed[0].call, "measuring")
     pid = call(os.getpid)
     with pytest.raises(UserError, match="lock_s must be > 0, got 0"):
@@ -80,7 +80,7 @@ def test_the_process_stays_after_an_impossible_result_and_ends_after_a_bug(timed
     assert is_gone(pid)
 
 
-def test_deadlines_follow_earlier_times_the_machine_and_the_user(monkeypatch):
+def test_deadlines_depend_on_earlier_times_the_machine_and_the_users_setting(monkeypatch):
     """The process never answers, on a machine that is 2 times slower than usual and has 3 threads for each CPU."""
     monkeypatch.setenv(deadlines.VARIABLE, "4")
     monkeypatch.setattr(os, "getloadavg", lambda: (3.0 * os.cpu_count(), 0.0, 0.0))
@@ -98,7 +98,7 @@ def test_deadlines_follow_earlier_times_the_machine_and_the_user(monkeypatch):
 
 
 @pytest.mark.parametrize("factor", ["0", "much", "nan"])
-def test_a_patience_that_is_no_factor_is_one_sentence(factor, monkeypatch, tmp_path, capsys):
+def test_an_invalid_patience_factor_is_refused_in_one_sentence(factor, monkeypatch, tmp_path, capsys):
     monkeypatch.setenv(deadlines.VARIABLE, factor)
     monkeypatch.setenv("TWINCLOCK_CALIBRATION", str(tmp_path / "mine.yaml"))
     assert main([]) == 1
@@ -170,7 +170,7 @@ def test_workers_of_a_measurement_do_not_run_the_callers_script(tmp_path):
     assert "protocol.slice_s" in subprocess.check_output(command, env=environment, text=True, timeout=PATIENCE_S)
 
 
-def test_the_process_ends_when_its_caller_is_killed():
+def test_the_measuring_process_ends_when_its_caller_is_killed():
     code = (
         "import os, time; from harness.calibration import deadlines; deadlines.MODULE = 'os'\n"
         "made = deadlines.Deadlines(); print(made.call('asking', os.getpid), made._process.folders[0], flush=True)\n"

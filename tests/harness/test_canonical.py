@@ -8,7 +8,7 @@ import torch
 from harness.records.canonical import digest, plain, to_json
 
 
-def test_numbers_and_arrays_of_numpy_and_torch_are_written_as_python_s():
+def test_numpy_and_torch_numbers_and_arrays_are_written_like_python_values():
     values = {
         "numpy": np.float32(0.5),
         "flag": np.bool_(True),

@@ -41,7 +41,7 @@ def folder(tmp_path):
     return folder
 
 
-def test_a_save_that_is_cut_short_leaves_the_checkpoint_before(folder):
+def test_an_interrupted_save_keeps_the_previous_checkpoint(folder):
     (folder.path / "2").mkdir()
     (folder.path / "2/rank0.pt").symlink_to("/dev/full")
     with pytest.raises(UserError, match=r"rank0\.pt cannot be written \(No space left on device\): free disk space"):
@@ -261,7 +261,7 @@ def test_a_killed_sweep_continues_its_unfinished_job(tmp_path):
 
 
 @pytest.mark.slow
-def test_sigterm_to_one_rank_of_a_world_saves_on_all(tmp_path):
+def test_sigterm_to_one_rank_makes_all_ranks_save(tmp_path):
     run, signals = tmp_path / "run", {"SIGNAL": "SIGTERM", "ONCE": str(tmp_path / "once")}
     chosen = arguments(tmp_path, "hardware=torchrun", "checkpoint.every_s=1000", f"hydra.run.dir={run}")
     port = free_port()

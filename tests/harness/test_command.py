@@ -16,7 +16,7 @@ def test_a_mistake_and_an_interrupt_have_a_status_and_no_traceback(error, status
     assert capsys.readouterr().err.strip() == (f"error: {error}" if str(error) else "interrupted")
 
 
-def test_a_closed_pipe_is_no_error():
+def test_a_closed_output_pipe_is_not_an_error():
     program = (
         "import sys; from harness.terminal.console import status_of;"
         " sys.exit(status_of(lambda: print('word\\n' * 99999) or 0))"

@@ -55,7 +55,7 @@ def test_runs_without_a_twin_on_wandb_are_refused(tmp_path):
         list(dashboard([str(tmp_path / "runs")]))
 
 
-def test_without_the_extra_it_names_what_to_install(tmp_path, monkeypatch):
+def test_a_missing_extra_is_reported_with_what_to_install(tmp_path, monkeypatch):
     write_twins(tmp_path / "runs")
     monkeypatch.setitem(sys.modules, "wandb_workspaces", None)
     with pytest.raises(UserError, match=r"pip install 'wandb-workspaces"):

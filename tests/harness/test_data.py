@@ -120,7 +120,7 @@ def test_partitioned_uses_each_sample_once_per_epoch(algorithm, num_workers, bat
 
 
 @pytest.mark.parametrize("num_workers", [2, 3, 4])
-def test_batches_of_all_workers_are_one_workers_global_batch(num_workers):
+def test_the_batches_of_all_workers_together_equal_a_single_workers_global_batch(num_workers):
     batch_size = SAMPLES // num_workers
     together = sampled(Partitioned("index"), num_workers, batch_size)
     alone = sampled(Partitioned("index"), 1, num_workers * batch_size)
@@ -139,7 +139,7 @@ def test_asynchronous_budget_is_spent_exactly():
     assert [len(batch) for batch in batches] == [5, 5, 5, 1]
 
 
-def test_replicated_workers_each_see_everything_in_an_order_of_their_own():
+def test_replicated_workers_each_see_all_samples_in_their_own_order():
     batches = sampled(Replicated("index"), num_workers=2, batch_size=4, budget=2 * SAMPLES)
     own = [batches[0::2], batches[1::2]]
     assert [epochs(batches) for batches in own] == [[list(range(SAMPLES))]] * 2
@@ -167,7 +167,7 @@ def test_without_shuffling_the_storage_order_is_kept(policy):
 
 
 @pytest.mark.parametrize("policy", [Partitioned, ShardedPerNode, ReplicatedPerNode])
-def test_permuted_rows_have_the_order_of_index(policy):
+def test_permuted_rows_are_visited_in_the_same_order_as_with_order_index(policy):
     assert torch.equal(sequence(policy("permuted"), 50, 120), sequence(policy("index"), 50, 120))
 
 
@@ -210,7 +210,7 @@ def test_budgets_of_nodes_add_up(budget, nodes):
     assert sum(map(len, batches)) == budget
 
 
-def test_on_one_node_shards_are_parts_of_one_order():
+def test_on_one_node_sharded_per_node_equals_partitioned():
     shards, parts = (sampled(policy("index"), 3, 2) for policy in (ShardedPerNode, Partitioned))
     assert [batch.tolist() for batch in shards] == [batch.tolist() for batch in parts]
 

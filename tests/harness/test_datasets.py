@@ -117,14 +117,14 @@ def test_missing_file_names_every_place_and_the_fix(places):
         ("real-sim.bz2", "real-sim.bz2"),
     ],
 )
-def test_well_known_name_is_not_fetched_unasked(name, file):
+def test_a_well_known_dataset_is_not_downloaded_unasked(name, file):
     page = "https://www.csie.ntu.edu.tw/~cjlin/libsvmtools/datasets/binary/"
     with pytest.raises(UserError) as error:
         find(name, download=False)
     assert str(error.value).endswith(f"or set problem.download=true to fetch {page}{file}")
 
 
-def test_well_known_name_is_fetched_once(server, places, monkeypatch):
+def test_a_well_known_dataset_is_downloaded_once(server, places, monkeypatch):
     folder, address = server
     (folder / "rcv1_train.binary.bz2").write_bytes(bz2.compress(TEXT))
     monkeypatch.setattr("harness.data_files.datasets._PAGE", address + "/")
@@ -135,7 +135,7 @@ def test_well_known_name_is_fetched_once(server, places, monkeypatch):
     assert len(read([fetched])[0][0]) == 3
 
 
-def test_addresses_with_the_same_file_name_are_cached_separately(server):
+def test_urls_with_the_same_file_name_are_cached_separately(server):
     folder, address = server
     for name in ("a", "b"):
         (folder / name).mkdir()
@@ -144,7 +144,7 @@ def test_addresses_with_the_same_file_name_are_cached_separately(server):
     assert [len(read([path])[0][0]) for path in found] == [3, 2]
 
 
-def test_address_is_not_fetched_unasked(server):
+def test_a_url_is_not_downloaded_unasked(server):
     folder, address = server
     (folder / "toy").write_bytes(TEXT)
     with pytest.raises(UserError, match=f"set problem.download=true to fetch {address}/toy$"):
@@ -155,7 +155,7 @@ def test_address_is_not_fetched_unasked(server):
     ("name", "reason"),
     [("absent.txt", "404"), ("short.txt", f"broke after {len(TEXT)} of {len(TEXT) + 100} bytes")],
 )
-def test_failed_download_is_one_sentence_and_leaves_nothing(server, places, name, reason):
+def test_a_failed_download_is_reported_in_one_sentence_and_leaves_no_file(server, places, name, reason):
     with pytest.raises(UserError) as error:
         find(f"{server[1]}/{name}", download=True)
     message = str(error.value)

@@ -105,7 +105,7 @@ def assert_same(build):
 
 
 @pytest.mark.parametrize("name", MODELS)
-def test_values_are_those_of_an_ordinary_build(name):
+def test_a_deferred_build_gives_the_values_of_an_ordinary_build(name):
     assert_same(MODELS[name])
 
 
@@ -129,7 +129,7 @@ def test_weights_of_a_file_are_read_when_they_are_needed(kind, tmp_path):
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.float64, torch.bfloat16])
 @pytest.mark.parametrize("draw", [torch.Tensor.normal_, torch.Tensor.uniform_])
-def test_jumping_a_generator_ahead_gives_the_values_of_drawing_all(draw, dtype):
+def test_skipping_ahead_in_a_generator_gives_the_same_values_as_drawing_all(draw, dtype):
     assert draws.can_skip(draw, dtype)
     count, (whole, jumping) = 2**19 + 1003, (torch.Generator().manual_seed(2) for _ in range(2))
     expected, found = draw(torch.empty(count, dtype=dtype), generator=whole), torch.empty(100, dtype=dtype)
@@ -138,7 +138,7 @@ def test_jumping_a_generator_ahead_gives_the_values_of_drawing_all(draw, dtype):
     assert torch.equal(jumping.get_state(), whole.get_state())
 
 
-def test_a_row_of_a_model_that_fits_no_memory_is_computed():
+def test_one_row_of_a_model_too_large_for_memory_can_be_initialized():
     built = deferred(lambda: nn.Sequential(*(nn.Linear(2**14, 2**14) for _ in range(64))), min_bytes=2**18)
     assert 0 < built.initial("63.weight", (2**13, 0), (1, 2**14)).abs().max() <= 2**-7
 
@@ -153,7 +153,7 @@ def test_a_write_by_another_thread_is_noticed():
         deferred(partial(initialised, in_thread_), min_bytes=64)
 
 
-def test_a_hook_on_a_parameter_survives():
+def test_a_hook_on_a_parameter_survives_a_deferred_build():
     def build():
         layer = nn.Linear(8, 8)
         layer.weight.register_hook(torch.zeros_like)

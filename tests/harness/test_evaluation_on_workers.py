@@ -74,12 +74,12 @@ def test_parameters_may_be_read_outside_of_their_modules(name, tmp_path):
 
 
 @slow
-def test_training_draws_the_same_random_numbers(tmp_path):
+def test_evaluation_on_workers_does_not_change_the_random_numbers_of_training(tmp_path):
     assert_alike(SPLITS["fsdp"], problem_of(Architecture(dropout=0.5, augmented=True)), tmp_path)
 
 
 @slow
-def test_probes_locate_the_same_target(tmp_path):
+def test_probes_on_workers_locate_the_same_target_as_probes_of_snapshots(tmp_path):
     problem = problem_of(Architecture())
     with torch.no_grad():
         target = problem.evaluate(problem.build_model(torch.device("cpu"), 0))["train/loss"] - 0.05
@@ -99,7 +99,7 @@ class Shared(Own):
 
 
 @slow
-def test_workers_divide_the_batches(tmp_path):
+def test_workers_share_out_the_evaluation_batches(tmp_path):
     assert_alike(mesh(3, 1, 1, SHARD), problem_of(Architecture(expert=True), kind=Shared), tmp_path)
 
 
@@ -127,7 +127,7 @@ class Synced(Own):
 
 
 @slow
-def test_an_evaluation_sees_no_other_ranks(tmp_path):
+def test_a_metric_that_syncs_across_ranks_sees_no_other_ranks(tmp_path):
     assert_alike(SPLITS["fsdp"], problem_of(Architecture(), kind=Synced), tmp_path)
 
 

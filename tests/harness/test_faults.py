@@ -65,7 +65,7 @@ def test_hosts_fail_at_their_rate_whatever_their_number_of_ranks():
 
 
 @pytest.mark.slow
-def test_goodput_over_many_seeds_is_dalys():
+def test_goodput_over_many_seeds_matches_dalys_formula():
     found = compared(setup(*overrides(*CASES[2])), CASES[2], seeds=50)
     assert abs(found["errors"]) < 3 and found["standard_error"] < 0.03
 
@@ -123,7 +123,7 @@ def test_a_straggler_sleeps_in_proportion_to_its_computing(monkeypatch):
         small("hardware=cpu", "hardware.stragglers={1: 0.5}")
 
 
-def test_others_wait_for_a_real_straggler(tmp_path):
+def test_other_workers_wait_for_a_real_straggler(tmp_path):
     run = small("hardware=cpu", "hardware.stragglers={1: 30.0}")
     fast, slow = run.machine.execute(run.program(), lambda samples: None).workers
     assert slow.compute_s > 5 * fast.compute_s  # of processor times, which busy cores do not change by as much

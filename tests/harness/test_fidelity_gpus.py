@@ -29,7 +29,7 @@ def machine(name="NVIDIA H100 80GB HBM3", count=2, capability="9.0", topology=NV
 
 
 @pytest.mark.skipif(torch.cuda.is_available(), reason="needs a machine without a GPU")
-def test_without_a_gpu_it_is_one_sentence(tmp_path, monkeypatch):
+def test_a_missing_gpu_is_reported_in_one_sentence(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with pytest.raises(UserError, match="needs a CUDA device"):
         main(["hardware=gpus"])
@@ -66,7 +66,7 @@ def test_a_process_that_raises_or_hangs_leaves_its_traceback(tmp_path):
     assert hung.status is None and hung.reason == "it did not end in time"
 
 
-def test_runs_that_fail_and_cases_that_need_more_gpus_are_lines_of_the_report(tmp_path, monkeypatch):
+def test_the_report_lists_failed_runs_and_cases_that_need_more_gpus(tmp_path, monkeypatch):
     ends = iter(
         [Ended(1, "Traceback (most recent call last):\nerror: worker 1 raised"), Ended(None, ""), Ended(-11, "")]
     )
@@ -87,7 +87,7 @@ def test_runs_that_fail_and_cases_that_need_more_gpus_are_lines_of_the_report(tm
 
 
 @pytest.mark.parametrize("difference", [1e-6, float("nan")])
-def test_values_that_differ_are_a_failure(difference):
+def test_values_that_differ_from_the_cpus_fail_the_check(difference):
     result = Result(CASES[0], difference=difference, rates={"real": 110.0, "predicted": 100.0})
     assert result.is_wrong and "DIFFER" in verdict(result) and "predicted time +10%" in verdict(result)
 

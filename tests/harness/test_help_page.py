@@ -44,7 +44,7 @@ def test_the_first_screen_fits_and_lists_all_options():
     assert not missing
 
 
-def test_commands_on_the_first_screen_give_other_pages():
+def test_each_help_command_on_the_first_screen_shows_a_different_page():
     asked = re.findall(rf"^  {typed('run')} (.*--help)", help_page(["--help"]), re.M)
     assert len({help_page(each.split()) for each in asked}) == len(asked) == 5
 
@@ -80,7 +80,7 @@ def test_parts_are_listed_with_their_settings_and_alternatives():
     assert [name for name in options("algorithm/optimizer") if name != "adamw" and name not in part] == []
 
 
-def test_an_option_of_ones_own_is_listed_with_what_it_changes(tmp_path, monkeypatch):
+def test_a_users_own_option_is_listed_with_what_it_changes(tmp_path, monkeypatch):
     (tmp_path / "algorithm").mkdir()
     (tmp_path / "algorithm/mine.yaml").write_text(OWN)
     arguments = ["--config-dir", str(tmp_path), "--help"]
@@ -103,7 +103,7 @@ def test_an_experiment_shows_what_it_sets():
     assert "\n  problem=least_squares " in text and "\n  budget.epochs=1.0" in text
 
 
-def test_values_keep_their_quotes_and_lists_stand_in_a_line():
+def test_values_keep_their_quotes_and_lists_are_shown_on_one_line():
     text = "a: 'on'\nb:\n  - [1, 2.0]\n  - x  # é\nc: {}  # none\nd: ${a}\n"
     assert {each.name: each.value for each in settings(text)} == {
         "a": "'on'",

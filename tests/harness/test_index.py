@@ -45,7 +45,7 @@ def test_the_index_keeps_all_keys_of_a_baseline_but_only_the_last_key_of_another
     assert [index.find(name) for name in ("measured", "tuned", "short", "long")] == [baseline, baseline, None, longer]
 
 
-def test_a_run_whose_directory_is_gone_is_skipped(index):
+def test_a_run_whose_directory_was_deleted_is_skipped(index):
     for run_id in "abc":
         index.add("k", recorded(index.root, run_id))
     shutil.rmtree(index.root / "c")
@@ -77,7 +77,7 @@ def add_many(root, name):
         RunIndex(root).add("k", record)
 
 
-def test_processes_do_not_damage_each_other_s_lines(index):
+def test_concurrent_processes_do_not_damage_each_others_index_lines(index):
     context = multiprocessing.get_context("fork")
     processes = [context.Process(target=add_many, args=(index.root, name)) for name in "abc"]
     for process in processes:
@@ -100,7 +100,7 @@ def test_a_key_depends_on_every_part():
     assert key({"seed": 0, "host": "a"}) != key({"seed": 0, "host": "b"})
 
 
-def test_the_code_digest_follows_content_and_names_but_not_the_place(tmp_path):
+def test_the_code_digest_depends_on_contents_and_names_but_not_on_the_folder(tmp_path):
     for place in ("here", "there"):
         folder = tmp_path / place / "package"
         folder.mkdir(parents=True)

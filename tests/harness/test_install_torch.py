@@ -44,7 +44,7 @@ def test_the_build_fits_the_driver_and_the_gpus(cuda, gpus, machine, build, reas
     assert chosen == build and reason in said, said
 
 
-def test_the_table_is_that_of_the_pinned_release():
+def test_the_table_of_builds_matches_the_pinned_torch_release():
     assert f"torch=={RELEASE}" in PINS
     if torch.__version__.partition("+")[0] != RELEASE:
         pytest.skip(f"needs torch {RELEASE}")
@@ -138,7 +138,7 @@ def install(tmp_path, monkeypatch):
         ({"mirror": "cu129"}, H100, "cu129", "mirror", "mirror 0.1+cu129"),
     ],
 )
-def test_pips_own_sources_come_before_the_index(install, capsys, wheels, gpu, build, index, installed):
+def test_pips_configured_sources_come_before_torchs_index(install, capsys, wheels, gpu, build, index, installed):
     assert install(wheels, gpu, build, index) == installed
     assert ("taking PyPI's build" in capsys.readouterr().out) == (not installed)
 
@@ -156,7 +156,7 @@ def test_a_build_that_is_needed_is_not_replaced_by_another(install, build, sente
         install({}, V100, build)
 
 
-def test_an_installed_build_stays(install):
+def test_an_installed_torch_build_is_never_replaced(install):
     assert install({"own": "cpu"}, H100) == install({}, V100) == install({}, None, "cuda") == "own 0.1"
     with pytest.raises(SystemExit, match=r"the cu130 build of torch is installed: delete .venv to change to cu126"):
         install({}, V100, "cu126")

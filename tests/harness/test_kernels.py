@@ -69,7 +69,7 @@ def test_an_empty_chunk_changes_nothing(data):
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.float64])
-def test_warm_up_compiles_what_is_used(data, dtype):
+def test_warm_up_compiles_every_signature_that_the_run_uses(data, dtype):
     kernel = SparseLinearKernel(data[0].to(dtype), data[1].to(dtype), HINGE)
     model = torch.ones(FEATURES, dtype=dtype)
     kernel.warm_up(model)
@@ -164,7 +164,7 @@ def test_other_threads_run_while_a_kernel_runs(data):
     wait_for(ticks_in_the_middle)
 
 
-def test_borrowed_arrays_are_the_same_memory_and_not_counted():
+def test_borrowed_arrays_share_memory_and_hold_no_reference():
     @njit
     def change(parts):
         mine = borrowed(parts)

@@ -16,7 +16,7 @@ PUBLISHED = {"transformer_8b": "8.03", "transformer_70b": "70.6", "transformer_4
 
 
 @pytest.mark.parametrize("name", PUBLISHED)
-def test_parameters_are_as_many_as_published(name):
+def test_parameter_counts_match_the_published_ones(name):
     p = problem(name)
     with FakeTensorMode():
         model = p.build_model(CPU, seed=0)
@@ -26,7 +26,7 @@ def test_parameters_are_as_many_as_published(name):
     assert f"{p.num_parameters / 1e9:.{digits}f}" == PUBLISHED[name]
 
 
-def test_a_fake_step_has_gradients_of_every_weight():
+def test_a_step_with_fake_tensors_gives_every_weight_a_gradient():
     p = problem("transformer_8b", layers=2)
     with FakeTensorMode():
         model = p.build_model(CPU, seed=0)
@@ -61,7 +61,7 @@ def test_a_fake_problem_is_refused_in_one_sentence():
         setup("problem=transformer_405b", "hardware=cpu", "algorithm=fsdp")
 
 
-def test_later_tokens_change_nothing():
+def test_later_tokens_do_not_change_the_outputs_of_earlier_tokens():
     p = small("transformer_8b")
     model = p.build_model(CPU, seed=0)
     tokens, _ = p.gather(torch.arange(4))

@@ -137,14 +137,14 @@ def pretrained(kind, **settings):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["llama", "gpt_neox", "mixtral"])
-def test_transformers_converts_names_and_shapes_as_for_the_model(kind, tmp_path):
+def test_transformers_converts_a_lazy_models_names_and_shapes_like_the_originals(kind, tmp_path):
     model = pretrained(kind, num_key_value_heads=2, tie_word_embeddings=kind == "llama")
     assert_saved_alike(model, save_weights, tmp_path, most=2)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"use_dora": True}, {"modules_to_save": ["lm_head"]}])
-def test_adapters_are_merged_as_for_the_model(options, tmp_path):
+def test_adapters_of_a_lazy_model_are_merged_like_the_originals(options, tmp_path):
     peft = pytest.importorskip("peft")
     config = peft.LoraConfig(r=2, target_modules=["q_proj", "embed_tokens"], init_lora_weights=False, **options)
     assert_saved_alike(peft.get_peft_model(pretrained("llama"), config), save_merged, tmp_path, most=8)

@@ -80,12 +80,12 @@ SHORT = [("sgd", 0.17), ("all_reduce", 0.17)]  # 10 steps of 24 samples, of 1,43
         ([SIMULATED, "algorithm.accumulate=4", LARGE], 4),
     ],
 )
-def test_the_sequential_baseline_accumulates_where_it_may_need_to(chosen, passes):
+def test_the_sequential_baseline_accumulates_gradients_if_the_batch_may_not_fit(chosen, passes):
     assert sequential(setup(*DIGITS, *chosen)).algorithm.accumulate == passes
 
 
 @pytest.mark.parametrize(("optimizer", "copies"), [("sgd", 2), ("momentum", 3), ("adamw", 4)])
-def test_weights_gradients_and_optimizer_state_must_fit(monkeypatch, optimizer, copies):
+def test_a_baseline_needs_memory_for_weights_gradients_and_optimizer_state(monkeypatch, optimizer, copies):
     wanted = sequential(setup(*DIGITS, SIMULATED, LARGE, f"algorithm/optimizer={optimizer}"))
     needed = copies * sum(each.nbytes for each in wanted.problem.build_model(torch.device("cpu"), 0).parameters())
     for free, fits in ((needed, True), (needed - 1, False)):
@@ -135,7 +135,7 @@ def test_a_large_model_has_short_baselines_unless_the_user_asks_for_full_ones(jo
     assert job.trained == WHOLE and summary.keys() >= AT_TARGET and "speedup/baseline_limit" not in summary
 
 
-def test_the_pace_leaves_out_the_start_and_pauses_for_evaluation(monkeypatch):
+def test_a_baselines_measured_pace_excludes_the_start_and_evaluation_pauses(monkeypatch):
     def ends(samples, run_s=0.0):
         pace, reports = Pace(samples, run_s), [(500.0, 0), *((600 + step, 1 + step) for step in range(6))]
         try:
@@ -189,7 +189,7 @@ def test_a_run_that_gets_loaders_in_a_resume_is_not_compared_with_baselines_with
     assert reasons == ["", "", "a resume has changed loader.num_workers"]
 
 
-def test_a_chain_of_jobs_that_end_during_baselines_advances(job):
+def test_successive_jobs_that_end_during_baselines_still_make_progress(job):
     job(SIMULATED, SAVES, failures=[None, KeyboardInterrupt()])
     assert job.trained == WHOLE and job.outcome.status == "interrupted"
     shutil.rmtree(job.root / "baselines")
@@ -201,7 +201,7 @@ def test_a_chain_of_jobs_that_end_during_baselines_advances(job):
 
 
 @pytest.mark.slow
-def test_a_run_of_an_earlier_version_finds_its_baselines_or_goes_without(job, monkeypatch):
+def test_a_run_of_an_earlier_version_finds_its_baselines_or_resumes_without_them(job, monkeypatch):
     monkeypatch.setattr(run.CheckpointFolder, "finish", lambda self, keep: None)
     first = job(SIMULATED, SAVES)
     monkeypatch.setattr(baseline, "_own_code", lambda: "another version")

@@ -82,7 +82,7 @@ def write(file, text):
 
 
 @pytest.mark.parametrize("case", GROUPS)
-def test_control_groups_are_read(kernel, case):
+def test_cgroup_limits_are_read(kernel, case):
     own, files, cpus, allowed, free = GROUPS[case]
     write(kernel / "proc/self/cgroup", own)
     for name, text in files.items():

@@ -55,7 +55,7 @@ class SlowToEvaluate(Own):
 
 
 @pytest.mark.parametrize("workers", ["sim_ethernet", "cpu", "threads", pytest.param("torchrun", marks=pytest.mark.ci)])
-def test_a_row_is_written_while_the_workers_wait_off_the_clock(workers, tmp_path, monkeypatch):
+def test_an_evaluation_row_is_written_while_the_workers_pause(workers, tmp_path, monkeypatch):
     monkeypatch.setattr(live, "EVERY_S", 0.0)
     width = 600 if workers == "torchrun" else 4  # its large snapshots go in chunks
     problem, console = problem_of(Architecture(width), "float32", SlowToEvaluate), io.StringIO()
@@ -104,7 +104,7 @@ class Evaluating(Monitor):
         self.reasons.append(reason)
 
 
-def test_workers_go_on_before_their_collectives_would_time_out():
+def test_workers_leave_a_pause_before_their_collectives_would_time_out():
     flag, counters = PauseFlag(), LocalCounters()
     monitor = Evaluating(flag)
     pauses = Pauses(flag, counters, monitor, num_workers=1, timeout_s=0.02)
@@ -116,7 +116,7 @@ def test_workers_go_on_before_their_collectives_would_time_out():
     assert "hardware.timeout_s=0.02" in monitor.reasons[0]
 
 
-def test_a_stop_of_the_whole_run_counts_once_whether_a_worker_sleeps_or_is_blocked():
+def test_suspending_the_whole_run_counts_once_whether_a_worker_sleeps_or_is_blocked():
     flag, start_s = PauseFlag(), time.perf_counter()
     sleeping, blocked = HostClock(start_s, flag.stopped_s), HostClock(start_s, flag.stopped_s)
     with sleeping.stopped():
@@ -124,7 +124,7 @@ def test_a_stop_of_the_whole_run_counts_once_whether_a_worker_sleeps_or_is_block
     assert 0 < sleeping.now() < 500 and blocked.now() < -500
 
 
-def test_large_tensors_travel_in_files_and_a_shards_indices_once(tmp_path):
+def test_large_tensors_are_passed_in_files_and_a_shards_indices_only_once(tmp_path):
     values, packer, unpacker = torch.rand(MAPPED_BYTES // 4), Packer(), Unpacker()
     sent = Observation(1.0, 2.0, 3, 4, values, 0, 0, torch.arange(len(values)), {0: {"mean": torch.ones(2)}})
     for files in (2, 1):

@@ -71,7 +71,7 @@ def test_a_fast_worker_processes_more_of_its_shard():
     assert sorted(fast[:6]) == sorted(fast[6:12]) == sorted(parts[0])
 
 
-def test_a_workers_order_is_as_long_as_it_needs(monkeypatch):
+def test_a_worker_draws_only_as_much_of_its_sample_order_as_it_needs(monkeypatch):
     """Of a budget of 48 samples a fourth, and one for each worker, by which budgets are rounded up; in whole epochs."""
     chosen = Claiming(1.0, 2, accumulate=1, optimizer=PlainSGD(0.0), schedule=CONSTANT)
     place = Counting(0, (0,) * 4, {})
@@ -174,7 +174,7 @@ def test_workers_with_different_labels_learn_more_slowly():
 
 
 @pytest.mark.parametrize(("algorithm", "data"), [*zip(["all_reduce", "ad_psgd", "gossip"], OPTIONS, strict=True)])
-def test_each_kind_of_algorithm_solves_with_samples_of_its_own(algorithm, data):
+def test_each_kind_of_algorithm_converges_with_local_data(algorithm, data):
     composed = setup(*MLP, f"algorithm={algorithm}", data, "hardware=sim_ethernet", "hardware.num_workers=3",
                      "budget.observations=2", "budget.epochs=2", "algorithm.learning_rate=0.5")  # fmt: skip
     done = composed.machine.execute(composed.program(), lambda samples: None)

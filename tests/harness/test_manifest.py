@@ -19,7 +19,7 @@ INFO = RunInfo("ab12", "real-sgd-cpu-w1-s0", "real", "wall", 1, 0, "p", "q", "g"
 METROPOLIS = "algorithm.mixing.weighting=metropolis"  # the algorithm's own file has uniform, that of a ring this one
 
 
-def test_names_of_twins_differ_in_the_first_word_alone():
+def test_names_of_twins_differ_only_in_the_first_word():
     assert run_name("simulated", "hogwild", "sim_numa2", 4, 0) == "sim-hogwild-numa2-w4-s0"
     assert run_name("real", "hogwild", "numa2", 4, 0) == "real-hogwild-numa2-w4-s0"
 
@@ -57,7 +57,7 @@ def test_a_part_of_an_algorithm_is_named_by_its_option():
         ("budget.epochs=4", "budget.epochs was 2.0, is 4.0"),
     ],
 )
-def test_a_replay_of_another_run_says_what_differs(change, said, tmp_path):
+def test_replaying_a_run_with_other_settings_names_the_differences(change, said, tmp_path):
     given = ["algorithm=gossip", "hardware=sim_ethernet", "problem=digits_mlp", "algorithm.learning_rate=0.1"]
     given += ["hardware.num_workers=2", "budget.epochs=2"]
     first = setup(*given)
@@ -74,7 +74,7 @@ def test_a_replay_of_another_run_says_what_differs(change, said, tmp_path):
 @pytest.mark.parametrize(
     "change", [{"algorithm": {"a": 2}}, {"problem": {}}, {"data": "x"}, {"num_workers": 3}, {"seed": 1}]
 )
-def test_everything_but_the_hardware_decides_the_pair(change):
+def test_all_settings_but_the_hardware_decide_which_runs_are_twins(change):
     given = {"algorithm": {"a": 1}, "problem": {"p": 1}, "data": {"d": 1}, "num_workers": 2, "seed": 0}
     assert pair_id(**given) == pair_id(**given)
     assert pair_id(**given) != pair_id(**{**given, **change})

@@ -32,7 +32,7 @@ def flat(model):
 
 @pytest.mark.parametrize("rank", [1, 5, 8, 30, 33])
 @pytest.mark.parametrize("l2", [0.0, 0.01])
-def test_an_update_is_the_step_of_autograd(rank, l2):
+def test_a_kernel_update_equals_an_autograd_step(rank, l2):
     """Both rows move from what both were before: an update that sees its own half of the work is off by far more."""
     p = completion(**SMALL | {"rank": rank, "l2": l2})
     model = p.build_model(CPU, seed=3)
@@ -49,7 +49,7 @@ def test_an_update_is_the_step_of_autograd(rank, l2):
         torch.testing.assert_close(weights, expected, rtol=1e-12, atol=1e-15)
 
 
-def test_updates_follow_the_objective_in_the_mean():
+def test_the_mean_update_is_the_gradient_of_the_objective():
     p = completion(**SMALL, l2=1e-3)
     model = p.build_model(CPU, seed=0)
     p.loss(model, torch.arange(p.num_samples)).backward()
@@ -84,7 +84,7 @@ def test_held_out_ratings_are_measured_without_the_regulariser():
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.float64])
-def test_predictions_are_those_of_the_factors(dtype):
+def test_predictions_are_products_of_the_factors(dtype):
     random = torch.Generator().manual_seed(0)
     factors = torch.randn(50, 7, generator=random, dtype=dtype)
     rows = torch.randint(0, 50, (200, 2), generator=random, dtype=torch.int32)
@@ -135,7 +135,7 @@ def test_sequential_sgd_recovers_a_planted_matrix(rank, epochs, bound):
     assert p.evaluate(model)["eval/rmse"] < bound
 
 
-def test_synthetic_ratings_are_what_was_asked_for():
+def test_synthetic_ratings_have_the_requested_properties():
     ratings = low_rank_ratings(2000, 500, 30_000, 4, 0.5, 0.375, 0.44, seed=1)
     assert len(ratings) == 30_000 == len(np.unique(ratings.users * 500 + ratings.items))
     # The variance of the 8,000 planted factors and of 30,000 ratings that share them varies by a few per cent.

@@ -38,7 +38,7 @@ def test_integers_that_fit_no_histogram_still_have_a_distribution(value):
     assert distributions([{"own/x": [value]}]) == {"own/x_mean": value, "own/x_p95": value, "own/x_max": value}
 
 
-def test_every_row_has_all_axes_and_the_first_is_the_initial_model():
+def test_every_row_has_all_x_axes_and_the_first_row_is_the_initial_model():
     observations = [observation(0.0, 0, 0, 5.0), observation(2.0, 100, 10, 8.0), observation(3.0, 200, 20, 9.5)]
     rows = history(observations, [{"train/loss": x, "eval/accuracy": 0.5} for x in (3.0, 2.0, 1.0)], 50, 5.0)
     assert [[row[axis] for axis in AXES] for row in rows] == [
@@ -56,7 +56,7 @@ def test_rows_whose_clocks_were_read_out_of_order_have_no_rate():
     assert "perf/samples_per_s" not in rows[2]
 
 
-def test_a_loss_that_is_not_finite_leaves_its_row():
+def test_a_non_finite_loss_keeps_its_row():
     observations = [observation(0, 0, 0), observation(1, 100, 1), observation(2, 200, 2)]
     values = [{"train/loss": 1.0}, {"train/loss": math.nan, "eval/accuracy": 0.1}, {"train/loss": math.inf}]
     rows = history(observations, values, 100, 0.0)
@@ -160,7 +160,7 @@ def test_a_target_met_by_the_initial_model_has_time_zero_and_no_rate():
     }
 
 
-def test_a_target_met_in_no_time_has_no_rate():
+def test_a_target_met_at_time_zero_has_no_rate():
     found = to_target(rows_of([(0, 0, 2.0), (0.0, 100, 0.5)]), 1.0)
     assert found["target/reached"]
     assert "target/samples_per_s" not in found
@@ -201,7 +201,7 @@ def test_a_baseline_that_starts_at_the_target_gives_no_infinite_speedup():
     assert "speedup/time_to_target" not in found
 
 
-def test_a_run_without_rates_is_compared_with_nothing():
+def test_a_run_without_rates_has_no_speedup():
     found = compare(summary_of([(0, 0, 2)]), summary_of([(0, 0, 2), (10, 100, 0)]))
     assert set(found) == {"speedup/baseline_id", "speedup/baseline_name", "speedup/baseline_kind"}
 
@@ -265,6 +265,6 @@ def test_searches_are_compared_at_the_best_loss_that_both_reached():
     assert time_to_best(own, other[2:]) == {}
 
 
-def test_conclusions_are_kept_as_they_are():
+def test_concluded_values_are_reported_without_aggregation():
     found = distributions([{"search/trials": Conclusion(3), "async/staleness": [2]}, {"async/staleness": [4]}])
     assert (found["search/trials"], found["async/staleness_mean"]) == (3, 3.0)

@@ -75,13 +75,13 @@ def test_an_algorithm_written_for_flat_vectors_equals_the_plain_loop(algorithm, 
     assert_equal(model.state_dict(), own_models.by_pytorch(problem, optimizer))
 
 
-def test_each_rank_has_its_own_random_stream_and_the_same_on_both_clocks():
+def test_each_rank_has_its_own_random_stream_which_is_equal_in_real_and_simulated_runs():
     runs = (executed(with_vectors, problem_of(Architecture()), *real, workers=2) for real in ([], ["hardware=cpu"]))
     simulated, real = ([*run.metrics["train/draws_0"], *run.metrics["train/draws_1"]] for run in runs)
     assert simulated == real and len(set(real)) == 6
 
 
-def test_optional_settings_at_their_defaults_leave_the_identity_of_earlier_runs():
+def test_optional_settings_at_their_defaults_keep_the_identity_of_earlier_runs():
     gossip = own_models.checked(problem_of(Architecture()), "algorithm=gossip")[0].algorithm
     assert [*given_settings(gossip)] == ["learning_rate", "batch_size", "overlap", "mixing", "optimizer", "schedule"]
     assert given_settings(gossip)["optimizer"] == {"weight_decay": 0.0}

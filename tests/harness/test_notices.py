@@ -61,7 +61,7 @@ def test_if_servers_reduce_the_workers_a_note_says_how_to_keep_all_workers():
 
 
 @pytest.mark.parametrize(("epochs", "noted"), [("1", True), ("1.5", False)])
-def test_a_budget_without_a_step_is_noted(epochs, noted):
+def test_a_budget_too_small_for_one_step_is_noted(epochs, noted):
     _, notices = checked("algorithm=svrg", "hardware=sim_numa2", f"budget.epochs={epochs}", "algorithm.inner_epochs=3")
     assert any(not lacks(each, "budget.epochs=1", "algorithm.inner_epochs", "4 epochs") for each in notices) == noted
 
@@ -75,7 +75,7 @@ def test_a_budget_without_a_step_is_noted(epochs, noted):
         (["algorithm=coordinate_descent", "algorithm.merge=average"], ""),
     ],
 )
-def test_settings_without_effect_are_noted_and_not_in_the_name(settings, cause):
+def test_settings_without_effect_are_noted_and_left_out_of_the_run_name(settings, cause):
     setup, notices = checked("algorithm=hogwild", "hardware=sim_numa2", *settings)
     assert any(each.startswith(f"{settings[-1]} ") and cause in each for each in notices)
     assert settings[-1].removeprefix("algorithm.") not in run_info(setup, {}, None).name
@@ -105,7 +105,7 @@ SYNCHRONOUS, ASHA = "algorithm.consistency=synchronous", "algorithm.strategy=ash
         ([SEARCH, ASHA], "max_epochs=4.5", None),
     ],
 )
-def test_settings_of_other_policies_are_noted_and_not_in_the_name(chosen, given, cause):
+def test_settings_of_other_policies_are_noted_and_left_out_of_the_run_name(chosen, given, cause):
     options = ["problem=digits_mlp", "hardware=sim_ethernet", "hardware.num_workers=4", f"algorithm.{given}"]
     setup, notices = checked(*chosen, *options)
     assert (given in run_info(setup, {}, None).name) == (cause is None)
@@ -144,12 +144,12 @@ def test_events_beyond_the_budget_are_noted(chosen, named):
     assert [lacks(each, *named) for each in noted] == [[]] * (named is not None)
 
 
-def test_settings_with_an_effect_are_in_the_name():
+def test_settings_with_an_effect_are_in_the_run_name():
     setup, notices = checked("algorithm=hogwild", "hardware=sim_numa2", "algorithm.sharing=hot_replica", *RING)
     assert not notices and "(sharing=hot_replica, merge=ring)" in run_info(setup, {}, None).name.replace(",", ", ")
 
 
-def test_more_hot_coordinates_than_there_are_are_noted():
+def test_more_hot_coordinates_than_the_model_has_are_noted():
     few = ["problem.synthetic_features=300", "algorithm.sharing=hot_replica"]
     _, notices = checked("algorithm=hogwild", "hardware=sim_numa2", *few)
     assert [lacks(each, "algorithm.hot_coordinates=16384", "300", "replica_per_worker") for each in notices] == [[]]
@@ -181,7 +181,7 @@ def test_a_torus_that_is_a_ring_is_noted(workers, noted):
 
 
 @pytest.mark.parametrize(("size", "noted"), [(2000, True), (1438, False)])
-def test_a_batch_of_more_samples_than_there_are_is_noted(size, noted):
+def test_a_batch_larger_than_the_dataset_is_noted(size, noted):
     options = ["hardware=sim_ethernet", "problem=digits_mlp", f"algorithm.batch_size={size}"]
     _, notices = checked("algorithm=gossip", *options)
     assert any(not lacks(each, "algorithm.batch_size=2000", "1,438 samples") for each in notices) == noted
@@ -238,7 +238,7 @@ def test_a_learning_rate_for_sgd_gets_a_note_with_adam(settings, noted):
     assert any(each.startswith("algorithm.learning_rate=0.3 ") for each in notices) == noted
 
 
-def test_ranks_that_differ_are_refused_before_anything_is_made():
+def test_asymmetric_ranks_with_collapse_are_refused_during_the_checks():
     with pytest.raises(UserError, match=r"hardware\.stragglers.*hardware\.collapse=none"):
         checked("algorithm=fsdp", *PREDICTED, "hardware.stragglers={3: 4.0}")
 
@@ -250,7 +250,7 @@ def rows(folder, labels, feature=4):
 
 
 @pytest.mark.parametrize(("labels", "noted"), [([-1] * 30 + [1] * 10, True), ([-1, -1, -1, 1] * 10, False)])
-def test_held_out_rows_that_are_unlike_the_others_are_noted(tmp_path, labels, noted):
+def test_held_out_rows_that_differ_from_the_training_rows_are_noted(tmp_path, labels, noted):
     _, notices = checked(*rows(tmp_path, labels))
     assert any(not lacks(each, "problem.test_fraction=0.2", "100%", "6%") for each in notices) == noted
 

@@ -28,7 +28,7 @@ NATIVE = ["problem=least_squares", "problem.samples=2000", "problem.features=20"
     ],
     ids=lambda options: f"{options[0]} {options[1]}",
 )
-def test_a_model_that_is_not_finite_ends_the_run_long_before_the_next_milestone(options):
+def test_a_non_finite_model_ends_the_run_long_before_the_next_evaluation_point(options):
     failure = execution(*options).failure
     assert isinstance(failure, Diverged)
     samples = int(re.search(r"after (\d+) samples", str(failure))[1])
@@ -66,7 +66,7 @@ def test_finiteness_is_checked_at_most_1000_times_and_16_updates_apart(samples, 
     assert seen.pauses == looks + 1  # and a milestone
 
 
-def test_large_numbers_whose_sum_is_infinite_are_finite():
+def test_finite_values_whose_sum_overflows_count_as_finite():
     watching, _ = observer(1000)
     watching.observe(torch.full((4,), 3e38), 16, 16, None)
     with pytest.raises(Diverged, match=r"after 32 samples: lower algorithm\.learning_rate"):

@@ -32,7 +32,7 @@ FEW += ["tracking=none", "budget.epochs=4"]
 @pytest.mark.parametrize("algorithm", [SGD, Claiming])
 @pytest.mark.parametrize("nodes", [(0,), (0, 0), (0, 1, 0), (0, 1, 1, 0)])
 @pytest.mark.parametrize("data", POLICIES, ids=repr)
-def test_blockwise_order_equals_the_whole_order(data, nodes, algorithm, monkeypatch):
+def test_a_sample_order_drawn_in_blocks_equals_one_drawn_at_once(data, nodes, algorithm, monkeypatch):
     def dealt():
         batches = sampled(data, len(nodes), 7, EPOCHS * SAMPLES, algorithm, nodes=nodes, problem=LABELLED)
         return [batch.tolist() for batch in batches]
@@ -51,7 +51,7 @@ def test_one_worker_gets_one_permutation_per_epoch(monkeypatch):
 
 
 @pytest.mark.parametrize("data", ["partitioned", "sharded_per_node"])
-def test_rows_are_permuted_as_if_the_order_were_whole(data, monkeypatch):
+def test_drawing_the_order_in_blocks_does_not_change_training_on_permuted_rows(data, monkeypatch):
     chosen = ["algorithm=hogwild", "hardware=sim_numa2", "hardware.num_workers=3", *FEW, f"data={data}"]
 
     def trained():
@@ -98,7 +98,7 @@ def test_batches_may_span_blocks():
     assert rows.rows(40, 40).tolist() == []
 
 
-def test_a_late_worker_finds_the_previous_block(monkeypatch):
+def test_a_worker_that_lags_reuses_the_previous_block(monkeypatch):
     """As workers do at a data server."""
     pauses = Pauses()
     rows = order(pauses, 80, block=20)

@@ -24,7 +24,7 @@ def study(tmp_path, monkeypatch):
     return tmp_path
 
 
-def test_a_users_option_wins_over_ours_of_the_same_name(study):
+def test_a_users_option_overrides_a_built_in_option_of_the_same_name(study):
     assert composed(["problem=table"], study).problem.features == 3
     assert help_page(["problem=table", "--help"]).startswith("problem=table: Mine.")
 

@@ -67,7 +67,7 @@ def order(p, epochs):
 
 
 @pytest.mark.parametrize("name", OPTIONS)
-def test_yaml_names_every_field_and_says_what_it_is(name):
+def test_a_problems_yaml_lists_and_describes_every_field(name):
     text = (CONF / "problem" / f"{name}.yaml").read_text()
     node = OmegaConf.create(text)
     assert set(node) == {"_target_"} | {f.name for f in fields(problem(name))}
@@ -109,7 +109,7 @@ def test_native_step_matches_the_torch_step(name, settings):
 
 
 @pytest.mark.parametrize("name", OPTIONS)
-def test_training_loss_is_the_loss_of_all_samples(name):
+def test_the_training_loss_is_evaluated_on_all_samples(name):
     p, model, _ = somewhere(name)
     p = replace(p, evaluated_samples=p.num_samples) if hasattr(p, "evaluated_samples") else p
     everything = p.loss(model, torch.arange(p.num_samples))
@@ -153,7 +153,7 @@ def test_model_and_data_have_the_dtype_of_the_problem(name, dtype):
 
 
 @pytest.mark.parametrize("name", [name for name in OPTIONS if name not in ARITHMETIC])
-def test_data_travel_through_shared_memory(name):
+def test_data_are_passed_to_workers_through_shared_memory(name):
     p = small(name)
     p.evaluate(p.build_model(CPU, seed=0))
     assert p.kernel is None or p.kernel.rows is not None
@@ -316,7 +316,7 @@ def test_too_many_nonzeros_are_refused():
 
 
 @pytest.mark.parametrize("sizes", [[2.5], [3, 0]])
-def test_hidden_sizes_are_numbers_of_units(sizes):
+def test_hidden_sizes_must_be_valid_numbers_of_units(sizes):
     with pytest.raises(UserError, match=rf"problem\.hidden_sizes.*got {sizes[-1]}"):
         problem("digits_mlp", hidden_sizes=sizes)
 

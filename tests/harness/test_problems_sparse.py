@@ -49,7 +49,7 @@ def regression(**settings):
     return LogisticRegression(**(values | settings))
 
 
-def test_generator_gives_what_was_asked_for():
+def test_synthetic_sparse_data_have_the_requested_properties():
     rows, labels = sparse_rows(3_000, 2_000, nonzeros_per_sample=40, label_noise=0.0, seed=0)
     lengths = rows.indptr.diff()
     # The mean over 3,000 rows whose lengths vary by about 5, plus the rounding of the number of draws.
@@ -62,7 +62,7 @@ def test_generator_gives_what_was_asked_for():
     assert set(labels.tolist()) == {-1, 1} and abs(float(labels.mean())) < 0.5
 
 
-def test_popularity_falls_like_zipf_and_hot_features_are_apart():
+def test_feature_popularity_follows_zipf_and_hot_features_are_not_adjacent():
     rows, _ = sparse_rows(20_000, 10_000, nonzeros_per_sample=20, label_noise=0.0, seed=1)
     counts = np.bincount(rows.indices.numpy(), minlength=10_000)
     hot = np.argsort(-counts)
@@ -82,13 +82,13 @@ def test_popularity_may_be_uniform():
         regression(synthetic_popularity="pareto")
 
 
-def test_label_noise_flips_its_share_of_labels():
+def test_label_noise_flips_the_given_fraction_of_labels():
     clean, noisy = (sparse_rows(10_000, 500, 10, label_noise=noise, seed=0)[1] for noise in (0.0, 0.2))
     # Binomial(10,000, 0.2) has standard deviation 40.
     assert int((clean != noisy).sum()) == pytest.approx(2_000, abs=200)
 
 
-def test_planted_model_generalises():
+def test_the_model_that_generated_the_labels_has_a_low_test_error():
     p = regression(synthetic_samples=20_000, synthetic_features=1_000, synthetic_label_noise=0.0)
     model = p.build_model(CPU, seed=0)
     weights = model.weight.detach().view(-1)
@@ -106,7 +106,7 @@ def test_files_are_read_once_normalised_and_split(folder):
     assert p.evaluate(p.build_model(CPU, seed=0))["eval/accuracy"] == pytest.approx(2 / 5)  # margin 0 counts as +1
 
 
-def test_rows_may_stay_as_they_are(folder):
+def test_row_normalisation_can_be_turned_off(folder):
     assert regression(path="train", normalize=False).rows.values.tolist()[:2] == [3, 4]
 
 
@@ -123,7 +123,7 @@ def test_test_file_is_the_test_set(folder):
     assert metrics["eval/accuracy"] == accuracy_score([0, 1, 1], margins >= 0)
 
 
-def test_the_kernel_follows_the_regularised_objective_in_the_mean():
+def test_the_kernels_mean_update_is_the_gradient_of_the_regularised_objective():
     p = regression(l2=0.1, test_fraction=0.0)
     model, samples = p.build_model(CPU, seed=0), torch.arange(p.num_samples, dtype=torch.int32)
     seen = torch.bincount(p.rows.indices, minlength=p.rows.num_features) > 0  # only these are in the kernel's updates
@@ -178,6 +178,6 @@ def test_holding_out_everything_is_refused(folder):
         _ = regression(path="two", test_fraction=0.9).rows
 
 
-def test_settings_survive_yaml():
+def test_settings_round_trip_through_yaml():
     p = regression()
     assert LogisticRegression(**OmegaConf.create(OmegaConf.to_yaml(asdict(p)))) == p

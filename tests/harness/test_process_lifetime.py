@@ -10,7 +10,7 @@ from commands import ROOT
 from harness.environment.importing import import_without_collecting
 
 
-def test_the_collector_pauses_during_an_import_even_one_that_fails(tmp_path, monkeypatch):
+def test_the_garbage_collector_pauses_during_an_import_even_one_that_fails(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     (tmp_path / "failing_import.py").write_text("import gc; raise ValueError(f'enabled: {gc.isenabled()}')")
     with pytest.raises(ValueError, match="enabled: False"):
@@ -18,7 +18,7 @@ def test_the_collector_pauses_during_an_import_even_one_that_fails(tmp_path, mon
     assert gc.isenabled() and gc.get_freeze_count() == 0
 
 
-def test_a_quick_end_runs_exit_handlers_and_flushes_open_files(tmp_path):
+def test_a_quick_exit_runs_exit_handlers_and_flushes_open_files(tmp_path):
     code = f"""
 import atexit
 from harness.environment.ending import end_quickly

@@ -33,7 +33,7 @@ def run(progress, clock, moments, total=1000, **options):
             update(done)
 
 
-def test_without_a_terminal_there_is_a_line_now_and_then(clock):
+def test_without_a_terminal_progress_is_printed_as_occasional_lines(clock):
     out = console(False)
     run(Progress(out, clock), clock, [(0.5 * i, 10 * i) for i in range(1, 51)])
     assert out.file.getvalue().splitlines() == [
@@ -57,7 +57,7 @@ def test_a_finished_phase_prints_its_rate_and_duration(clock):
 
 
 @pytest.mark.parametrize("terminal", [False, True])
-def test_a_phase_that_fails_says_how_far_it_came(clock, terminal):
+def test_a_phase_that_fails_reports_its_progress(clock, terminal):
     out = console(terminal)
     with pytest.raises(RuntimeError), Progress(out, clock).phase("run", 1000) as update:
         update(0)
@@ -91,7 +91,7 @@ def test_a_phase_without_a_reported_start_has_no_rate(clock):
     assert out.file.getvalue().splitlines()[-1] == "run: 1,000 of 1,000 samples, done in 1:40"
 
 
-def test_a_phase_says_what_it_counts(clock):
+def test_a_phase_names_the_unit_that_it_counts(clock):
     out = console(False)
     run(Progress(out, clock), clock, [(0, 0), (10.0, 10), (20.0, 40)], total=40, of="models evaluated", rate="")
     assert out.file.getvalue().splitlines() == [
@@ -115,7 +115,7 @@ def test_a_phase_with_a_total_of_zero_does_not_divide_by_zero(clock):
     assert out.file.getvalue().splitlines()[-1] == "run: 0 of 0 samples, done in 5 s"
 
 
-def test_lines_without_progress_show_how_long_it_has_stalled(clock):
+def test_progress_lines_show_how_long_a_phase_has_stalled(clock):
     out = console(False)
     run(Progress(out, clock), clock, [(0, 0), (2.0, 0), (13.0, 0), (44.0, 0), (54.0, 500), (65.0, 1000)])
     assert out.file.getvalue().splitlines() == [

@@ -29,7 +29,7 @@ def full_disk(limit_bytes):
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
-def test_a_run_that_has_started_says_so(record):
+def test_a_started_run_is_recorded_as_running(record):
     assert record.manifest() == MANIFEST
     assert record.summary() == {
         "run/id": "ab12",
@@ -53,12 +53,12 @@ def test_rows_and_summary_are_read_back_as_written(record):
     assert "run/error" not in summary
 
 
-def test_why_a_run_failed_is_kept(record):
+def test_the_reason_for_a_failure_is_recorded(record):
     record.finish({}, "failed", "worker 1 was killed")
     assert record.summary()["run/error"] == "worker 1 was killed"
 
 
-def test_a_run_that_was_refused_says_why(tmp_path):
+def test_the_reason_for_a_refusal_is_recorded(tmp_path):
     record = Record(tmp_path / "runs" / "one")
     record.refuse({"seed": -1}, "seed must be >= 0, got -1")
     assert record.summary() == {"run/status": "failed", "run/error": "seed must be >= 0, got -1"}
@@ -80,7 +80,7 @@ def test_a_second_run_in_the_same_directory_is_refused(record):
         record.start(MANIFEST)
 
 
-def test_a_line_cut_short_is_left_out(record):
+def test_a_truncated_history_line_is_skipped(record):
     record.append({"a": 1})
     with (record.directory / "history.jsonl").open("a") as file:
         file.write('{"a": 2')

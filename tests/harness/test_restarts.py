@@ -141,7 +141,7 @@ def slurm(job, restarts=0):
         ([{"SKYPILOT_TASK_ID": task} | agent(name, 0) for task, name in ("1x", "1y", "2z")], "aab"),
     ],
 )
-def test_a_command_gets_its_folder_again_only_in_a_restart_of_its_job(starts, folders, tmp_path):
+def test_a_command_reuses_its_folder_only_when_its_job_is_restarted(starts, folders, tmp_path):
     found, new = "", iter("abcd")
     for variables in starts:
         own = Command(tmp_path, "seed=0", jobs_of(variables))
@@ -153,7 +153,7 @@ def test_a_command_gets_its_folder_again_only_in_a_restart_of_its_job(starts, fo
     assert found == folders
 
 
-def test_a_requeued_job_continues_its_run_and_then_leaves_it_alone(project, typed):
+def test_a_requeued_job_continues_its_run_and_does_not_repeat_a_finished_run(project, typed):
     assert typed(*SAVING, stops=True, **slurm(7))[0] == 130
     status, said = typed(*SAVING, **slurm(7, 1))
     assert status == 0 and "resuming from epoch 1, checkpoint 2" in said and statuses(project) == ["finished"]
@@ -172,7 +172,7 @@ def test_a_run_that_failed_before_its_first_checkpoint_begins_again_in_its_folde
 
 
 @pytest.mark.slow
-def test_other_settings_are_not_taken_for_a_finished_run(project, typed):
+def test_resume_auto_does_not_reuse_a_finished_run_with_other_settings(project, typed):
     assert "resume=auto needs checkpoints" in typed(*SIMULATED, "resume=auto")[1] and not runs(project)
     for seed in "010":
         assert typed(*SAVING, "resume=auto", "seed=${oc.env:SEED}", SEED=seed)[0] == 0
@@ -226,7 +226,7 @@ def test_a_project_is_found_by_its_files(was, now, typed_in, found, tmp_path, mo
         ["++problem.model={_target_:harness.api.objects.loaded,path:'received/deeper/model.pt'}"],
     ],
 )
-def test_code_inside_the_resumed_folder_must_be_asked_for(saved, file, flags, project, monkeypatch):
+def test_code_inside_the_resumed_folder_runs_only_on_request(saved, file, flags, project, monkeypatch):
     (project / "received/deeper").mkdir(parents=True)
     for name in ("model.pt", "code.py"):
         (project / "received/deeper" / name).touch()
@@ -245,7 +245,7 @@ def test_a_tuning_continues_with_the_options_of_its_moved_project(project, monke
     assert found == (["--config-dir", f"{moved}/study", "problem=mine"], moved / name) and Path.cwd() == moved
 
 
-def test_a_saved_command_names_what_it_calls_and_passes_no_other_flags(project, capsys):
+def test_resuming_prints_the_targets_of_the_saved_command_and_refuses_its_flags(project, capsys):
     (project / "manifest.json").write_text(json.dumps({"arguments": ["problem._target_=some.where"]}))
     continued(["resume=."])
     assert "calls some.where" in capsys.readouterr().out
@@ -270,7 +270,7 @@ def test_a_task_of_srun_joins_the_world_if_a_preset_or_a_resumed_run_says_so(pro
     assert joins == [False, True, True]
 
 
-def test_a_holder_on_another_host_counts_only_while_it_gives_signs_of_life(tmp_path, monkeypatch):
+def test_a_run_lock_of_another_host_counts_only_while_its_heartbeat_goes_on(tmp_path, monkeypatch):
     monkeypatch.setattr(lock, "SILENCE_S", 0.05)
     monkeypatch.setattr(lock, "BEAT_S", 0.1)
     monkeypatch.setattr(lock, "_is_locked", lambda descriptor: True)  # as a network file system may say for long
@@ -285,7 +285,7 @@ def test_a_holder_on_another_host_counts_only_while_it_gives_signs_of_life(tmp_p
     assert not note.exists()
 
 
-def test_ranks_on_several_hosts_agree_on_new_keys_whatever_earlier_starts_have_left():
+def test_ranks_on_several_hosts_agree_on_new_store_keys_despite_leftovers_of_earlier_starts():
     store = dist.HashStore()
     for number in (1, 2):
         store.add("questions 1", 1)  # of a rank that was killed before its answer came

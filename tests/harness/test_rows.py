@@ -90,7 +90,7 @@ def test_sequential_sgd_gets_the_same_weights_under_any_placement():
         )
     ],
 )
-def test_many_workers_spend_the_budget_exactly(hardware, workers, epochs, data, order):
+def test_many_workers_spend_the_budget_exactly_under_any_placement(hardware, workers, epochs, data, order):
     many = [f"hardware={hardware}", f"hardware.num_workers={workers}", f"budget.epochs={epochs}"]
     done = run(*many, f"data={data}", f"data.order={order}")
     assert done.observations[-1].samples == round(epochs * 900)
@@ -174,7 +174,7 @@ def test_the_worker_also_refuses_to_move_rows_that_a_kernel_cannot_copy():
 
 @pytest.mark.parametrize("sharing", ["shared", "replica_per_worker"])
 @pytest.mark.parametrize(("locking", "known"), [("none", False), ("atomic", True)])
-def test_lost_updates_are_unknown_where_coordinate_descent_adds_outside_its_model(sharing, locking, known):
+def test_lost_updates_are_unknown_if_coordinate_descent_writes_outside_its_model(sharing, locking, known):
     done = run(
         "algorithm=dual_coordinate_descent",
         "problem.l2=0.1",
@@ -224,7 +224,7 @@ def test_the_manifest_says_where_private_replicas_and_loaded_rows_lie(sharing, m
 
 @pytest.mark.parametrize("data", PER_NODE)
 @pytest.mark.parametrize("order", ["index", "permuted"])
-def test_rows_of_virtual_sockets_are_bound_to_the_node_beneath(data, order):
+def test_rows_of_virtual_sockets_are_bound_to_their_physical_numa_node(data, order):
     done = run("hardware=numa2", "hardware.num_workers=2", f"data={data}", f"data.order={order}")
     placement = done.facts["placement"]
     buffers = ["rows"] + ["permuted rows of even epochs", "permuted rows of odd epochs"] * (order == "permuted")
@@ -238,7 +238,7 @@ def test_rows_of_virtual_sockets_are_bound_to_the_node_beneath(data, order):
     assert pages == pytest.approx([expected] * 2, rel=0.1, abs=1)
 
 
-def test_the_manifest_has_rows_whether_they_were_copied_or_lie_where_they_were_loaded():
+def test_the_manifest_lists_the_placement_of_rows_whether_or_not_they_were_copied():
     names = list(run("hardware=cpu", "hardware.num_workers=2").facts["placement"])
     assert names == ["model", *(f"rows: {part}" for part in ("indptr", "indices", "values", "labels"))]
 
@@ -249,7 +249,7 @@ NODES = ["hardware=numa2", "hardware.num_workers=2", "hardware.strict=true"]
 @pytest.mark.numa
 @pytest.mark.parametrize("order", ["index", "permuted"])
 @pytest.mark.parametrize("data", PER_NODE)
-def test_two_nodes_hold_their_rows(data, order):
+def test_each_of_two_numa_nodes_holds_its_own_rows(data, order):
     placement = run(*NODES, f"data={data}", f"data.order={order}").facts["placement"]
     rows = {name: each for name, each in placement.items() if "rows of" in name}
     assert len(rows) == 2 * 4 * (3 if order == "permuted" else 1)

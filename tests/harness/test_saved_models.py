@@ -116,7 +116,7 @@ def test_weights_that_transformers_renames_load_again(folder, kind):
         pytest.param("mixtral", "problem.lora_modules=[q_proj,w1,w2,w3] algorithm.learning_rate=0.01", marks=slow),
     ],
 )
-def test_adapters_are_saved_as_peft_saves_them(folder, kind, more):
+def test_adapters_are_saved_in_pefts_format(folder, kind, more):
     from peft import AutoPeftModelForCausalLM, PeftModel
     from transformers import AutoModelForCausalLM
 
@@ -241,7 +241,7 @@ def test_a_users_model_of_transformers_loads_with_from_pretrained(folder, form):
 @ci
 @slow
 @pytest.mark.filterwarnings("ignore::UserWarning:peft")
-def test_prompts_are_loaded_by_peft(folder):
+def test_peft_loads_saved_prompt_tuning_weights(folder):
     from peft import AutoPeftModelForSequenceClassification, PromptEncoderConfig, get_peft_model
     from transformers import AutoModelForSequenceClassification
 
@@ -253,14 +253,14 @@ def test_prompts_are_loaded_by_peft(folder):
 
 
 @ci
-def test_files_of_earlier_versions_have_the_names_of_wrappers(folder):
+def test_files_of_earlier_versions_with_wrapper_prefixes_in_their_names_load(folder):
     first, second = (torch.compile(with_lora(fresh("gpt_neox"))) for _ in range(2))
     save_file(first.state_dict(), FILE)
     load_weights_(second, folder / FILE)
     torch.testing.assert_close(second.state_dict(), first.state_dict(), rtol=0, atol=0)
 
 
-def test_a_generation_config_that_transformers_dislikes_does_not_lose_the_weights(folder):
+def test_weights_are_saved_even_if_transformers_rejects_the_generation_config(folder):
     (model := fresh("gpt_neox")).generation_config.temperature = 0.5
     save_weights(model, folder)
     assert (folder / FILE).exists() and json.loads((folder / "generation_config.json").read_text())[

@@ -87,7 +87,7 @@ def test_an_unwritable_file_is_reported_before_anything_is_measured(uncalibrated
 
 
 @pytest.mark.parametrize(("cores", "found"), [((2, 2), (2, 2)), ((3, 2), (1, 5)), ((3,), (1, 3))])
-def test_there_are_as_many_workers_as_hardware_cpu_starts(cores, found):
+def test_sim_here_has_as_many_workers_as_hardware_cpu_starts(cores, found):
     nodes = [node for node, number in enumerate(cores) for _ in range(number)]
     topology = Topology(tuple(Core((cpu,), node, node) for cpu, node in enumerate(nodes)))
     machine = twins.real(None)
@@ -107,7 +107,7 @@ def test_sim_here_is_the_twin_of_this_machine(tmp_path):
 @pytest.mark.parametrize(
     "where", [pytest.param("here", marks=pytest.mark.ci), pytest.param("apart", marks=pytest.mark.slow)]
 )
-def test_everything_is_measured_and_used(where, tmp_path, monkeypatch, capsys):
+def test_a_full_calibration_measures_every_constant_and_sim_here_uses_it(where, tmp_path, monkeypatch, capsys):
     measure_quickly_apart(monkeypatch)
     if where == "here":
         measure_here(monkeypatch)

@@ -69,27 +69,27 @@ def test_real_workers_are_limited_by_the_cores_and_predictions_are_not(monkeypat
     check_ranks(unchecked(*LARGE.split(), "hardware.num_workers=131072"))
 
 
-def test_ranks_that_are_not_symmetric_count_one_by_one():
+def test_asymmetric_ranks_each_count_towards_the_limit_of_simulated_ranks():
     with pytest.raises(UserError, match="131,072 ranks that are simulated one by one"):
         unchecked(*LARGE.split(), "hardware.num_workers=131072").hardware.simulation(0)
 
 
 @pytest.mark.parametrize("key", ["num_hidden_layers", "n_layer", "decoder_layers", "num_local_experts", "num_experts"])
-def test_the_configuration_of_a_model_is_limited(key):
+def test_the_sizes_in_a_model_configuration_are_limited(key):
     sizes.check_model_config({key: 512, "vocab_size": 10**6}, "config.json")
     with pytest.raises(UserError, match=f"{key} of config.json asks for 1,000,000"):
         sizes.check_model_config({"text_config": {key: 10**6}}, "config.json")
 
 
 @pytest.mark.slow
-def test_a_hugging_face_model_is_refused_before_it_is_built(tmp_path):
+def test_an_oversized_hugging_face_model_is_refused_before_it_is_built(tmp_path):
     (tmp_path / "config.json").write_text(json.dumps({"model_type": "llama", "num_hidden_layers": 10**6}))
     with pytest.raises(UserError, match="1,000,000 layers"):
         setup(*LARGE.split()[1:], "problem=huggingface", f"problem.model={tmp_path}/config.json", "problem.fake=true")
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_yaml_that_would_explode_is_refused(name, tmp_path, monkeypatch):
+def test_yaml_whose_aliases_expand_too_far_is_refused(name, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)  # restores the path that composing extends
     (tmp_path / "problem").mkdir()
     (tmp_path / "problem/mine.yaml").write_text(FILES[name][0])
@@ -101,17 +101,17 @@ def test_yaml_that_would_explode_is_refused(name, tmp_path, monkeypatch):
             help_page(arguments[1:])
 
 
-def test_ordinary_aliases_work():
+def test_ordinary_yaml_aliases_work():
     assert OmegaConf.create("a: &a {x: [1]}\nb: {<<: *a, y: *a}").b == {"x": [1], "y": {"x": [1]}}
 
 
 @pytest.mark.parametrize("sweep", ["seed=range(1000000000)", "seed=range(0,1,0)", "seed=range(1000) x=range(0,1,0.01)"])
-def test_a_sweep_is_counted_before_its_jobs_are_made(sweep):
+def test_the_size_of_a_sweep_is_checked_before_its_jobs_are_created(sweep):
     with pytest.raises(UserError, match="jobs, and the limit is 50,000"):
         combinations(sweep.split())
 
 
-def test_lack_of_memory_is_not_called_unexpected():
+def test_running_out_of_memory_is_not_reported_as_an_unexpected_error():
     error = Unexpected.of(MemoryError("Unable to allocate 7.45 GiB for an array"))
     assert str(error).startswith("memory has run out when 7.45 GiB were asked for")
 

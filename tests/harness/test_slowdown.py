@@ -53,7 +53,7 @@ def test_the_printed_command_reaches_the_target_sooner(tmp_path, settings, cause
         ({"run/tags": ["oversubscribed"]}, "oversubscription"),
     ],
 )
-def test_the_largest_cause_comes_first(measured, kind):
+def test_the_largest_cause_of_a_slowdown_is_listed_first(measured, kind):
     alone = {"run/num_workers": 1, "perf/samples_per_s": 100}
     run = {"run/num_workers": 2, "perf/samples_per_s": 58, "run/tags": []} | measured
     assert causes(setup(*SPARSE.split()), run, alone, alone)[0].kind == kind
@@ -65,7 +65,7 @@ def test_a_missed_target_counts_as_slower_once_the_baseline_would_have_finished(
     assert is_slower(late, reached) and not is_slower(early, reached) and not is_slower(reached, late)
 
 
-def test_another_algorithm_keeps_the_optimizer_and_drops_the_rest():
+def test_advice_to_switch_algorithm_keeps_the_optimizer_and_drops_other_settings():
     typed = [*DIGITS.split(), "algorithm=diloco", "algorithm.period=3", "algorithm.optimizer.weight_decay=0.3"]
     slow = setup(*typed)
     new = setup(*overrides(typed, remedy("waiting", slow, reached=True, is_faster_alone=False)))

@@ -99,7 +99,7 @@ def in_messages(workers, prefetch):
 
 
 @pytest.mark.parametrize(("workers", "servers", "prefetch"), [(1, 1, 0), (3, 2, 1), (2, 1, 4)])
-def test_bytes_are_those_of_rows_and_requests(workers, servers, prefetch):
+def test_streamed_bytes_equal_the_rows_plus_the_requests(workers, servers, prefetch):
     streamed = run(STREAMED, f"data.num_servers={servers}", f"data.prefetch={prefetch}", workers=workers)
     assert sent_bytes(streamed) - sent_bytes(run("data=partitioned", workers=workers)) == in_messages(workers, prefetch)
 
@@ -115,7 +115,7 @@ def test_asynchronous_algorithms_spend_the_budget_and_learn(algorithm):
     assert loss["train/loss"] < 0.8 * 2.3  # ln 10 is that of a guess
 
 
-def test_servers_of_the_algorithm_come_first():
+def test_the_algorithms_servers_have_lower_ranks_than_the_data_servers():
     chosen = ["algorithm.consistency=synchronous", "algorithm.num_servers=2"]
     streamed, at_hand = (run(*chosen, data, algorithm="parameter_server") for data in (STREAMED, "data=partitioned"))
     assert torch.equal(last_model(streamed, 2), last_model(at_hand, 2))
@@ -255,7 +255,7 @@ def test_unsupported_streaming_is_refused_in_one_sentence(overrides, words):
         setup(*MLP, STREAMED, *overrides)
 
 
-def test_rows_are_streamed_to_processes_of_any_vector_instructions():
+def test_rows_are_streamed_to_processes_with_any_simd_setting():
     composed = setup(
         *MLP, "algorithm=all_reduce", STREAMED, "hardware=cpu", "hardware.num_workers=2", "hardware.simd=default"
     )

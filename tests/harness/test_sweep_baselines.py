@@ -46,7 +46,7 @@ def test_rebased_summaries_agree_with_the_table_and_drop_notes_on_the_old_baseli
     assert files(tmp_path) == once
 
 
-def test_an_equal_baseline_leaves_the_cause_of_a_slow_job(tmp_path):
+def test_rebasing_to_an_equal_baseline_keeps_the_cause_of_a_slow_job(tmp_path):
     for latency_s in (1, 2):
         config = {"hardware": {"latency_s": latency_s}}
         baseline = write_baseline(tmp_path, "sgd", curve(2), config=config)
@@ -67,7 +67,7 @@ def test_a_resumed_sweep_may_return_to_a_baseline_that_was_replaced(tmp_path):
     assert {Record(job).summary()["speedup/baseline_id"] for job in sweep.glob("*-0")} == {own}
 
 
-def test_jobs_with_a_named_baseline_or_none_stay_as_they_are(tmp_path):
+def test_jobs_with_a_named_baseline_or_none_are_not_rebased(tmp_path):
     sweep = write_sweep(tmp_path, {0.2: [8]}, config={"baseline": "abc"})
     write_trained(sweep / "sequential", "sgd", curve(1), workers=1, config={"baseline": "none"})
     before = files(tmp_path)

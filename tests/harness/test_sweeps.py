@@ -73,7 +73,7 @@ def records(runs, name="summary"):
     return {int(path.parent.name.partition("-")[0]): json.loads(path.read_text()) for path in found}
 
 
-def test_a_setting_that_some_jobs_lack_refuses_those_by_name(tmp_path):
+def test_jobs_that_lack_a_given_setting_are_refused_by_name(tmp_path):
     swept = ["algorithm=gossip,all_reduce", "algorithm.linear_scaling=true"]
     done = command("-m", *SIMULATED, *swept, runs_dir=tmp_path)
     refused, finished = records(tmp_path).values()
@@ -134,7 +134,7 @@ def test_what_workers_print_is_in_the_log_of_their_job(tmp_path, once):
     assert [[log.count(f"hello from {rank}") for rank in (0, 1)] for log in logs] == [[1, 1]] * 2
 
 
-def test_optuna_finds_the_best_job_beside_those_that_fail(tmp_path):
+def test_optuna_finds_the_best_job_although_some_jobs_fail(tmp_path):
     chosen = ["hydra/sweeper=optuna", "hydra/sweeper/sampler=grid", "hydra.sweeper.n_jobs=1", "objective=train/loss"]
     swept = ["algorithm=hogwild,sgd", "algorithm.batch_size=10"]  # hogwild needs shared memory
     done = command("-m", *SIMULATED, *chosen, *swept, runs_dir=tmp_path)
@@ -153,7 +153,7 @@ def test_jobs_in_other_processes_are_reported_and_counted(tmp_path, launcher):
     assert [len(re.findall(f"  {status} ", done.stdout)) for status in ("failed", "finished")] == [1, 1]
 
 
-def test_a_deletion_may_stand_before_a_flag():
+def test_a_deleting_override_may_precede_a_flag():
     assert hydra_main.for_hydra(["~target.loss", "seed=1", "-m"]) == ["-m", "~target.loss", "seed=1"]
 
 
@@ -169,12 +169,12 @@ def executed(line):
 @pytest.mark.parametrize(
     "line", [*map(executed, re.findall(r"^twinclock run (-m (?!resume|.*shuf|.*_slurm)[^\n]+)", GUIDE, re.M))]
 )
-def test_commands_of_the_page_run(tmp_path, line):
+def test_the_documented_sweep_commands_run(tmp_path, line):
     done = command(*shlex.split(line), *LITTLE, runs_dir=tmp_path)
     assert done.returncode == ("gossip algorithm.linear_scaling" in line), done.stderr
 
 
-def test_settings_of_swept_choices_are_left_to_the_jobs():
+def test_settings_of_swept_options_are_checked_by_the_jobs_not_by_the_sweep():
     given = ["-m", "algorithm=a,b", "algorithm.x=1", "algorithm/mixing=torus", "problem.seed=1", "hydra.verbose=true"]
     assert without_settings_of_swept(given) == ["-m", "algorithm=a,b", "problem.seed=1", "hydra.verbose=true"]
     assert without_settings_of_swept(["-m", "sweep=mine", "algorithm.x=1"]) == ["-m", "sweep=mine"]  # it may vary all
@@ -183,7 +183,7 @@ def test_settings_of_swept_choices_are_left_to_the_jobs():
     assert without_settings_of_swept(["algorithm=a", "algorithm.x=1,2"]) == ["algorithm=a", "algorithm.x=1,2"]
 
 
-def test_the_last_value_of_a_setting_counts_and_endless_ones_are_refused():
+def test_the_last_value_of_a_setting_wins_and_endless_sweeps_are_refused():
     assert combinations(["seed=1,2", "a.b={x: 1}", "seed=3"]) == [["seed=3", "a.b={x: 1}"]]
     assert [*varying(parsed(["seed=1,2", "a=1", "seed=3", "b=interval(0,1)"]))] == ["b"]
     with pytest.raises(UserError, match="optuna"):
@@ -193,7 +193,7 @@ def test_the_last_value_of_a_setting_counts_and_endless_ones_are_refused():
 ODD = {"problem.path": "/a b/../" + "x" * 300, "hardware.stragglers": {3: 4.0}, "problem": "cnn"}
 
 
-def test_odd_and_long_values_make_safe_folders_and_names_that_differ():
+def test_odd_and_long_values_give_safe_and_distinct_folders_and_names():
     choices = {"algorithm": "sgd", "hardware": "cpu"}
     first, second = (folder_name(number, choices, 0, ODD) for number in (1, 2))
     assert first != second and len(first) <= 120 and not set(first) & set("/ ={}:,'\"")
@@ -223,7 +223,7 @@ def test_an_objective_that_cannot_exist_is_refused_if_a_sweeper_optimises_it(sum
         objective(summary, key)
 
 
-def test_what_is_printed_while_a_job_runs_is_in_its_log_alone(tmp_path, capfd):
+def test_output_during_a_job_goes_only_to_that_jobs_log(tmp_path, capfd):
     with logged(tmp_path / "log.txt"):
         print("one")
         subprocess.run(["echo", "two"], check=True)

@@ -48,7 +48,7 @@ def test_held_out_text_is_never_trained_on(poem):
     assert held_out == POEM[test_begin:][: len(held_out)] and len(held_out) > len(POEM) // 20
 
 
-def test_compressed_text_is_the_same(poem, tmp_path):
+def test_a_compressed_text_file_gives_the_same_samples(poem, tmp_path):
     import gzip
 
     packed = tmp_path / "packed" / "poem.txt.gz"
@@ -88,7 +88,7 @@ def test_several_models_predict_the_mean_of_their_probabilities():
     assert p.evaluate_ensemble(models)["train/loss"] == pytest.approx(float(wanted.detach()), rel=1e-12)
 
 
-def test_synthetic_words_have_few_successors():
+def test_each_synthetic_word_is_followed_by_few_other_words():
     text = markov_text(20_000, num_words=50, successors=3, seed=1)
     assert len(text) == 20_000 and text == markov_text(20_000, 50, 3, seed=1)
     assert text != markov_text(20_000, 50, 3, seed=2)
@@ -100,6 +100,6 @@ def test_synthetic_words_have_few_successors():
     assert max(map(len, followers.values())) == 3
 
 
-def test_the_shortest_synthetic_text_is_refused_and_not_made_up():
+def test_a_synthetic_text_that_is_too_short_is_refused():
     with pytest.raises(UserError, match="too long for a text of 2 characters"):
         assert problem("transformer", synthetic_characters=2).num_samples

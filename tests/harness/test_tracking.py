@@ -103,7 +103,7 @@ def service():
     return None
 
 
-def test_wandb_s_own_tool_reads_the_rows_and_summary_of_the_files(tmp_path):
+def test_wandbs_own_tool_reads_the_rows_and_summary_from_the_offline_files(tmp_path):
     record = Record(tmp_path / "record")
     record.start(manifest(INFO, []))
     for row in ROWS:
@@ -135,7 +135,7 @@ def test_losses_are_drawn_over_epochs_and_over_run_time(tmp_path):
     assert all({"progress/epoch", "time/run_s"} <= row.keys() for row in rows)
 
 
-def test_a_comparison_is_a_run_of_its_own_with_figures_and_errors(tmp_path):
+def test_a_comparison_is_its_own_wandb_run_with_figures_and_errors(tmp_path):
     figures = {"loss_over_time": Figure(Scatter(x=[0, 1], y=[2, 1]))}
     hint = upload_comparison(wandb(tmp_path), "twins", {"runs": ["ab12"]}, {"error/time": -0.1}, figures)
     (run,) = {each["run_id"]: each for each in records(tmp_path, "run")}.values()
@@ -149,7 +149,7 @@ def test_a_comparison_is_a_run_of_its_own_with_figures_and_errors(tmp_path):
     assert "wandb sync" in hint and service() is None
 
 
-def test_a_comparison_that_wandb_does_not_take_is_an_error(tmp_path, monkeypatch):
+def test_a_comparison_that_wandb_rejects_is_an_error(tmp_path, monkeypatch):
     monkeypatch.setattr(wandb_runs, "INIT_TIMEOUT_S", 1.0)
     with pytest.raises(UserError, match="WANDB_MODE=offline"):
         upload_comparison(wandb(tmp_path, "online"), "twins", {}, {}, {})
@@ -186,7 +186,7 @@ def lose_the_service(tmp_path, moment):
 
 
 @pytest.mark.parametrize("moment", ["log", "finish"])
-def test_a_service_that_dies_costs_one_warning(tmp_path, moment):
+def test_a_wandb_service_that_dies_causes_one_warning(tmp_path, moment):
     # In a process of its own: what wandb leaves of a killed service lasts until the process ends.
     process = multiprocessing.get_context("fork").Process(target=lose_the_service, args=(tmp_path, moment))
     process.start()
@@ -278,7 +278,7 @@ def test_name_tags_and_notes_come_from_settings_or_from_the_environment(tmp_path
         replace(settings, tags=["a" * 65])
 
 
-def test_online_without_a_key_is_refused_and_never_asks(tmp_path, monkeypatch):
+def test_online_mode_without_an_api_key_is_refused_and_never_prompts(tmp_path, monkeypatch):
     monkeypatch.delenv("WANDB_API_KEY")
     master, terminal = pty.openpty()
     with os.fdopen(master), os.fdopen(terminal) as stdin:
@@ -300,7 +300,7 @@ def test_an_unknown_mode_is_refused(tmp_path):
 
 
 @pytest.mark.parametrize(("name", "mode"), [("dryrun", "offline"), ("run", "online"), ("shared", "online")])
-def test_wandbs_other_names_of_modes_are_known(tmp_path, name, mode):
+def test_wandbs_aliases_of_modes_are_accepted(tmp_path, name, mode):
     assert wandb(tmp_path, name).mode == mode
 
 

@@ -72,7 +72,7 @@ def buckets(calls, run_type):
     return [asked for name, asked in calls if name == "UpsertBucket" and asked["jobType"] == run_type]
 
 
-def test_a_run_arrives_with_its_pair_and_both_curves(conversation):
+def test_a_run_is_uploaded_with_its_pair_and_both_curves(conversation):
     printed, calls = conversation
     run = buckets(calls, "simulated")[-1]
     assert (run["name"], run["displayName"]) == ("ab12", "sim-sgd")
@@ -88,7 +88,7 @@ def test_a_resumed_run_uploads_the_rows_that_the_server_lacks_and_none_twice(con
     assert [(row["_step"], row["progress/sample"]) for row in rows] == [(step, 10 * step) for step in range(6)]
 
 
-def test_a_comparison_arrives_with_its_figures(conversation):
+def test_a_comparison_is_uploaded_with_its_figures(conversation):
     _, calls = conversation
     comparison = buckets(calls, "comparison")[-1]
     summary = streamed(calls, comparison["name"], "wandb-summary.json")[-1]
@@ -98,7 +98,7 @@ def test_a_comparison_arrives_with_its_figures(conversation):
     assert figure["data"][0]["type"] == "scatter"
 
 
-def test_a_dashboard_arrives_with_the_real_twin_as_its_baseline(tmp_path):
+def test_a_dashboard_is_uploaded_with_the_real_twin_as_its_baseline(tmp_path):
     twin, _ = write_twins(tmp_path / "runs")
     printed, calls = talk(tmp_path, "-m", "harness.commands.dashboard", "runs")
     (view,) = [asked for name, asked in calls if name == "UpsertView2"]

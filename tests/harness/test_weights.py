@@ -39,7 +39,7 @@ DIGITS = ["algorithm=all_reduce", "problem=digits_mlp", "problem.hidden_sizes=[4
 DIGITS += ["hardware.num_workers=2", "budget.epochs=0.1", "budget.observations=1"]
 
 
-def test_a_run_starts_where_another_has_ended_and_shares_no_baseline_with_it(tmp_path):
+def test_a_run_starts_from_another_runs_weights_and_shares_no_baseline_with_it(tmp_path):
     weights_of(first := outcome_of(new := setup(*DIGITS), tmp_path), tmp_path)
     second = outcome_of(loaded := setup(*DIGITS, f"weights.load={tmp_path}"), tmp_path)
     assert second.rows[0]["train/loss"] == first.rows[-1]["train/loss"] > second.rows[-1]["train/loss"]
@@ -65,7 +65,7 @@ def test_weights_that_do_not_fit_are_refused_by_name(tmp_path):
 
 @pytest.mark.ci
 @pytest.mark.parametrize("lora_rank", [0, 2])
-def test_from_pretrained_loads_what_a_hugging_face_problem_leaves(lora_rank, tmp_path, monkeypatch):
+def test_from_pretrained_loads_the_weights_that_a_hugging_face_problem_saves(lora_rank, tmp_path, monkeypatch):
     from transformers import AutoModelForCausalLM
 
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))

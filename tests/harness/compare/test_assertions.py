@@ -42,7 +42,7 @@ def test_assert_equal_reports_a_differing_digit_row_or_byte(tmp_path, capsys, lo
     assert key in sentence and "a and" in sentence
 
 
-def test_a_result_that_one_run_alone_has_is_a_departure(tmp_path, capsys):
+def test_assert_equal_fails_on_a_result_that_only_one_run_has(tmp_path, capsys):
     first = with_rows(write_run(tmp_path / "a"), 0.5)
     second = with_rows(write_run(tmp_path / "b", comm__bytes_total=5), 0.5)
     for runs in ([first, second], [second, first]):
@@ -50,7 +50,7 @@ def test_a_result_that_one_run_alone_has_is_a_departure(tmp_path, capsys):
         assert "comm/bytes_total" in capsys.readouterr().out
 
 
-def test_a_run_that_cannot_be_read_is_a_departure(tmp_path, capsys):
+def test_an_unreadable_run_fails_the_assertion(tmp_path, capsys):
     run = with_rows(write_run(tmp_path / "run"), 0.5)
     assert command("--assert-equal", run, tmp_path / "absent") == 1
     assert "absent" in capsys.readouterr().out
@@ -87,7 +87,7 @@ def test_assert_within_compares_predicted_times_and_not_the_simulators_errors(tm
     assert command(tmp_path / "now", "--assert-within", 0.1, tmp_path / "table.json") == status
 
 
-def test_one_seed_that_misses_its_target_is_a_departure(tmp_path, capsys):
+def test_one_seed_that_misses_its_target_fails_the_assertion(tmp_path, capsys):
     for seed in (0, 1):
         write_run(tmp_path / f"then/{seed}", seed=seed, **reached(1.0))
         write_run(tmp_path / f"now/{seed}", seed=seed, **reached(None if seed else 1.0))
@@ -102,7 +102,7 @@ def test_repetitions_are_all_compared(tmp_path, capsys):
     assert command("--assert-equal", tmp_path / "before", tmp_path / "after") == 1
 
 
-def test_a_row_that_is_gone_is_a_departure(tmp_path, capsys):
+def test_a_missing_row_fails_the_assertion(tmp_path, capsys):
     write_run(tmp_path / "run", **reached(1.0))
     write_run(tmp_path / "other", algorithm="svrg", **reached(1.0))
     command(tmp_path, "--json", tmp_path / "table.json")
@@ -139,7 +139,7 @@ def test_mistakes_are_refused(tmp_path, monkeypatch, capsys, arguments):
         command(*(each.format(run=run) for each in arguments))
 
 
-def test_a_file_is_written_though_nobody_reads_the_table(tmp_path):
+def test_the_output_file_is_written_even_if_nobody_reads_the_printed_table(tmp_path):
     write_run(tmp_path / "run", **reached(1.0))
     reader, writer = os.pipe()
     os.close(reader)

@@ -36,16 +36,16 @@ def test_a_learning_rate_that_harms_its_own_baseline_gets_no_extra_speedup(tmp_p
 
 
 @pytest.mark.parametrize("lucky", [[1, 99], [1, 9], [1]], ids=["missed", "slower in the mean", "one seed"])
-def test_a_lucky_seed_does_not_choose_the_setting(tmp_path, lucky):
+def test_one_lucky_seed_does_not_decide_the_baselines_setting(tmp_path, lucky):
     found = baseline_epochs(write_sweep(tmp_path, {0.1: [2, 3], 0.2: lucky}))
     assert len(found) == 2 + len(lucky) and all(epochs == 2 + int(name[-1]) for name, epochs in found.items())
 
 
-def test_a_seed_that_the_best_setting_lacks_gets_its_median_run(tmp_path):
+def test_a_seed_that_the_best_baseline_setting_lacks_uses_its_median_run(tmp_path):
     assert baseline_epochs(write_sweep(tmp_path, {0.1: [1, 3, 2], 0.2: [99, 99, 99, 1]}))["0.2-3"] == 2
 
 
-def test_seeds_of_a_setting_count_together_whatever_their_budgets(tmp_path):
+def test_seeds_of_a_baseline_setting_are_pooled_whatever_their_budgets(tmp_path):
     sweep = write_sweep(tmp_path, {0.1: [3, 3]})
     for seed in (0, 1):
         baseline = write_baseline(
@@ -61,7 +61,7 @@ def test_a_baseline_whose_folder_is_gone_still_counts(tmp_path):
     assert baseline_epochs(sweep) == {"0.1-0": 2, "0.2-0": 2}
 
 
-def test_a_baseline_that_ran_for_another_target_is_measured_at_this_one(tmp_path):
+def test_a_baseline_that_ran_for_another_target_is_measured_at_the_current_target(tmp_path):
     sweep = write_sweep(tmp_path, {0.1: [2], 0.2: [8]})
     for record in map(Record, (tmp_path / "baselines").iterdir()):
         record.finish(record.summary() | Target(0.9).summary(record.rows()), "finished")
@@ -87,7 +87,7 @@ def test_a_row_is_a_baseline_if_it_is_sequential_training_on_the_same_clock(tmp_
     assert baseline_epochs(sweep)["0.1-0"] == (1 if counts else 2)
 
 
-def test_named_baselines_and_those_of_searches_stay(tmp_path):
+def test_named_baselines_and_baselines_of_searches_are_not_replaced(tmp_path):
     sweep, slow = write_sweep(tmp_path, {0.1: [2]}), write_baseline(tmp_path, "sgd(batch_size=9)", curve(8))
     write_trained(sweep / "named", "gossip", curve(4), slow, config={"baseline": slow.name})
     write_trained(sweep / "search", "mine", curve(4), write_baseline(tmp_path, "mine", curve(1)))
@@ -107,7 +107,7 @@ def test_only_a_tuned_baseline_is_called_tuned(tmp_path, needs, is_best):
     assert ("speedup/tune_command" in summaries[0]) != is_best
 
 
-def test_the_simulator_is_judged_by_baselines_that_are_twins(tmp_path):
+def test_the_simulators_error_is_computed_with_baselines_that_are_twins(tmp_path):
     for kind, needs in (("real", (2, 8)), ("simulated", (8, 2))):  # the clocks disagree on the best setting
         for batch, epochs in zip((1, 2), needs, strict=True):
             common = {"kind": kind, "config": {"algorithm": {"batch_size": batch}}}

@@ -34,7 +34,7 @@ def test_a_run_with_faults_is_no_twin_of_one_without(tmp_path):
     assert "no simulated twin: faults.mtbf_s is 2 here and None there" in reason
 
 
-def test_twins_share_a_row_and_others_stand_alone(tmp_path):
+def test_twins_share_a_row_and_unpaired_runs_have_their_own_rows(tmp_path):
     write_run(tmp_path / "real")
     write_run(tmp_path / "simulated", kind="simulated")
     write_run(tmp_path / "more workers", kind="simulated", workers=4)
@@ -60,7 +60,7 @@ def test_a_cpu_run_is_paired_with_both_sim_cpu_and_sim_here(tmp_path):
     assert sorted(found) == [(False, "sim_ethernet"), (True, "sim_cpu"), (True, "sim_here")]
 
 
-def test_a_machine_without_a_namesake_may_have_several_twins(tmp_path):
+def test_a_machine_without_a_simulated_namesake_may_have_several_twins(tmp_path):
     write_run(tmp_path / "gpus", hardware="gpus")
     for name in ("dgx", "ethernet"):
         write_run(tmp_path / name, hardware=name, kind="simulated")
@@ -107,7 +107,7 @@ def test_each_twin_is_paired_with_the_run_of_its_own_settings(tmp_path, configs)
     assert rows == [["real 0", "simulated 0"], ["real 1", "simulated 1"]]
 
 
-def test_a_simulated_run_is_judged_once(tmp_path):
+def test_a_simulated_run_is_paired_with_only_one_real_run(tmp_path):
     for pinning in (True, False):
         write_run(tmp_path / f"{pinning}", config={"hardware": {"pinning": pinning}})
     write_run(tmp_path / "simulated", "simulated")
@@ -115,7 +115,7 @@ def test_a_simulated_run_is_judged_once(tmp_path):
     assert [len(pair.cells) for pair in found] == [2, 1] and "paired with other real ones" in next(alone(found))
 
 
-def test_a_run_from_before_a_setting_existed_repeats_one_with_its_default(tmp_path):
+def test_a_run_older_than_a_setting_counts_as_a_repetition_with_its_default(tmp_path):
     earlier = {"_target_": "algorithms.local_sgd.LocalSGD", "period": 8}
     today = earlier | {"inner": {"_target_": "algorithms.parts.replica.inner.SingleWorker"}, "evaluate": "mean"}
     for seed, algorithm in enumerate((earlier, today, today | {"evaluate": "outer"})):

@@ -48,7 +48,7 @@ def test_the_simulators_choice_is_judged_for_each_number_of_workers(tmp_path):
     assert [len(choice.rows) for choice in choices(found)] == [2, 2]
 
 
-def test_the_winner_leads_by_a_factor(tmp_path):
+def test_the_winners_lead_is_reported_as_a_factor(tmp_path):
     found = winner(table(tmp_path, {"a": (1.0, None), "b": (3.0, None), "c": (None, None)}), "real")
     assert found.first.cell.algorithm == "a" and found.lead.value == pytest.approx(3.0)
 

@@ -50,7 +50,7 @@ def test_the_errors_by_activity_sum_to_the_total_error(tmp_path):
     assert found["comm"] == pytest.approx((1.7 * 0.5 - 1.3 * 0.1) / 1.3)
 
 
-def test_throughputs_of_different_spans_are_not_compared(tmp_path):
+def test_throughputs_over_different_spans_of_a_run_are_not_compared(tmp_path):
     for kind, over in (("real", "target"), ("simulated", "run")):
         write_run(tmp_path / kind, kind, speedup__throughput=2.0, speedup__throughput_over=over)
     assert "throughput_speedup" not in errors(pair(tmp_path))

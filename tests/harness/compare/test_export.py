@@ -20,7 +20,7 @@ def figure():
 
 
 @pytest.mark.ci
-def test_one_browser_writes_pictures_and_drawings(browser, tmp_path):
+def test_one_browser_exports_both_bitmap_and_vector_figures(browser, tmp_path):
     paths = [tmp_path / "figure.svg", tmp_path / "figure.png", tmp_path / "figure.pdf"]
     save(dict.fromkeys(paths, figure()))
     words = "".join(ElementTree.parse(paths[0]).getroot().itertext())
@@ -30,7 +30,7 @@ def test_one_browser_writes_pictures_and_drawings(browser, tmp_path):
     assert paths[2].read_bytes().startswith(b"%PDF")
 
 
-def test_what_is_missing_is_said_with_the_command_that_installs_it(monkeypatch, tmp_path):
+def test_a_missing_export_dependency_is_reported_with_its_install_command(monkeypatch, tmp_path):
     monkeypatch.setenv("BROWSER_PATH", "/no/browser")
     with pytest.raises(UserError, match=r"install.*/no/browser"):
         save({tmp_path / "figure.svg": figure()})

@@ -14,7 +14,7 @@ from harness.compare.runs import read_runs
 OLD = Path(__file__).parent / "runs_of_version_0.1"
 
 
-def test_every_column_of_the_table_is_there():
+def test_runs_of_earlier_versions_fill_every_column_of_the_table():
     runs, skipped = read_runs([OLD])
     ((row,),) = (table.rows for table in tables(runs))
     assert not skipped and [len(run.rows) for run in runs] == [6, 6]

@@ -26,7 +26,7 @@ def test_the_setting_that_differs_is_named(tmp_path, group, key):
     assert f"{group}.{key}" in sentence and "7" in sentence and "8" in sentence
 
 
-def test_seeds_without_a_partner_are_named(tmp_path):
+def test_seeds_without_a_twin_are_named(tmp_path):
     for seed in (0, 5):
         write_run(tmp_path / f"real {seed}", seed=seed)
     write_run(tmp_path / "simulated", "simulated")
@@ -41,7 +41,7 @@ def test_an_algorithm_that_was_never_simulated_is_named(tmp_path):
     assert "svrg" in sentence
 
 
-def test_runs_of_one_clock_need_no_partner(tmp_path):
+def test_runs_that_are_all_real_or_all_simulated_need_no_twin(tmp_path):
     write_run(tmp_path / "real")
     assert not sentences(tmp_path)
 

@@ -20,7 +20,7 @@ def missed(run_s, **more):
     return {"target__value": 0.33, "target__reached": False, "time__run_s": run_s, **more}
 
 
-def test_missed_targets_are_bounds_that_are_never_averaged(tmp_path):
+def test_missed_targets_count_as_bounds_and_are_never_averaged(tmp_path):
     for seed, found in enumerate((reached(2.0), reached(8.0), missed(3.0))):
         write_run(tmp_path / f"some {seed}", algorithm="some", seed=seed, **found)
         write_run(tmp_path / f"none {seed}", algorithm="none", seed=seed, **missed(3.0 + seed))
@@ -32,7 +32,7 @@ def test_missed_targets_are_bounds_that_are_never_averaged(tmp_path):
     assert [found[name].reach.reached for name in ("all", "some", "none")] == [True, False, False]
 
 
-def test_speedup_is_throughput_times_statistical_efficiency_of_joined_seeds(tmp_path):
+def test_speedup_is_throughput_times_statistical_efficiency_over_pooled_seeds(tmp_path):
     factors = ((1.7, 0.9), (1.1, 0.7), (2.9, 1.3))
     for seed, (throughput, statistical) in enumerate(factors):
         speedups = {"speedup__throughput": throughput, "stat__efficiency_ratio": statistical}
@@ -71,7 +71,7 @@ def test_problems_have_tables_of_their_own(tmp_path):
     ]
 
 
-def test_cells_beyond_what_was_measured_say_so(tmp_path):
+def test_simulated_cells_outside_the_measured_worker_counts_are_marked(tmp_path):
     for workers in (1, 4):
         write_run(tmp_path / f"real {workers}", workers=workers, **reached(1.0))
     for workers in (1, 2, 4, 8):
@@ -82,7 +82,7 @@ def test_cells_beyond_what_was_measured_say_so(tmp_path):
     assert found[8].error.signed == pytest.approx(0.4)
 
 
-def test_without_a_target_the_time_of_an_epoch_ranks(tmp_path):
+def test_without_a_target_runs_are_ranked_by_time_per_epoch(tmp_path):
     for name, time_s in (("slow", 2.0), ("fast", 1.0)):
         write_run(tmp_path / name, algorithm=name, perf__time_per_epoch_s=time_s)
     assert [row.name for row in rows(tmp_path)] == ["fast", "slow"]

@@ -41,7 +41,7 @@ def middle_of(page, selector):
 
 
 @pytest.mark.ci
-def test_every_figure_is_drawn_and_answers_the_mouse(browser, tmp_path):
+def test_every_figure_is_drawn_and_responds_to_the_mouse(browser, tmp_path):
     study = write_study(tmp_path / "runs", workers=(1, 2, 4, 8), seeds=(0, 1), rows=5)
     path = report(study, tmp_path / "report.html")
     figures = number_of_figures(path)
@@ -62,7 +62,7 @@ def test_every_figure_is_drawn_and_answers_the_mouse(browser, tmp_path):
         assert page.complaints == []
 
 
-def test_what_users_type_stays_text(browser, tmp_path):
+def test_user_text_in_the_report_is_escaped(browser, tmp_path):
     for kind in ("real", "simulated"):
         config = {"problem": {"data_path": TYPED}}
         write_planted(tmp_path / f"{TYPED.replace('/', '')}{kind}", TYPED, 2, 0, kind, rows=5, config=config)
@@ -80,7 +80,7 @@ def test_what_users_type_stays_text(browser, tmp_path):
         assert page.complaints == []
 
 
-def test_the_tables_are_those_of_the_terminal_without_any_script(tmp_path):
+def test_the_html_tables_match_the_terminals_and_need_no_javascript(tmp_path):
     study = write_study(tmp_path / "runs", ("all_reduce",), workers=(2,), seeds=(0, 1), rows=3)
     text = report(study, tmp_path / "report.html").read_text().partition("<script")[0]
     cells = [unescape(cell) for cell in re.findall(r"<td[^>]*>([^<]*)</td>", text)]

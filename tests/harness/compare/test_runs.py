@@ -67,7 +67,7 @@ def _refused(run):
 @pytest.mark.parametrize(
     "spoil", [_cut, _foreign, _of_another_program, _without_summary, _never_began, _running, _refused]
 )
-def test_a_folder_that_cannot_be_compared_is_named_and_kept_as_it_is(tmp_path, spoil):
+def test_a_folder_that_cannot_be_compared_is_named_and_left_unchanged(tmp_path, spoil):
     spoil(write_run(tmp_path / "bad"))
     write_run(tmp_path / "good")
     before = {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()}
@@ -83,7 +83,7 @@ def test_a_run_that_did_not_finish_is_left_out_for_that_reason(tmp_path, status)
     assert not runs and status in skipped.reason
 
 
-def test_a_place_without_runs_is_named(tmp_path):
+def test_a_folder_without_runs_is_named(tmp_path):
     (tmp_path / "empty").mkdir()
     runs, skipped = read_runs([tmp_path / "empty", tmp_path / "absent", f"{tmp_path}/no*"])
     assert not runs and names(skipped) == ["empty", "absent", "no*"]
@@ -99,7 +99,7 @@ def test_labels_say_what_a_sweep_varied(tmp_path):
     assert [run.problem for run in runs] == ["logistic_regression"] * 2
 
 
-def test_damaged_rows_leave_a_run_out_where_rows_are_drawn(tmp_path):
+def test_a_run_with_a_damaged_history_is_skipped_when_curves_are_drawn(tmp_path):
     for name, text in (("good", '{"train/loss": 1}\n{"train/lo'), ("bad", "garbage\n")):
         (write_run(tmp_path / name) / "history.jsonl").write_text(text)
     runs, skipped = with_readable_rows(read_runs([tmp_path])[0])

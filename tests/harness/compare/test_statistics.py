@@ -28,7 +28,7 @@ def coverage(draw, truth, trials=TRIALS):
 
 
 @pytest.mark.parametrize("seeds", [2, 3, 5])
-def test_intervals_hold_the_planted_mean_in_95_of_100_cases(seeds):
+def test_intervals_contain_the_true_mean_in_95_of_100_cases(seeds):
     rng = random.Random(seeds)
     share = coverage(lambda: geometric_mean([[3.0 * rng.lognormvariate(0, 0.2)] for _ in range(seeds)]), truth=3.0)
     assert 0.93 < share < 0.97  # 3.5 standard deviations of a share over so many trials
@@ -45,7 +45,7 @@ def test_a_percentile_bootstrap_of_three_seeds_covers_the_truth_too_seldom():
     assert coverage(bootstrap, truth=0.0, trials=400) < 0.85
 
 
-def test_errors_hold_where_seeds_and_repetitions_both_matter():
+def test_error_intervals_cover_the_truth_if_seeds_and_repetitions_both_vary():
     """The simulator is 10% slow; seeds shift both twins alike, and by 5% each by itself; the real one is noisy too."""
     rng = random.Random(1)
 
@@ -58,12 +58,12 @@ def test_errors_hold_where_seeds_and_repetitions_both_matter():
     assert 0.93 < coverage(error, truth=1.1) < 0.97
 
 
-def test_repetitions_of_an_only_seed_are_the_sample():
+def test_with_one_seed_the_repetitions_are_the_sample():
     found = ratio([[1.0]], [[1.0, 1.1, 0.9]])
     assert found.size == 3 and found.is_known
 
 
-def test_repetitions_of_two_real_machines_both_vary():
+def test_the_interval_of_a_ratio_includes_the_noise_of_both_real_machines():
     rng = random.Random(4)
 
     def lead():
@@ -82,7 +82,7 @@ def test_student_quantiles_match_scipy(freedom):
     assert student(0.95, freedom) == pytest.approx(stats.t.ppf(0.975, freedom), rel=1e-9)
 
 
-def test_missing_runs_would_settle_the_question():
+def test_missing_runs_counts_the_runs_needed_to_exclude_a_bound():
     """So many more runs of the same spread give an interval that no longer holds a bound; one less does not."""
     sample = [math.log(1.02) + step for step in (-0.03, 0.0, 0.03)]
     interval = geometric_mean([[math.exp(value)] for value in sample])
@@ -98,11 +98,11 @@ def test_missing_runs_would_settle_the_question():
 @pytest.mark.parametrize(
     ("low", "high", "missing"), [(0.96, 1.04, False), (1.06, 1.2, False), (0.7, 0.8, False), (0.96, 1.06, True)]
 )
-def test_only_an_interval_that_holds_a_bound_needs_more_runs(low, high, missing):
+def test_only_an_interval_that_contains_a_bound_needs_more_runs(low, high, missing):
     assert bool(missing_runs(Interval(math.sqrt(low * high), low, high, size=3), 0.95, 1.05)) == missing
 
 
-def test_one_run_never_settles_anything():
+def test_a_single_run_is_never_enough_for_a_verdict():
     assert missing_runs(geometric_mean([[1.0]]), 0.95, 1.05) > 0
 
 

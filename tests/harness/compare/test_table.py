@@ -79,7 +79,7 @@ def write_timed(folder, kind, algorithm, time_s, seed=0, **more):
     write_run(folder / f"{kind} {algorithm} {seed} {time_s}", kind, algorithm, seed=seed, **found, **more)
 
 
-def test_the_first_lines_answer_and_ranks_count_up(tmp_path):
+def test_the_first_lines_name_the_fastest_runs_and_ranks_ascend(tmp_path):
     for name, real_s, simulated_s in (("a", 1, 1.1), ("b", 2, 2.4), ("c", 3, 1.5)):
         write_timed(tmp_path, "real", name, real_s)
         write_timed(tmp_path, "simulated", name, simulated_s)

@@ -22,7 +22,7 @@ from harness.target import Target
 ACCURATE = Target(0.5, "eval/accuracy", 0.9)
 
 
-def test_titles_ranks_and_figures_follow_the_targets_metric(tmp_path):
+def test_titles_ranks_and_figures_follow_the_metric_of_the_target(tmp_path):
     for name, needs in (("far", 9), ("near", 2)):
         write_trained(tmp_path / name, name, curve(needs), target=ACCURATE)
     comparison = twinclock.compare(tmp_path)
@@ -33,7 +33,7 @@ def test_titles_ranks_and_figures_follow_the_targets_metric(tmp_path):
     assert {line.name: line.y[-1] for line in figure.data} == {"near": 0.83333, "far": 0.52632, "target": 0.9}
 
 
-def test_tables_go_by_the_target_and_not_by_the_settings_that_name_it(tmp_path):
+def test_runs_are_grouped_into_tables_by_the_effective_target(tmp_path):
     for number, target in enumerate((Target(0.5), Target(0.1, value=0.5), Target(0.5, "eval/loss"), ACCURATE)):
         write_trained(tmp_path / f"{number}", "ddp", curve(2), target=target)
     found = {table.problem.removeprefix("logistic_regression"): table for table in tables(read_runs([tmp_path])[0])}
@@ -42,7 +42,7 @@ def test_tables_go_by_the_target_and_not_by_the_settings_that_name_it(tmp_path):
 
 
 @pytest.mark.parametrize("target", ["eval/accuracy>=0.6", " eval/accuracy = 0.6", "train/loss<0.4", "0.4", 0.4])
-def test_another_target_counts_for_runs_and_baselines(tmp_path, target):
+def test_an_overridden_target_applies_to_runs_and_baselines(tmp_path, target):
     sweep = write_sweep(tmp_path, {0.1: [2], 0.2: [4]})
     before = files(tmp_path)
     table = twinclock.compare(sweep, target=target).to_dataframe()
@@ -51,7 +51,7 @@ def test_another_target_counts_for_runs_and_baselines(tmp_path, target):
     assert files(tmp_path) == before
 
 
-def test_another_target_joins_runs_of_different_targets_and_skips_those_without_its_metric(tmp_path, capsys):
+def test_an_overridden_target_joins_runs_of_different_targets_and_skips_those_without_its_metric(tmp_path, capsys):
     write_trained(tmp_path / "runs/a", "a", curve(2))
     write_trained(tmp_path / "runs/b", "b", curve(4), target=ACCURATE)
     write_run(tmp_path / "runs/bare")
@@ -69,12 +69,12 @@ def test_another_target_joins_runs_of_different_targets_and_skips_those_without_
         *((each, "such as 0.5") for each in ("eval/accuracy", "nan", ">=1", "")),
     ],
 )
-def test_a_mistaken_target_gets_a_fix(tmp_path, target, fix):
+def test_an_invalid_target_is_refused_with_a_fix(tmp_path, target, fix):
     with pytest.raises(UserError, match=f"target={target}.*{fix}"):
         twinclock.compare(write_trained(tmp_path / "run", "ddp", curve(2)), target=target)
 
 
-def test_probes_locate_another_target(tmp_path):
+def test_probes_locate_an_overridden_target(tmp_path):
     run = write_trained(tmp_path / "run", "ddp", curve(2, rows=2))
     rough = twinclock.compare(run, target=0.4).to_dataframe().iloc[0]
     Record(run).rewrite(curve(2)[1:40], PROBES)
@@ -83,7 +83,7 @@ def test_probes_locate_another_target(tmp_path):
     assert not exact["simulated_time_is_rough"] and exact["simulated_time_s"] == pytest.approx(3)
 
 
-def test_the_crossing_of_a_stored_run_is_rough_in_every_output():
+def test_the_target_crossing_of_a_stored_run_is_marked_rough_in_every_output():
     old = Path(__file__).with_name("runs_of_version_0.1")
     comparison = twinclock.compare(old)
     assert all(
@@ -95,7 +95,7 @@ def test_the_crossing_of_a_stored_run_is_rough_in_every_output():
     assert "Rough" in next(drawn(table))[0].reading
 
 
-def test_a_rough_baseline_makes_the_speedup_rough(tmp_path):
+def test_a_rough_baseline_crossing_marks_the_speedup_as_rough(tmp_path):
     run = write_trained(tmp_path / "run", "ddp", curve(4), write_baseline(tmp_path, "sgd", curve(2, rows=2)))
     row = twinclock.compare(run).to_dataframe().iloc[0]
     assert row["simulated_speedup_is_rough"] and not row["simulated_time_is_rough"]

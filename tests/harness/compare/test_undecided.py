@@ -23,7 +23,7 @@ def race(tmp_path, monkeypatch):
     return write_trained(tmp_path / "short", "diloco", curve(20, epoch_s=0.1))
 
 
-def test_every_output_says_undecided_and_has_the_command(race):
+def test_every_output_says_undecided_and_shows_the_command_that_would_decide(race):
     keep_command(race, "algorithm=diloco", "sweep=seeds", "seed=0", "replay=a", "+budget.seconds=1", "x=[1, 2]")
     comparison = twinclock.compare(race.parent)
     expected = f"twinclock run algorithm=diloco 'x=[1, 2]' seed=0 budget.epochs=null {DECIDING}"
@@ -34,7 +34,7 @@ def test_every_output_says_undecided_and_has_the_command(race):
     assert list(table["simulated_undecided"]) == [True, True] and table["simulated_deciding_command"][1] == expected
 
 
-def test_the_command_has_all_seeds_the_new_target_and_the_runs_own_folders(tmp_path):
+def test_the_deciding_command_has_all_seeds_the_new_target_and_the_runs_own_folders(tmp_path):
     write_trained(tmp_path / "leader", "ddp", curve(4))
     for seed in (0, 3):
         short = write_trained(
@@ -54,7 +54,7 @@ def test_without_a_recorded_command_the_settings_are_named(race):
 
 
 @pytest.mark.parametrize("config", [{"algorithm": {"schedule": {"final": 0.0}}}, {"data": {"order": "permuted"}}])
-def test_a_run_that_needs_to_know_its_length_gets_epochs(tmp_path, config):
+def test_a_run_that_needs_its_length_in_advance_is_given_a_budget_in_epochs(tmp_path, config):
     write_trained(tmp_path / "leader", "ddp", curve(4))
     write_trained(tmp_path / "short", "diloco", curve(20, epoch_s=0.1), config=config)
     assert twinclock.compare(tmp_path).undecided == ["budget.epochs=48"]
@@ -68,14 +68,14 @@ def test_a_longer_run_of_an_undecided_cell_decides_the_winner(race, needs, faste
     assert f"fastest simulated: {fastest} on" in text and "undecided" not in text
 
 
-def test_runs_that_diverged_or_outlasted_the_leader_have_lost(tmp_path):
+def test_runs_that_diverged_or_ran_longer_than_the_leader_have_lost(tmp_path):
     write_trained(tmp_path / "leader", "ddp", curve(4))
     write_trained(tmp_path / "diverged", "diloco", curve(20, epoch_s=0.1), run__status="diverged")
     write_trained(tmp_path / "long", "gossip", curve(20))
     assert not twinclock.compare(tmp_path).undecided
 
 
-def test_an_open_race_has_no_winner_for_the_simulator_to_pick(tmp_path):
+def test_an_undecided_comparison_has_no_winner_for_the_simulator_to_pick(tmp_path):
     for kind in ("real", "simulated"):
         for name, rows in (("a", curve(4)), ("b", curve(5)), ("c", curve(20, epoch_s=0.1))):
             write_trained(tmp_path / f"{kind} {name}", name, rows, kind=kind)
@@ -85,7 +85,7 @@ def test_an_open_race_has_no_winner_for_the_simulator_to_pick(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("schedule", ["constant", "cosine"])
-def test_the_printed_command_decides(tmp_path, schedule):
+def test_running_the_printed_command_decides_the_winner(tmp_path, schedule):
     common = ["problem=digits_mlp", "hardware=sim_wan", "hardware.num_workers=2", "baseline=none", "tracking=files"]
     common.append(f"algorithm/schedule={schedule}")
     for own in (["algorithm=all_reduce", "budget.epochs=3"], ["algorithm=local_sgd", "budget.epochs=0.5"]):

@@ -13,7 +13,7 @@ from harness.compare.runs import read_runs
 TIMES = {"real": (1.0, 1.1, 1.2), "simulated": (0.9, 1.0, 1.1)}
 
 
-def test_times_and_errors_with_their_intervals_are_columns_and_figures_are_panels(tmp_path, monkeypatch):
+def test_uploaded_times_and_errors_are_columns_with_intervals_and_figures_are_panels(tmp_path, monkeypatch):
     monkeypatch.setenv("WANDB_MODE", "offline")
     monkeypatch.setenv("WANDB_BASE_URL", "http://127.0.0.1:9")  # the discard port: nobody answers
     config = {"tracking": {"project": "project", "entity": None, "directory": str(tmp_path / "runs")}}

@@ -105,7 +105,7 @@ def test_a_longer_run_says_what_happens_to_its_schedule(typed, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_run_that_its_clock_has_ended_gets_more_seconds(typed, tmp_path):
+def test_a_run_that_ended_at_its_time_budget_resumes_with_more_seconds(typed, tmp_path):
     started(typed, "run", "budget.seconds=0.002", "checkpoint.keep=1")
     before = Record(tmp_path / "run").summary()["progress/update"]
     typed("resume=run", "budget.seconds=0.005")
@@ -118,7 +118,7 @@ def test_a_run_that_its_clock_has_ended_gets_more_seconds(typed, tmp_path):
 HERE = ["--config-dir", str(ROOT / "tests/harness/continuing/study")]
 
 
-def test_the_way_back_leads_to_a_checkpoint_before_the_loss_diverged(tmp_path):
+def test_the_advice_after_divergence_names_a_checkpoint_from_before_it(tmp_path):
     setup, kept = unchecked(*RUN), [Checkpoint(number, 100 * number, number, Spent()) for number in (1, 2, 3)]
     folder = SimpleNamespace(run=tmp_path, kept=lambda: kept)
     assert "epoch 3," in how_to_go_back(setup, folder)
@@ -143,14 +143,14 @@ def test_a_diverged_run_goes_back_to_a_finite_checkpoint(typed, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_users_optimizer_and_scheduler_take_the_new_rate(typed, tmp_path):
+def test_a_users_optimizer_and_scheduler_take_the_new_learning_rate_on_resume(typed, tmp_path):
     own = [each for each in RUN if not each.startswith("algorithm")] + ["hardware.num_workers=1", "algorithm=own"]
     typed(*HERE, *own, "hydra.run.dir=run", "budget.steps=4", "checkpoint.keep=1")
     typed("resume=run", "budget.steps=7", "algorithm.learning_rate=0.004")
     assert Record(tmp_path / "run").summary()["train/rate"] == pytest.approx(0.004 * 0.5**3)
 
 
-def test_only_the_rates_that_follow_from_the_setting_change():
+def test_a_resume_changes_only_learning_rates_derived_from_the_changed_setting():
     def made(rate):
         inner, outer = (torch.optim.Rprop([torch.zeros(1, requires_grad=True)], each) for each in (rate, 0.7))
         warm_up = torch.optim.lr_scheduler.LambdaLR(inner, lambda step: step / 10)
@@ -188,7 +188,7 @@ def test_new_settings_and_other_defaults_never_block_a_resume(typed, tmp_path):
 
 
 @pytest.mark.slow
-def test_an_unfinished_run_gives_its_weights(typed, tmp_path):
+def test_weights_can_be_read_from_an_unfinished_run(typed, tmp_path):
     run = tmp_path / "run"
     started(typed, "run", "budget.steps=3", "checkpoint.keep=1")
     final = weights(run)
@@ -221,7 +221,7 @@ def test_frozen_parameters_stay_the_same_while_their_source_run_trains_on(typed,
 
 
 @pytest.mark.slow
-def test_a_sweep_leaves_a_diverged_job_alone_that_a_resume_has_finished(typed, tmp_path):
+def test_a_sweep_skips_a_diverged_job_that_a_resume_has_finished(typed, tmp_path):
     sweep = (
         "-m",
         *RUN,
@@ -239,7 +239,7 @@ def test_a_sweep_leaves_a_diverged_job_alone_that_a_resume_has_finished(typed, t
     assert_equal(weights(job), final, atol=0)
 
 
-def test_a_checkpoint_of_format_1_gives_its_weights(tmp_path):
+def test_weights_can_be_read_from_a_checkpoint_of_format_1(tmp_path):
     run = shutil.copytree(ROOT / "tests/old_versions/interrupted_run", tmp_path / "run")
     saved = torch.load(run / "checkpoints/1/rank0.pt")["tracked"]["weights"]
     assert torch.equal(torch.nn.utils.parameters_to_vector(twinclock.load(run).model.parameters()), saved)

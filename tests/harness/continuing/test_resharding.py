@@ -70,13 +70,13 @@ DATA_PARALLEL = ["2 2 all_reduce", "3 3 zero1_plain", "4 4 fsdp algorithm.shard_
 DATA_PARALLEL += ["2 2 ddp", "6 6 fsdp", "1 1 sgd", "4 4 zero1_plain", "3 3 all_reduce"]
 
 
-def test_data_parallel_layouts_take_over_from_each_other(tmp_path):
+def test_a_checkpoint_resumes_in_another_data_parallel_layout(tmp_path):
     check_chain(problem_of(EVERYTHING), tmp_path, ["2 2 all_reduce", "3 3 fsdp_plain", "2 2 zero1_plain"])
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("optimizer", OPTIMIZERS)
-def test_every_optimizer_moves_through_all_data_parallel_layouts(optimizer, tmp_path):
+def test_every_optimizers_state_is_resharded_through_all_data_parallel_layouts(optimizer, tmp_path):
     """Muon orthogonalises in bfloat16, where a difference of 1e-16 rarely changes a bit."""
     check_chain(problem_of(EVERYTHING), tmp_path, DATA_PARALLEL, optimizer)
 
@@ -96,23 +96,23 @@ SPLIT += [f"6 3 {MESH} algorithm.mesh.pipeline=1", "2 2 all_reduce", "2 1 tensor
 @pytest.mark.parametrize(
     ("model", "optimizer"), [(hard_chain, "adamw"), (frozen_start, "groups"), (hard_chain, "adafactor")]
 )
-def test_split_layouts_take_over_from_each_other(model, optimizer, tmp_path):
+def test_a_checkpoint_resumes_in_another_model_parallel_layout(model, optimizer, tmp_path):
     layouts = [each for each in SPLIT if optimizer != "adafactor" or "distributed" not in each]
     check_chain(made(model, PLAN), tmp_path, layouts, optimizer)
 
 
 @pytest.mark.slow
-def test_a_model_that_is_filled_shard_by_shard_moves_with_its_frozen_layers(tmp_path):
+def test_a_model_initialized_shard_by_shard_is_resharded_with_its_frozen_layers(tmp_path):
     check_chain(made(hard_chain, PLAN).large_from(1), tmp_path, [*SPLIT[:4], "3 3 fsdp_plain", "2 2 fsdp hardware=cpu"])
 
 
 @pytest.mark.slow
-def test_real_workers_take_over_from_simulated_ones_and_back(tmp_path):
+def test_a_simulated_run_resumes_on_real_workers_and_vice_versa(tmp_path):
     layouts = ["4 4 fsdp", "2 2 fsdp hardware=cpu", "3 3 ddp hardware=cpu", "2 2 zero1"]
     check_chain(problem_of(EVERYTHING), tmp_path, layouts)
 
 
-def test_the_statistics_of_batch_norm_follow_from_the_stages_that_had_them(tmp_path):
+def test_batch_norm_statistics_are_restored_from_the_stages_that_owned_them(tmp_path):
     problem, one = problem_of(Architecture(norm="BatchNorm1d")), "algorithm.micro_batches=1"
     check_chain(
         problem, tmp_path, ["2 1 model_parallel", "1 1 sgd", f"3 1 pipeline {one} algorithm/pipeline_schedule=gpipe"]
@@ -128,7 +128,7 @@ def one_rank():
 
 
 @pytest.mark.parametrize("is_sharded", [False, pytest.param(True, marks=pytest.mark.slow)])
-def test_torch_loads_model_and_optimizer_and_trains_on(is_sharded, request, tmp_path):
+def test_plain_torch_loads_model_and_optimizer_from_a_checkpoint_and_trains_on(is_sharded, request, tmp_path):
     problem = problem_of(Architecture(depth=3, tied=True, norm="LayerNorm"))
     saved = advanced(problem, tmp_path, 2, "3 3 zero1_plain", *OPTIMIZERS["groups"])
     dcp_to_torch_save(latest(tmp_path), tmp_path / "whole.pt")

@@ -57,13 +57,13 @@ def test_changed_contents_and_other_formats_are_parsed_again(path):
         kept(path, "numbers", never)
 
 
-def test_a_file_that_may_still_be_written_is_not_kept(path, monkeypatch):
+def test_a_file_that_may_still_be_written_is_not_cached(path, monkeypatch):
     monkeypatch.setattr(module, "_SETTLED_S", 1e6)
     kept(path, "numbers", parse)
     assert not entries(path)
 
 
-def test_a_file_that_changes_meanwhile_is_not_kept(path):
+def test_a_file_that_changes_during_parsing_is_not_cached(path):
     def slow(path):
         path.write_text("33")
         return parse(path)
@@ -72,7 +72,7 @@ def test_a_file_that_changes_meanwhile_is_not_kept(path):
     assert not entries(path)
 
 
-def test_a_cache_that_cannot_be_written_does_not_matter(path):
+def test_an_unwritable_cache_does_not_stop_the_reading(path):
     (path.parent / "cache").write_text("no folder")
     assert kept(path, "numbers", parse)["a"].tolist() == [0, 1, 2]
 
@@ -85,7 +85,7 @@ def test_nothing_is_cached_on_a_nearly_full_disk(path, monkeypatch):
         assert len(entries(path)) == count
 
 
-def test_a_full_disk_leaves_nothing(path, monkeypatch):
+def test_a_full_disk_leaves_no_partial_cache_entry(path, monkeypatch):
     def save(file, array):
         file.write_bytes(b"half")
         raise OSError(28, "No space left on device")

@@ -49,7 +49,7 @@ FORMS = {
 
 
 @pytest.mark.parametrize("content", FORMS.values(), ids=FORMS)
-def test_accepted_file_variants(tmp_path, content):
+def test_all_supported_variants_of_libsvm_files_are_read(tmp_path, content):
     [(rows, labels)] = read([write(tmp_path, content)])
     first = int(b" 0:0 " in content)  # feature 0, in the first row
     assert labels.tolist() == [1, -1, 1]
@@ -68,7 +68,7 @@ def test_numbers_are_rounded_as_python_rounds_them(tmp_path):
     assert rows.values.tolist() == [float(number) for number in written]
 
 
-def test_lines_that_are_longer_than_a_block_and_many_blocks(tmp_path, monkeypatch):
+def test_lines_longer_than_a_block_and_files_of_many_blocks_are_read(tmp_path, monkeypatch):
     monkeypatch.setattr("harness.data_files.text._BLOCK", 7)
     lines = [f"{row} " + " ".join(f"{index}:{row}" for index in range(1, row % 5 + 2)) for row in range(200)]
     for end in ("\n", "\r\n", "\r"):
@@ -93,13 +93,13 @@ def test_real_valued_labels_are_kept(tmp_path):
 
 
 @pytest.mark.parametrize("pair", [(0, 1), (-1, 1), (1, 2)])
-def test_two_classes_become_signs(pair):
+def test_two_class_labels_become_plus_and_minus_one(pair):
     train = torch.tensor([pair[1], pair[0], pair[1]], dtype=torch.float64)
     test = torch.tensor([pair[1]], dtype=torch.float64)  # of one class only
     assert [each.tolist() for each in signs([train, test], ["train", "test"])] == [[1, -1, 1], [1]]
 
 
-def test_labels_mean_the_same_in_both_files():
+def test_labels_map_to_the_same_classes_in_training_and_test_files():
     train, test = torch.tensor([1.0, 2.0]), torch.tensor([2.0, 3.0])
     with pytest.raises(UserError) as error:
         signs([train, test], ["train.txt", "test.txt"])
@@ -145,7 +145,7 @@ DAMAGED = {
 
 
 @pytest.mark.parametrize(("content", "words"), DAMAGED.values(), ids=DAMAGED)
-def test_a_damaged_file_is_one_sentence(tmp_path, content, words):
+def test_a_damaged_file_is_refused_in_one_sentence(tmp_path, content, words):
     path = write(tmp_path, content)
     with pytest.raises(UserError) as error:
         read([path])
@@ -153,7 +153,7 @@ def test_a_damaged_file_is_one_sentence(tmp_path, content, words):
     assert message.startswith(f"{path} ") and words in message and "\n" not in message
 
 
-def test_a_file_that_memory_would_not_hold_is_refused_at_its_beginning(tmp_path, monkeypatch):
+def test_a_file_too_large_for_memory_is_refused_before_it_is_read_whole(tmp_path, monkeypatch):
     path = write(tmp_path, TEXT * 1000)
     monkeypatch.setattr("harness.data_files.text._BLOCK", 1000)
     monkeypatch.setattr("harness.data_files.growing.free_bytes", lambda: 20_000)

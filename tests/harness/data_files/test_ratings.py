@@ -27,7 +27,7 @@ def write(folder, name, content):
 
 @pytest.mark.parametrize("columns", [3, 4])
 @pytest.mark.parametrize("name", FORMATS)
-def test_formats_of_movielens(tmp_path, name, columns):
+def test_every_movielens_format_is_read(tmp_path, name, columns):
     ratings = read(write(tmp_path, name, text(name, columns)))
     assert ratings.users.tolist() == [1, 1, 7]
     assert ratings.items.tolist() == [31, 1029, 31]
@@ -83,7 +83,7 @@ def test_a_column_with_a_similar_name_is_not_read(tmp_path, other, names):
         assert [each.tolist() for each in vars(read(path)).values()] == [[1, 2], [7, 8], [4.5, 3]]
 
 
-def test_long_ids_stay_apart(tmp_path):
+def test_long_ids_stay_distinct(tmp_path):
     ids = [76561197960265729 + user for user in range(12)] + [2**63 - 1]
     ratings = read(write(tmp_path, "steam.csv", "".join(f"{each},10,1\n" for each in ids)))
     assert ratings.users.tolist() == ids
@@ -132,7 +132,7 @@ DAMAGED = [
 
 
 @pytest.mark.parametrize(("content", "words"), [case[1:] for case in DAMAGED], ids=[case[0] for case in DAMAGED])
-def test_a_damaged_file_is_one_sentence(tmp_path, content, words):
+def test_a_damaged_file_is_refused_in_one_sentence(tmp_path, content, words):
     path = write(tmp_path, "ratings.txt", content)
     with pytest.raises(UserError, match=words) as error:
         read(path)

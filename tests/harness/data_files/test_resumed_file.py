@@ -43,7 +43,7 @@ def test_an_interrupted_file_is_completed_without_recomputing_its_recorded_parts
     assert (called, (tmp_path / "file").read_bytes(), os.listdir(tmp_path)) == (again, WHOLE, ["file"])
 
 
-def test_an_error_leaves_nothing(tmp_path):
+def test_an_error_leaves_no_file_behind(tmp_path):
     with pytest.raises(ValueError):
         complete_file(tmp_path / "file", parts([], ValueError))
     assert not os.listdir(tmp_path)
@@ -55,7 +55,7 @@ def test_no_part_beyond_the_limit_is_computed(tmp_path, most_bytes, needed):
     assert (called, (tmp_path / "file").read_bytes()) == (needed, WHOLE[:most_bytes])
 
 
-def test_the_ranks_of_a_host_compute_it_once(tmp_path):
+def test_the_ranks_of_a_host_compute_a_shared_file_once(tmp_path):
     called = []
     ranks = [threading.Thread(target=complete_file, args=(tmp_path / "file", parts(called))) for _ in range(4)]
     for step in (threading.Thread.start, threading.Thread.join):

@@ -133,7 +133,7 @@ def test_a_loss_may_come_from_a_factory():
     assert problem(loss="mine.smooth_loss").objective(*plain()) == cross_entropy(*plain(), label_smoothing=0.1)
 
 
-def test_evaluation_weighs_a_short_last_batch():
+def test_evaluation_weights_a_short_last_batch_by_its_size():
     made, (outputs, labels) = problem(test_dataset=call("mine.Samples", length=7), minibatch_size=4), plain(slice(7))
     expected = {
         "train/loss": cross_entropy(*plain(slice(10))).item(),
@@ -165,7 +165,7 @@ def test_collate_fn_pads_and_such_batches_have_no_layout():
 
 
 @pytest.mark.parametrize("model", ["mine.tied_and_needs_values", call("torch.nn.LazyLinear", 2)])
-def test_meta_model_has_the_parameters_of_the_real_one_and_generators_stay(model):
+def test_a_meta_model_has_the_real_models_parameters_and_leaves_the_rng_state_alone(model):
     state = torch.get_rng_state()
     real, meta = ([*problem(model=model).build_model(device, 0).parameters()] for device in (CPU, META))
     assert [(each.shape, torch.float64, META) for each in real] == [(p.shape, p.dtype, p.device) for p in meta]
@@ -194,7 +194,7 @@ def test_meta_model_takes_no_memory():
         ({"tensor_plan": {"0": "rows"}}, "problem.tensor_plan.0 must be one of"),
     ],
 )
-def test_a_mistake_is_one_sentence(settings, words):
+def test_a_mistake_is_refused_in_one_sentence(settings, words):
     with pytest.raises(UserError, match=words) as error:
         assert problem(**settings).num_samples
     assert "\n" not in str(error.value)

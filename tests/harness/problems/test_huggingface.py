@@ -96,7 +96,7 @@ def test_token_files_are_one_sequence(folder, header, dtype):
         (256, "u1", "saved.npy"),
     ],
 )
-def test_the_size_of_tokens_is_found(vocabulary, dtype, name):
+def test_the_element_size_of_a_token_file_is_detected(vocabulary, dtype, name):
     ids = np.random.default_rng(0).integers(vocabulary, size=101).astype(dtype)
     np.save(name, ids) if name == "saved.npy" else ids.tofile(name)
     made = problem(path=name, test_fraction=0, config={"vocab_size": 128_256})
@@ -116,7 +116,7 @@ def test_a_setting_decides_the_size_of_tokens_and_bad_ids_are_refused():
 
 
 @pytest.mark.parametrize(("expects", "add_bos"), [(True, True), (False, True), (True, False)])
-def test_a_text_begins_as_the_tokenizer_begins_it(expects, add_bos):
+def test_a_text_starts_with_the_tokens_that_the_tokenizer_prepends(expects, add_bos):
     from transformers import GPT2Tokenizer
 
     trained = GPT2Tokenizer().train_new_from_iterator([TEXT], 280)
@@ -178,7 +178,7 @@ def test_an_edited_text_is_tokenized_again(folder):
     assert bytes(tokens(problem(max_samples=1))) == b"TO BE" and problem().data_version() != before
 
 
-def test_code_of_a_model_runs_only_if_allowed(folder, monkeypatch):
+def test_a_models_custom_code_runs_only_if_allowed(folder, monkeypatch):
     monkeypatch.setattr("transformers.dynamic_module_utils.HF_MODULES_CACHE", str(folder / "modules"))
     monkeypatch.setattr("sys.path", [*sys.path])
     classes = {"AutoConfig": "own.Config", "AutoModelForCausalLM": "own.Model"}
@@ -209,7 +209,7 @@ def test_code_of_a_model_runs_only_if_allowed(folder, monkeypatch):
         ({}, {"model_type": "bert"}, "sees the tokens that it should predict"),
     ],
 )
-def test_a_mistake_is_one_sentence(folder, settings, config, words):
+def test_a_mistake_is_refused_in_one_sentence(folder, settings, config, words):
     (folder / "config.json").write_text(json.dumps(GPT2 | config))
     with pytest.raises(UserError, match=words):
         problem(**settings).notices()
@@ -262,7 +262,7 @@ def documents(folder, monkeypatch):
 
 @pytest.mark.ci
 @pytest.mark.parametrize("name", ["saved", "rows.jsonl", "rows.parquet"])
-def test_a_streamed_dataset_has_the_same_samples_and_begins_again(documents, name):
+def test_a_streamed_dataset_has_the_same_samples_and_wraps_around(documents, name):
     whole = problem(path=None, dataset=name, test_fraction=0)
     streamed = problem(path=None, dataset=name, test_fraction=0, streaming=True)
     positions = torch.arange(2 * whole.num_samples)

@@ -87,7 +87,7 @@ def test_real_workers_have_the_weights_of_a_plain_loop(kind, algorithm):
 
 
 @pytest.mark.parametrize("hardware", only(["sim_ethernet"], ["sim_ethernet", "cpu"]))
-def test_a_resumed_run_goes_on_where_the_stream_was(hardware, tmp_path):
+def test_a_resumed_run_continues_at_the_saved_position_of_the_stream(hardware, tmp_path):
     saving = f"hardware={hardware}", "problem.epoch_samples=36", "checkpoint.every_epochs=1", "tracking=files"
     setup, folder = composed("GlobalGenerators", "fsdp", *saving)[0], CheckpointFolder(tmp_path)
     folder.path.mkdir()
@@ -146,7 +146,7 @@ def test_workers_that_drift_apart_train_on_each_sample_once(algorithm, monkeypat
 
 @settings(max_examples=15, deadline=None)
 @given(st.lists(st.lists(st.integers(0, 120), min_size=1, max_size=4), max_size=8))
-def test_any_reads_give_the_samples_at_their_positions(reads):
+def test_reads_in_any_order_return_the_samples_at_their_positions(reads):
     stream, dataset = Stream(own_streams.OwnGenerator, "stream", 0, 5), own_streams.OwnGenerator()
     stream._kept, whole = 3, [each[0][0] for _ in range(6) for each in dataset]
     assert len(stream) == 5
@@ -181,7 +181,7 @@ def test_a_sample_that_was_read_ahead_fails_only_when_it_is_needed(monkeypatch):
             stream.skip_to(38)
 
 
-def test_reading_leaves_the_generators_and_the_rank_of_torchrun_alone(monkeypatch):
+def test_reading_leaves_the_random_generators_and_torchruns_rank_unchanged(monkeypatch):
     monkeypatch.setenv("RANK", "1")
     monkeypatch.setenv("WORLD_SIZE", "2")
     state = torch.get_rng_state()
@@ -192,7 +192,7 @@ def test_reading_leaves_the_generators_and_the_rank_of_torchrun_alone(monkeypatc
     assert not torch.distributed.is_initialized()
 
 
-def test_losses_are_those_of_the_first_samples():
+def test_losses_are_evaluated_on_the_first_samples_of_a_stream():
     more = "problem.test_dataset=own_streams.Finite", "problem.evaluated_samples=30"
     problem = composed("Endless", "sgd", *more)[0].problem
     found = problem.evaluate(model := problem.build_model(torch.device("cpu"), 0))
@@ -201,7 +201,7 @@ def test_losses_are_those_of_the_first_samples():
         assert found[key] == pytest.approx(cross_entropy(model(inputs), labels).item(), rel=1e-12)
 
 
-def test_a_run_tells_what_an_epoch_is_and_that_its_stream_has_ended(tmp_path):
+def test_a_run_reports_the_size_of_an_epoch_and_the_end_of_its_stream(tmp_path):
     setup, notes = composed("Finite", "fsdp")
     assert any("count 10,000 samples as an epoch" in note for note in notes)
     summary = outcome_of(setup, tmp_path).summary
@@ -216,7 +216,7 @@ def test_a_stream_that_may_be_one_shard_gets_a_warning(kind):
 
 
 @pytest.mark.parametrize(("lengths", "samples"), [([5], 20), ([2, 9, 4], 20), ([1, 1, 50], 6)])
-def test_a_budget_in_tokens_counts_those_of_the_samples(lengths, samples):
+def test_a_budget_in_tokens_counts_the_tokens_of_the_samples(lengths, samples):
     own = [f"++problem.dataset={{_target_:own_streams.Sentences,lengths:{lengths}}}", "budget.steps=null"]
     own += ["++problem.model={_target_:torch.nn.EmbeddingBag,num_embeddings:4,embedding_dim:4}"]
     setup = composed("Endless", "sgd", *own, "problem.collate_fn=own_streams.padded", "budget.tokens=98")[0]
@@ -253,7 +253,7 @@ def test_a_refusal_names_the_fix(kind, more, words):
         pytest.param("ByProcess", "cpu", "sample 0 of problem.dataset differs", marks=pytest.mark.slow),
     ],
 )
-def test_a_worker_names_the_sample(kind, hardware, words):
+def test_a_workers_error_names_the_sample(kind, hardware, words):
     failure = executed(composed(kind, "fsdp", f"hardware={hardware}")[0]).failure
     assert isinstance(failure, UserError) and words in str(failure)
 

@@ -78,7 +78,7 @@ def test_every_file_format_gives_the_same_rows(table, form):
     assert problem.notices()[-1] == "rows without a label are left out: 1 of 4"
 
 
-def test_the_training_file_tells_the_decimal_separator_of_the_test_file(table, tmp_path):
+def test_the_test_file_uses_the_decimal_separator_of_the_training_file(table, tmp_path):
     (tmp_path / "test.csv").write_text("x,kind\n2.500,b\n")
     problem = table('x,kind\n"1.234,5",a\n2.500,b\n', test_path=str(tmp_path / "test.csv"))
     assert problem._encoded.test[0].tolist() == problem.train[0][1:].tolist() == [[1.0]]
@@ -105,7 +105,7 @@ def test_settings_choose_columns_and_random_rows_are_held_out(table):
 
 
 @pytest.mark.parametrize(("other", "decimal", "larger"), [("1", "point", 1), ("1", "comma", 0), ("1,5", "auto", 0)])
-def test_the_setting_or_another_column_tells_the_decimal_separator(table, other, decimal, larger):
+def test_the_setting_or_another_column_decides_the_decimal_separator(table, other, decimal, larger):
     assert torch.argmax(table(f"x;y;kind\n1.234;{other};a\n2;1;b\n", decimal=decimal).train[0][:, 0]) == larger
 
 
@@ -151,7 +151,7 @@ def test_the_setting_or_another_column_tells_the_decimal_separator(table, other,
     ],
     ids=lambda value: repr(value)[-30:],
 )
-def test_a_mistake_is_one_sentence(table, text, settings, words):
+def test_a_mistake_is_refused_in_one_sentence(table, text, settings, words):
     with pytest.raises(UserError, match=words):
         assert table(text, **settings).num_samples
 
@@ -202,7 +202,7 @@ def test_ids_that_are_partly_numbers_are_left_out(table, name, cells):
 
 
 @pytest.mark.parametrize("form", ["{} kg", "{}kg", "{} °C", "{} km/h", "₹{}", "R$ {}", "{} EUR", "{} GB", "{}k"])
-def test_numbers_with_one_unit_are_numbers(table, form):
+def test_a_column_of_numbers_with_a_common_unit_is_numeric(table, form):
     expected = table(with_column("weight", range(40, 90)))
     assert expected.num_samples == 50
     problem = table(with_column("weight", map(form.format, range(40, 90))))
@@ -218,12 +218,12 @@ def test_numbers_with_one_unit_are_numbers(table, form):
         [f"{i}{'k' * (i % 5 > 0)}" for i in range(30)],
     ],
 )
-def test_numbers_that_stay_categories_are_named(table, cells):
+def test_numeric_looking_columns_that_are_read_as_categories_are_named(table, cells):
     problem = table(with_column("size", cells * 4))
     assert problem.outer_sizes == (1 + len(cells), 2) and problem.notices()[1].endswith(": size")
 
 
-def test_typed_numbers_have_points_whatever_the_texts_have(table):
+def test_json_numbers_use_points_even_if_text_columns_use_decimal_commas(table):
     rows = [{"x": 1.234, "y": "1,5", "kind": True}, {"x": 2, "y": "2,5", "kind": False}]
     assert table("\n".join(map(json.dumps, rows))).train[0].tolist() == [[-1, -1], [1, 1]]
 

@@ -48,7 +48,7 @@ GRID_BEST = min(steps_of(rate_at(point), 16, 1.3) for point in range(-40, 10))
 
 @pytest.mark.parametrize("beyond", ["diverges", "ends on a plateau"])
 @pytest.mark.parametrize("start", [1e-5, 0.007, 0.7, 70, 7000])
-def test_the_best_rate_of_the_grid_is_found_from_far_away(start, beyond):
+def test_the_best_learning_rate_of_the_grid_is_found_from_a_distant_start(start, beyond):
     found = driven(tuned(question(start)), machine(beyond=beyond))
     assert steps_of(found.best.rate, 16, 1.3) == GRID_BEST
     assert min(found.best.tried) < found.best.rate < max(found.best.tried)
@@ -60,7 +60,7 @@ def test_hopeless_trials_are_stopped_early():
     assert max(log) <= 3 * found.best.epochs and sum(log) <= 30 * found.best.epochs
 
 
-def test_seeds_that_vary_by_a_tenth_cost_less_than_the_promised_15_percent():
+def test_noise_of_10_percent_between_seeds_costs_less_than_the_promised_15_percent():
     for limit in (1 + number / 20 for number in range(20)):
         rate = driven(tuned(question(0.01)), machine(limit, noise=0.1)).best.rate
         assert steps_of(rate, 16, limit) <= 1.15 * min(steps_of(rate_at(point), 16, limit) for point in range(-9, 9))
@@ -87,13 +87,13 @@ def test_a_search_that_cannot_succeed_ends(result):
     assert driven(tuned(question(0.1)), run).time_s == math.inf
 
 
-def test_searches_side_by_side_find_what_each_finds_alone():
+def test_concurrent_searches_give_the_same_results_as_separate_ones():
     questions = [question(0.001), question(50, (BATCH, 4))]
     alone = [driven(tuned(each), machine(noise=0.1)) for each in questions]
     assert driven(together([tuned(each) for each in questions]), machine(noise=0.1)) == alone
 
 
-def test_the_interval_of_the_critical_batch_holds_the_true_one():
+def test_the_interval_of_the_critical_batch_size_contains_the_true_value():
     luck, inside = random.Random(0), 0
     for _ in range(60):
         steps = {size: [30 * (1 + 20 / size) * math.exp(luck.gauss(0, 0.1)) for _ in range(5)] for size in (8, 32, 128)}
@@ -102,6 +102,6 @@ def test_the_interval_of_the_critical_batch_holds_the_true_one():
     assert inside >= 52  # 57 are expected, with a standard deviation of 1.7
 
 
-def test_a_fit_needs_three_batches_and_does_not_hold_where_steps_rise():
+def test_a_fit_needs_three_batch_sizes_and_is_invalid_if_steps_rise_with_batch_size():
     assert fitted({8: [100, 101], 32: [50, 51]}, lambda freedom: 3) is None
     assert not fitted({8: [100, 101], 32: [50, 51], 128: [90, 91]}, lambda freedom: 3).holds

@@ -124,7 +124,7 @@ def test_a_run_tunes_its_baseline_once(tmp_path):
 
 
 @pytest.mark.slow
-def test_an_interrupted_tuning_prints_how_to_go_on(tmp_path):
+def test_an_interrupted_tuning_prints_how_to_resume(tmp_path):
     with Python(["-m", TUNE, *SMALL, "--jobs=2"], cwd=tmp_path) as process:
         deadline_s = time.monotonic() + 5 * PATIENCE_S
         while not [*tmp_path.glob("runs/tunings/*/trials.jsonl")] and time.monotonic() < deadline_s:
@@ -136,7 +136,7 @@ def test_an_interrupted_tuning_prints_how_to_go_on(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_model_of_ones_own_is_tuned_from_python_with_a_further_setting(tmp_path):
+def test_a_users_model_is_tuned_from_python_with_an_extra_setting(tmp_path):
     inputs = torch.randn(256, 4, generator=torch.Generator().manual_seed(0))
     data, model = torch.utils.data.TensorDataset(inputs, inputs.sum(1, keepdim=True)), torch.nn.Linear(4, 1)
     settings = "algorithm=local_sgd", "hardware=sim_wan", "hardware.num_workers=2", "target.loss=0.01", "tracking=none"

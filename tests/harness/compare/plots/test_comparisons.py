@@ -71,7 +71,7 @@ def test_the_speedup_plot_shows_the_tables_speedups_and_the_fitted_laws(study):
     assert np.interp(8, law.x, law.y) == pytest.approx(LAWS["hogwild"].speedup(8), rel=0.1)
 
 
-def test_laws_are_not_fitted_to_too_few_numbers_of_workers(tmp_path):
+def test_scaling_laws_are_not_fitted_to_too_few_worker_counts(tmp_path):
     table = table_of(write_study(tmp_path, ("all_reduce",), workers=(1, 2), seeds=(0,), rows=2))
     assert not lines_of(scaling.throughput_speedup(table), "law")
 
@@ -83,7 +83,7 @@ def test_the_bars_of_time_fractions_sum_to_100_percent(study):
     assert all(note.x <= 100 for note in figure.layout.annotations)  # Plotly hides what is beyond the axis
 
 
-def test_staleness_is_a_distribution(study):
+def test_staleness_is_plotted_as_a_distribution(study):
     lines = causes.staleness(study).data
     assert len(lines) == 6 and all(sum(line.y) == pytest.approx(1, abs=2e-3) for line in lines)
     assert all(list(line.y) == sorted(line.y) for line in causes.cumulative_staleness(study).data)
@@ -97,7 +97,7 @@ def test_no_point_lies_beyond_the_pareto_frontier(study):
     assert all(any(x <= a and y <= b for x, y in frontier) for a, b in real)
 
 
-def test_errors_are_those_of_the_table(study):
+def test_plotted_errors_equal_the_errors_in_the_table(study):
     (line,) = lines_of(accuracy.error_over_workers(study), "hogwild")
     rows = [row for row in study.rows if row.name == "hogwild"]
     errors = {row.lines[0].cell.num_workers: 100 * row.errors["time_per_epoch"].signed for row in rows}
@@ -110,7 +110,7 @@ def test_the_accuracy_plot_shows_predicted_over_measured_times(study):
     assert len(ratios) == 12 and min(ratios) > 0.8 and max(ratios) < 1.05  # planted: 0.92
 
 
-def test_a_cell_that_missed_its_target_with_one_seed_has_no_time_to_it(tmp_path):
+def test_a_cell_that_missed_its_target_with_one_seed_has_no_time_to_target(tmp_path):
     keys = "target__time_s", "speedup__time_to_target", "stat__efficiency_ratio", "stat__epochs_to_target"
     missed = dict.fromkeys(keys) | {"target__reached": False}
     for count in (2, 4):
@@ -124,7 +124,7 @@ def test_a_cell_that_missed_its_target_with_one_seed_has_no_time_to_it(tmp_path)
     assert lines_of(scaling.throughput_speedup(table), "local_sgd")
 
 
-def test_timelines_of_both_clocks_end_together(study):
+def test_real_and_simulated_timelines_end_together(study):
     figure = timelines.first_steps(study)
     assert figure.layout.yaxis.ticktext[0] == "worker 0, simulated" and "worker 0, real" in figure.layout.yaxis.ticktext
     ends = [begin + length for trace in figure.data for begin, length in zip(trace.base, trace.x, strict=True)]

@@ -11,7 +11,7 @@ TYPED = "a<b>&amp;</b>"  # looks like markup
 SHOWN = "a&lt;b&gt;&amp;amp;&lt;/b&gt;"
 
 
-def test_text_stays_text_wherever_a_figure_has_it():
+def test_user_text_in_a_figure_is_never_interpreted_as_markup():
     line = Line([1, 2], [3, 4], TYPED, hover=[TYPED, TYPED])
     for names in ("legend", "ends"):
         figure = lines([line], Axis(TYPED), Axis(TYPED, ticks={3: TYPED}, suffix="<"), TYPED, names)
@@ -27,14 +27,14 @@ def test_text_stays_text_wherever_a_figure_has_it():
         assert "\\u003c" not in figure.to_json() and figure.layout.yaxis.ticktext == (SHOWN,)
 
 
-def test_a_band_lies_around_its_line_and_goes_with_it():
+def test_an_interval_band_surrounds_its_line_and_is_toggled_with_it():
     figure = lines([Line([1, 2], [3, 4], "one", low=[2, 3], high=[4, 5])], Axis(), Axis())
     low, high, middle = figure.data
     assert (low.y, high.y, middle.y) == ((2, 3), (4, 5), (3, 4)) and high.fill == "tonexty"
     assert {trace.legendgroup for trace in figure.data} == {"0"} and middle.showlegend and not low.showlegend
 
 
-def test_logarithmic_axes_place_notes_and_limits():
+def test_annotations_and_limits_are_placed_correctly_on_logarithmic_axes():
     figure = lines([Line([1, 1e4], [1, 100])], Axis(log=True, limits=(10, None)), Axis(log=True, reverse=True))
     note(figure, 1000, 10, "here")
     assert (figure.layout.annotations[0].x, figure.layout.annotations[0].y) == pytest.approx((3, 1))
@@ -51,7 +51,7 @@ def test_names_at_the_ends_of_lines_do_not_overlap():
     assert shifts == sorted(shifts) and shifts[1] - shifts[0] > 12
 
 
-def test_agreement_shows_equality_and_ten_percent():
+def test_the_agreement_plot_marks_equality_and_ten_percent_error():
     figure = agreement([Line([1, 10], [1.2, 9], "runs", stroke="", marks="filled")], Axis(log=True), Axis(log=True))
     low, high, equal, points = figure.data
     assert equal.x == equal.y and points.mode == "markers"
@@ -66,12 +66,12 @@ def test_bars_are_means_with_a_dot_for_each_value():
     assert [each.text for each in figure.layout.annotations] == ["2", "5"]
 
 
-def test_parts_of_bars_keep_their_places():
+def test_stacked_bars_align_each_part_and_fill_missing_parts_with_zero():
     figure = stacked({"a": {"computing": 1, "idle": 2}, "b": {"idle": 3, "other": 4}}, Axis())
     assert {trace.name: trace.x for trace in figure.data} == {"computing": (1, 0), "idle": (2, 3), "other": (0, 4)}
 
 
-def test_lanes_begin_and_end_where_their_slices_do():
+def test_timeline_lanes_begin_and_end_with_their_slices():
     figure = lanes({"computing": [("worker 1", 2, 5)], "idle": [("worker 0", 0, 1)]}, Axis())
     assert [(trace.base, trace.x, trace.y) for trace in figure.data] == [((2,), (3,), (0,)), ((0,), (1,), (1,))]
 

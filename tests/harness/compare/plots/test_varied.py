@@ -21,7 +21,7 @@ def results(folder):
     }
 
 
-def test_each_number_of_a_grid_has_a_figure_with_a_line_for_each_value_of_the_other(tmp_path):
+def test_each_swept_setting_of_a_grid_gets_a_figure_with_a_line_per_value_of_the_other(tmp_path):
     for rate, period in ((0.1, 1), (0.1, 2), (1.0, 1), (1.0, 2)):
         config = {"algorithm": {"learning_rate": rate}, "hardware": {"period": period, "copy": period}}
         write_trained(tmp_path / f"{rate} {period}", "a", curve(period * (3 if rate < 1 else 1)), config=config)
@@ -34,13 +34,13 @@ def test_each_number_of_a_grid_has_a_figure_with_a_line_for_each_value_of_the_ot
 
 
 @pytest.mark.parametrize(("needs", "expected"), [(2, [((1, 2),), ((2, 10),)]), (30, [((1, 0.75), (2, 0.8))])])
-def test_missed_targets_stand_apart_and_without_any_time_the_metric_is_drawn(tmp_path, needs, expected):
+def test_missed_targets_are_drawn_apart_and_the_metric_replaces_time_if_all_miss(tmp_path, needs, expected):
     for period, epochs in ((1, needs), (2, 40)):
         write_trained(tmp_path / f"{period}", "a", curve(epochs), config={"algorithm": {"period": period}})
     assert [line[1:] for line in results(tmp_path)["algorithm_period"]] == expected
 
 
-def test_numbers_that_divide_the_tables_are_drawn_once(tmp_path):
+def test_a_swept_target_gives_one_figure_for_all_its_tables(tmp_path):
     for loss in (0.5, 0.4):
         write_trained(tmp_path / f"{loss}", "a", curve(2), target=Target(loss))
     assert results(tmp_path) == {"target_loss": [("a", (0.4, 3), (0.5, 2))]}

@@ -32,14 +32,14 @@ def named(**metrics):
 
 
 @pytest.mark.parametrize("name", [*LOSSES, "root"])
-def test_the_loss_is_that_of_one_batch(name):
+def test_the_evaluated_loss_equals_the_loss_of_one_whole_batch(name):
     loss = LOSSES.get(name, lambda scores, labels: tokens(scores, labels).sqrt())
     model, data = tagger(), padded([0] * 7 + [1, 5, 3, 2] * 7 + [0])
     problem, expected = problem_of(model, data, loss, minibatch_size=7), loss(model(data.tensors[0]), data.tensors[1])
     assert problem.evaluate(model) == {"train/loss": pytest.approx(float(expected), abs=1e-12)}
 
 
-def test_a_models_own_loss_is_that_of_one_batch():
+def test_a_models_own_evaluated_loss_equals_its_loss_on_one_whole_batch():
     model, data = OwnLoss("sum"), padded()
     assert evaluated(model, data, "model")["eval/loss"] == pytest.approx(float(model(*data.tensors)[0]), abs=1e-12)
 
@@ -55,7 +55,7 @@ def test_accuracy_and_metrics_leave_out_ignored_labels(pad):
     assert found["eval/f1"] == sklearn.f1_score(labels, predicted, average="macro")
 
 
-def test_a_function_may_return_several_numbers_or_nan():
+def test_a_metric_function_may_return_several_numbers_or_nan():
     metrics = named(seen=lambda scores, labels: {"labels": len(labels), "shape": scores.shape, "none": float("nan")})
     found = problem_of(tagger(), data := padded(), tokens, metrics=metrics).evaluate(tagger())
     count = int((data.tensors[1] >= 0).sum())

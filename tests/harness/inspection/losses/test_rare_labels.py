@@ -71,7 +71,7 @@ JOBS = {
 
 @pytest.mark.parametrize("split", ["all_reduce", pytest.param("ddp", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("name", JOBS)
-def test_training_and_evaluation_are_those_of_whole_batches(name, split):
+def test_with_rare_labels_training_and_evaluation_match_whole_batches(name, split):
     (loss, targets), model = JOBS[name], network()
     problem = problem_of(model, data := TensorDataset(INPUTS, targets), loss, minibatch_size=2)
     assert_equal(SPLITS[split](by_twinclock, problem), by_pytorch(model, data, loss))
@@ -79,14 +79,14 @@ def test_training_and_evaluation_are_those_of_whole_batches(name, split):
         assert problem.evaluate(model)["train/loss"] == pytest.approx(float(loss(model(INPUTS), targets)), abs=1e-12)
 
 
-def test_tasks_that_no_batch_has_together_are_all_in_the_loss():
+def test_the_loss_includes_tasks_that_never_occur_in_the_same_batch():
     targets = VALUES.masked_fill(torch.arange(SAMPLES)[:, None] // 10 != torch.arange(4), torch.nan)
     problem = problem_of(model := network(), TensorDataset(INPUTS, targets), tasks, minibatch_size=7)
     with torch.no_grad():
         assert problem.evaluate(model)["train/loss"] == pytest.approx(float(tasks(model(INPUTS), targets)), abs=1e-12)
 
 
-def test_a_term_that_the_trial_has_not_seen_stops_the_run(monkeypatch):
+def test_a_loss_term_that_the_trial_pass_has_not_seen_stops_the_run(monkeypatch):
     monkeypatch.setattr(base, "INSPECTED_SAMPLES", 4)
     targets = VALUES.masked_fill(~RARE[:, None] & (torch.arange(4) == 0), torch.nan)
     data = [*zip(INPUTS, targets, strict=True)]
@@ -114,7 +114,7 @@ def test_a_loss_may_run_another_line_of_code_in_eval_mode():
         assert problem.evaluate(model)["train/loss"] == pytest.approx(float(loss(model(INPUTS), labels)), abs=1e-12)
 
 
-def test_rejection_sampling_ends_in_the_trial():
+def test_the_trial_pass_terminates_for_a_loss_with_rejection_sampling():
     def ranking(scores, labels):
         negatives = labels.clone()
         while (clashes := negatives == labels).any():
@@ -124,7 +124,7 @@ def test_rejection_sampling_ends_in_the_trial():
     assert not problem_of(network(), TensorDataset(INPUTS, CLASSES), ranking).loss_terms.difference
 
 
-def test_numpy_noise_does_not_make_a_mean_count_as_a_sum():
+def test_numpy_noise_does_not_make_a_mean_loss_look_like_a_sum():
     def noisy(outputs, targets):
         return (
             (outputs - targets + 0.1 * torch.from_numpy(np.random.randn(len(targets), 4))) ** 2 / len(targets)

@@ -47,7 +47,7 @@ def trains_as_pytorch(split, model, data, loss, **more):
 
 
 @pytest.mark.parametrize(("loss", "split"), pairs(LOSSES, SPLITS))
-def test_a_split_batch_has_the_gradient_of_the_whole(loss, split):
+def test_a_split_batch_has_the_gradient_of_the_whole_batch(loss, split):
     trains_as_pytorch(SPLITS[split], tagger(), padded(), LOSSES[loss])
 
 
@@ -78,7 +78,7 @@ def test_a_model_may_compute_its_loss_with_a_penalty(reduction, split):
 
 
 @pytest.mark.parametrize("split", ["ddp", "fsdp", "fsdp_plain", "pipeline"])
-def test_labels_that_no_rule_counts_are_counted_by_the_loss(split):
+def test_labels_that_no_rule_covers_are_counted_by_a_forward_pass_of_the_loss(split):
     trains_as_pytorch(SPLITS[split], tagger(), padded(), tokens, counting="forward")
 
 
@@ -97,7 +97,7 @@ def test_real_workers_weight_their_batches_too(split):
     assert_equal(real(by_twinclock, problem_of(*named)), by_pytorch(tagger(), padded(), LOSSES["several"]))
 
 
-def test_a_mean_over_samples_costs_nothing():
+def test_a_mean_over_samples_needs_no_extra_work_for_weighting():
     def sent(data):
         execution = SPLITS["all_reduce"](executed, problem_of(tagger(), data, tokens))[0]
         return sum(worker.sent_bytes for worker in execution.workers)
@@ -164,7 +164,7 @@ def contrastive(queries, keys):
 
 
 @pytest.mark.parametrize("loss", [contrastive, lambda outputs, targets: F.mse_loss(outputs, targets).sqrt()])
-def test_a_loss_that_cannot_be_split_is_announced(loss):
+def test_a_loss_that_cannot_be_split_gets_a_note(loss):
     torch.manual_seed(0)
     values = torch.randn(SAMPLES, 4) * torch.rand(SAMPLES, 1)
     problem = problem_of(
@@ -187,6 +187,6 @@ def test_noise_and_batch_norm_are_no_reason_for_a_note():
 
 
 @pytest.mark.parametrize("split", [SPLITS["pipeline"], Split("algorithm=pipedream", 2, 1), SPLITS["tensor_parallel"]])
-def test_a_batch_without_labels_is_no_divergence(split):
+def test_a_batch_without_labels_is_not_reported_as_divergence(split):
     problem = problem_of(tagger(), padded([0] * 12 + [2, 3] * 12), LOSSES["masked mean"])
     assert all(each.isfinite().all() for each in split(by_twinclock, problem).values())
