@@ -1,5 +1,6 @@
-"""The files of checkpoints, what one execution of a run starts from, and the parts of goodput.
+"""Checkpoint files, the state from which one execution of a run starts, and the breakdown of goodput.
 
-`folder` keeps the checkpoints of a run. `saving` decides what a rank writes of the model and the optimizer, `writing`
-who writes it, and `chunks` and `metadata` how. `export` and `earlier` turn a checkpoint into weights.
+`folder` manages the checkpoints of a run. `saving` decides which tensors of the model and the optimizer a rank offers,
+`writing` chooses the rank that writes each, and `chunks` and `metadata` define the file format. `export` and `earlier`
+turn a checkpoint into weights.
 """

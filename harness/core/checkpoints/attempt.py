@@ -9,7 +9,7 @@ from harness.core.checkpoints.spent import Spent
 from harness.errors import TwinclockError, WorkerFailed
 from harness.rules import Component, Count, Natural, NonNegative, Positive
 
-LOAD_S, SAVE_S = "goodput/load_s", "goodput/save_s"  # keys under which rank 0 reports these times
+LOAD_S, SAVE_S = "goodput/load_s", "goodput/save_s"  # rank 0 reports load and save times under these keys
 
 
 @dataclass(frozen=True)
@@ -18,12 +18,12 @@ class Checkpointing(Component):
 
     Args:
         every_epochs: the epochs between two checkpoints, or None.
-        every_s: the seconds of the run's own clock from the end of a save to the next one, or None.
+        every_s: the run time in seconds from the end of one save to the start of the next, or None.
         save_s: seconds that every save takes on top of writing, on both clocks.
         bytes_per_s: the rate at which a simulated rank writes and reads its files.
-        keep: the number of checkpoints to keep, also after the run has finished, which then saves at its end. With 0
-            only the last one is kept, until the run has finished.
-        resume_from: the number of the checkpoint that a resumed run goes back to; None for the last one that it can.
+        keep: the number of checkpoints to keep, even after the run has finished; the run then also saves at its end.
+            With 0 only the last checkpoint is kept, and only until the run has finished.
+        resume_from: the number of the checkpoint from which the run resumes; None for the last usable one.
     """
 
     every_epochs: Positive | None = None
@@ -40,7 +40,7 @@ class Checkpointing(Component):
 
 
 class Fault(NamedTuple):
-    """A rank that is killed at a time of the run's own clock, in seconds."""
+    """An injected fault: the rank to kill, and the run time in seconds at which to kill it."""
 
     time_s: float
     rank: int
@@ -69,10 +69,10 @@ class Attempt:
     Args:
         folder: the folder of the checkpoints; None if none are saved.
         start: the checkpoint to start from; None for the initial model.
-        spent: the run's time before this execution.
+        spent: the run time that earlier executions have used.
         fault: the next fault, or None.
-        restart_host_s: after a real fault, the `time.perf_counter()` from which starting new workers is run time.
-        counted: what the run had counted at `start`; None without one, or if an earlier version has saved it.
+        restart_host_s: after a real fault, the `time.perf_counter()` from which the restart counts as run time.
+        counted: the run's counts at `start`; None without `start`, or if an earlier version saved that checkpoint.
     """
 
     settings: Checkpointing = field(default_factory=Checkpointing)

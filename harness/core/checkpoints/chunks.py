@@ -1,4 +1,4 @@
-"""Tensors and values by name, in the files of `torch.distributed.checkpoint` (DCP).
+"""Writes and reads named tensors and values in the file format of `torch.distributed.checkpoint` (DCP).
 
     __<rank>_<part>.distcp   chunks, one after the other, each written by `torch.save`
     .metadata                where each chunk lies, as a pickle for torch's tools (`metadata.py`); we never read it
@@ -26,24 +26,24 @@ Key = tuple[str, ...]  # the path of an entry in a nested state dict, such as ("
 
 
 class Shard(NamedTuple):
-    """A rank's pieces of a tensor with this shape. There may be none."""
+    """The pieces of a tensor that one rank holds, perhaps none, and the shape of the unsharded tensor."""
 
     shape: torch.Size
     pieces: Sequence[Piece]
 
     @classmethod
     def whole(cls, tensor: torch.Tensor) -> Self:
-        """Return a tensor as its only shard."""
+        """Return a shard that consists of the whole tensor."""
         return cls(tensor.shape, [Piece((0,) * tensor.ndim, tensor.detach())])
 
 
 class Chunk(NamedTuple):
-    """A piece of a tensor, or any other value, in a file.
+    """The location of a saved piece of a tensor, or of another saved value.
 
     Args:
-        offsets, sizes: the box in the unsharded tensor; empty for a value that is no tensor.
-        file: the rank that wrote it, and the number of that rank's file.
-        start, length: its bytes in the file.
+        offsets, sizes: the piece's position and shape in the unsharded tensor; empty for a value that is no tensor.
+        file: the rank that wrote the chunk, and the number of that rank's file.
+        start, length: the chunk's byte range in the file.
         checksum: the CRC-32 of a tensor's elements, or of the bytes of another value.
     """
 
@@ -56,11 +56,11 @@ class Chunk(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """A tensor or another value, with all of its chunks.
+    """The index entry of a saved tensor or other value, with all of its chunks.
 
     Args:
-        shape, dtype: None for a value that is no tensor.
-        on_host: whether it was in the host's memory, as the step count of Adam is.
+        shape, dtype: the tensor's shape and dtype; None for a value that is no tensor.
+        on_host: whether the value was in host memory, as the step count of Adam is.
     """
 
     shape: Sequence[int] | None
@@ -70,7 +70,7 @@ class Entry(NamedTuple):
 
     @classmethod
     def of_json(cls, fields: Sequence[Any]) -> Self:
-        """Return an entry that was written as a list."""
+        """Build an entry from its list in index.json."""
         shape, dtype, on_host, chunks = fields
         return cls(shape, dtype, on_host, [Chunk(*each) for each in chunks])
 
@@ -81,13 +81,14 @@ def file_name(rank: int, part: int) -> str:
 
 
 def append(file: IO[bytes], numbers: tuple[int, int], value: Any, shape: torch.Size | None) -> Entry:
-    """Write a `Piece` of a tensor with this shape, or without a shape any plain value. Return an entry of it alone."""
+    """Append a `Piece`, or a plain value if `shape` is None, to a file. Return an entry with this one chunk."""
     start = file.tell()
     if shape is None:
         torch.save(value, buffer := io.BytesIO())
         file.write(data := buffer.getvalue())
         return Entry(None, None, True, [Chunk((), (), numbers, start, len(data), zlib.crc32(data))])
-    copy = value.values.detach().to(CPU, copy=True, memory_format=torch.contiguous_format)  # a view would save its base
+    # Saving a view would save its whole base tensor.
+    copy = value.values.detach().to(CPU, copy=True, memory_format=torch.contiguous_format)
     torch.save(copy, file)
     chunk = Chunk(value.offsets, [*copy.shape], numbers, start, file.tell() - start, _checksum(copy))
     return Entry([*shape], str(copy.dtype).removeprefix("torch."), value.values.is_cpu, [chunk])
@@ -112,7 +113,7 @@ class Reader:
         return (key for key in self.entries if key[: len(prefix)] == prefix)
 
     def value(self, key: Key, device: torch.device = CPU) -> Any:
-        """Return a whole tensor, or another value. What was on a GPU goes to this device."""
+        """Return an unsharded tensor or another value. Tensors that were on a GPU are loaded onto `device`."""
         entry = self.entries[key]
         if entry.shape is not None:
             whole = torch.empty(*[entry.shape], dtype=self.dtype(key), device=CPU if entry.on_host else device)
@@ -190,7 +191,7 @@ def _verify(checksum: int | None, chunk: Chunk, key: Key) -> None:
 
 
 def _overlap(piece: Piece, chunk: Chunk) -> list[range] | None:
-    """Return the indices of the unsharded tensor that both have, for each dimension; None if there are none."""
+    """Return, for each dimension, the indices that the piece and the chunk share; None if they do not overlap."""
     sides = zip(piece.offsets, piece.values.shape, chunk.offsets, chunk.sizes, strict=True)
     box = [range(max(one, other), min(one + size, other + other_size)) for one, size, other, other_size in sides]
     return box if all(box) else None

@@ -1,7 +1,8 @@
-"""What a run has counted up to a checkpoint, so that its summary covers all executions.
+"""Stores a run's counts, such as bytes sent, in each checkpoint, so that the summary covers all executions.
 
 Each rank writes `counts<r>.json` into the checkpoint's folder. Rank 0 adds the counts of earlier executions, so the sum
-of the files is the run's, in whatever layout it goes on. They are bookkeeping: no simulated time is charged for them.
+of the files is the run's total, even if the run resumes in another layout. The files are bookkeeping: no simulated time
+is charged for them.
 """
 
 import json
@@ -18,8 +19,8 @@ from harness.core.checkpoints.files import durable, writable
 from harness.core.contract.measures import Measures
 
 SENT, THROUGH_HOST = "sent_bytes", "host_bytes"  # keys of `Place.totals`
-REPEATED = "goodput/repeated_"  # the prefix of the measures by which ranks report what a restart has sent again
-ONCE = ("mem/", "data/stream_samples")  # every execution measures these once
+REPEATED = "goodput/repeated_"  # prefixes the keys under which ranks report the bytes that a restart sent again
+ONCE = ("mem/", "data/stream_samples")  # every execution measures keys with these prefixes once
 
 
 @dataclass(frozen=True)
@@ -28,7 +29,7 @@ class Counts:
 
     Args:
         totals: sums and histograms by name; a name that ends in "_max" is a maximum.
-        batches: the batches that each rank has claimed.
+        batches: the number of batches that each rank has claimed.
         measures: for each key of `worker.measure`, pairs of a value and how often it was measured.
     """
 
@@ -45,7 +46,7 @@ class Counts:
 
     @classmethod
     def read(cls, folder: Path) -> "Counts | None":
-        """Return the counts in a checkpoint's folder; None if it has none, as those of earlier versions."""
+        """Return the sum of the counts in a checkpoint's folder; None if it has none, as in earlier versions."""
         try:
             found = [cls(**json.loads(path.read_text("utf-8"))) for path in sorted(folder.glob("counts*.json"))]
             return sum(found, cls()) if (folder / "counts0.json").exists() else None
@@ -56,7 +57,7 @@ class Counts:
         """Write the counts of a rank into a checkpoint's folder.
 
         Raises:
-            UserError: if they cannot be written.
+            UserError: if the file cannot be written.
         """
         path = folder / f"counts{rank}.json"
         with writable(path), durable(path) as file:
@@ -73,11 +74,11 @@ class Counts:
         return Counts(totals, _sum(self.batches, other.batches), measures)
 
     def in_another_layout(self) -> "Counts":
-        """Return the counts without those that describe the ranks of one layout."""
+        """Return the counts without the batches per rank and the one-time measures, which depend on the layout."""
         return Counts(self.totals, [], {key: each for key, each in self.measures.items() if not key.startswith(ONCE)})
 
     def values(self) -> Measures:
-        """Return the measures as a rank holds them."""
+        """Return the measures with each (value, count) pair expanded into repeated values."""
         return {
             key: np.repeat([each[0] for each in own], [each[1] for each in own])
             for key, own in self.measures.items()

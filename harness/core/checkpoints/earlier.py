@@ -1,6 +1,6 @@
-"""Finds the weights in a checkpoint of format 1, which has neither shapes nor, for flat vectors, names.
+"""Finds the weights in a checkpoint of format 1, which stores no shapes, and no names for flat vectors.
 
-That works if the ranks saved whole flat models, or stages or rows of each parameter. Replicas are averaged.
+The ranks must have saved whole flat models, pipeline stages, or rows of each parameter. Replicas are averaged.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,10 +21,10 @@ _OF_EACH_RANK = (("weights",), ("replica", "model"))
 
 
 def load_format_1_(model: nn.Module, checkpoint: Path) -> None:
-    """Give a new model of the run's problem the weights and buffers of a checkpoint.
+    """Load the weights and buffers of a checkpoint into a new model of the run's problem.
 
     Raises:
-        UserError: if they are sharded in a way that the checkpoint does not tell.
+        UserError: if the checkpoint does not record how a parameter is sharded.
     """
     count = len([*checkpoint.glob("rank*.pt")])
     folder = _Folder(checkpoint)
@@ -71,7 +71,7 @@ def _flat(tracked: Sequence[Mapping[str, Any]], length: int, count: int) -> torc
 
 
 def _joined(tracked: Sequence[Mapping[str, Any]], name: str, shape: torch.Size) -> torch.Tensor | None:
-    """Return a parameter that some rank has whole, or whose rows or elements the ranks of FSDP have in their order."""
+    """Return a parameter from a rank that has all of it, or joined from FSDP's shards; None if neither works."""
     paths = [(key, *inner, "weights") for key in ("shards", "stages", "stage") for inner in (("_optimizer",), ())]
     held = [each for state in tracked for path in paths if (each := _at(state, (*path, name))) is not None]
     if any("common" in state for state in tracked) or not held:

@@ -19,9 +19,9 @@ from harness.state.weights import file_in
 
 
 def checkpoint_at(path: Path) -> Path | None:
-    """Return the checkpoint whose weights a path stands for; None if it has final weights, or no checkpoint.
+    """Return the checkpoint to load weights from; None if the path has final weights, or no checkpoint.
 
-    The path is a checkpoint's folder, `checkpoints`, or the folder of a run. Of several the last finite one counts.
+    The path is a checkpoint's folder, `checkpoints`, or the folder of a run. The last finite checkpoint is chosen.
     """
     if (path / DESCRIPTION).is_file() or (path / "rank0.pt").is_file():
         return path
@@ -36,12 +36,12 @@ def checkpoint_at(path: Path) -> Path | None:
 
 
 def is_of_format_1(checkpoint: Path) -> bool:
-    """Return whether a checkpoint's folder has only the files of the ranks."""
+    """Return whether a checkpoint has format 1, which has the ranks' files and no index."""
     return not (checkpoint / INDEX).exists() and not (checkpoint / ".metadata").exists()
 
 
 def export(checkpoint: Path, file: Path) -> None:
-    """Write the model of a checkpoint, and beside it the buffers that its `state_dict` lacks, as a finished run does.
+    """Write a checkpoint's model to `file`, and the buffers outside its `state_dict` to a second file.
 
     Raises:
         UserError: if the checkpoint is damaged, or lacks a part of the model.

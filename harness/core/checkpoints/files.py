@@ -18,7 +18,7 @@ _DAMAGED = (pickle.UnpicklingError, zipfile.BadZipFile)
 
 @contextmanager
 def durable(path: Path) -> Iterator[IO[bytes]]:
-    """Return a new file, which is on disk when the block has ended."""
+    """Open a new file for writing, and flush it to disk when the block ends."""
     with writable(path):
         with path.open("wb") as file:
             yield file
@@ -28,7 +28,7 @@ def durable(path: Path) -> Iterator[IO[bytes]]:
 
 
 def sync(folder: Path) -> None:
-    """Put the entries of a folder on disk."""
+    """Flush the directory entries of a folder to disk."""
     descriptor = os.open(folder, os.O_RDONLY)
     with suppress(OSError):  # some file systems cannot sync a folder
         os.fsync(descriptor)
@@ -48,7 +48,7 @@ def read_json(path: Path) -> Any:
 
 
 def placed_on(device: torch.device) -> Callable[[Any, str], Any]:
-    """Return a `map_location` for `torch.load` that moves what was on a GPU to this device."""
+    """Return a `map_location` for `torch.load` that moves GPU tensors to `device` and leaves CPU tensors."""
     return lambda storage, location: storage if location == "cpu" else storage.to(device=device)
 
 
@@ -59,7 +59,7 @@ def writable(path: Path) -> Iterator[None]:
         yield
     except (OSError, RuntimeError) as error:
         cause: BaseException | None = error
-        while cause is not None and not isinstance(cause, OSError):  # torch raises an error of its own after it
+        while cause is not None and not isinstance(cause, OSError):  # torch chains its own error to the OSError
             cause = cause.__context__
         if cause is None:
             raise

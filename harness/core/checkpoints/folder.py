@@ -36,15 +36,15 @@ class Checkpoint:
     """A complete checkpoint.
 
     Args:
-        number: its number in the run, from 1.
-        samples, updates: what the run had processed.
+        number: the checkpoint's number in the run, from 1.
+        samples, updates: the samples and updates that the run had processed.
         spent: the run's time up to the end of this save.
-        layout: how the ranks divided the work; see `Program.layout`. Format 1 does not say it.
-        step_samples: the samples of an optimizer step.
-        unmovable: the tracked objects whose state belongs to a rank, and which another layout cannot take over.
-        is_finite: whether it has no nan or infinite number. Its weights never have any.
-        is_last: whether it was saved at the end of the run.
-        follows_last_step: whether the end of the budget may have changed the step before it, as by a smaller batch.
+        layout: how the ranks divided the work; see `Program.layout`. None in format 1.
+        step_samples: the number of samples in an optimizer step.
+        unmovable: the names of tracked objects with per-rank state, which cannot be loaded in another layout.
+        is_finite: whether all saved values are finite. The weights always are.
+        is_last: whether the checkpoint was saved at the end of the run.
+        follows_last_step: whether the end of the budget may have changed the preceding step, as by a smaller batch.
     """
 
     number: int
@@ -104,7 +104,7 @@ class CheckpointFolder:
         return described(self.path / LATEST) if (self.path / LATEST).exists() else None
 
     def kept(self) -> list[Checkpoint]:
-        """Return the complete checkpoints, the oldest first. An earlier one whose description is lost is left out."""
+        """Return the complete checkpoints, oldest first. Older ones without a readable description are skipped."""
         if (latest := self.latest()) is None:
             return []
         found = [latest]
@@ -114,7 +114,7 @@ class CheckpointFolder:
         return sorted(found, key=lambda each: each.number)
 
     def write(self, number: int, rank: int, state: dict[str, Any]) -> int:
-        """Write the own state of one rank, and return its bytes."""
+        """Write the rank-local state of one rank, and return its size in bytes."""
         path = self._file(number, rank)
         with writable(path):
             path.parent.mkdir(exist_ok=True)
@@ -123,7 +123,7 @@ class CheckpointFolder:
             return file.tell()
 
     def read(self, number: int, rank: int, device: torch.device) -> tuple[dict[str, Any], int]:
-        """Return the own state of one rank, and its bytes. Tensors that were on a GPU go to the rank's device."""
+        """Return the rank-local state of one rank, and its size in bytes. GPU tensors are loaded onto `device`."""
         with readable(path := self._file(number, rank)):
             with zipfile.ZipFile(path) as archive:  # torch.load does not verify checksums
                 if damaged := archive.testzip():
@@ -133,7 +133,8 @@ class CheckpointFolder:
     def commit(self, checkpoint: Checkpoint, keep: int = 1) -> None:
         """Make a checkpoint the latest, once all ranks have written it, and delete all but the last `keep`.
 
-        The last finite one stays too. So do all before the run's last, from which it resumes if it is killed now.
+        The last finite checkpoint is kept too. The run's final save deletes nothing, since a run that is killed now
+        resumes from an earlier checkpoint.
         """
         with durable(self.of(checkpoint.number) / DESCRIPTION) as file:
             file.write(_text(checkpoint))
@@ -143,7 +144,7 @@ class CheckpointFolder:
             self._delete_all_but([*kept[-max(1, keep) :], *[each for each in kept if each.is_finite][-1:]])
 
     def go_back(self, checkpoint: Checkpoint | None) -> None:
-        """Make an earlier checkpoint the latest, and delete those after it. None deletes all."""
+        """Make an earlier checkpoint the latest, and delete the later ones. With None, delete all checkpoints."""
         if checkpoint is None:
             (self.path / LATEST).unlink(missing_ok=True)
             self.tidy()
@@ -152,14 +153,14 @@ class CheckpointFolder:
             self.tidy()
 
     def finish(self, keep: int) -> None:
-        """Delete all but the last `keep` checkpoints of a finished run, and the one from which it can run longer."""
+        """Delete a finished run's checkpoints, except the last `keep` and the one from which it can be extended."""
         kept = self.kept() if keep else []
         self._delete_all_but([*kept[-keep:], *[each for each in kept if not each.follows_last_step][-1:]])
         if not kept:
             self.delete()
 
     def tidy(self) -> None:
-        """Delete all that is no complete checkpoint, such as one that was cut short."""
+        """Delete everything but the complete checkpoints, such as the files of an interrupted save."""
         kept = [str(each.number) for each in self.kept()]
         for path in [each for each in self.path.glob("*") if each.name not in (*kept, LATEST)]:
             with suppress(OSError):
@@ -183,7 +184,7 @@ class CheckpointFolder:
 
     def _delete_all_but(self, kept: Collection[Checkpoint]) -> None:
         for number in {*self._numbers()} - {each.number for each in kept}:
-            with suppress(OSError):  # first, so that a half-deleted checkpoint does not count as complete
+            with suppress(OSError):  # delete the description first, so a half-deleted checkpoint is never complete
                 (self.of(number) / DESCRIPTION).unlink()
             shutil.rmtree(self.of(number), ignore_errors=True)
 

@@ -1,7 +1,7 @@
 """Writes the `.metadata` of `torch.distributed.checkpoint`, by which torch's own tools find the chunks.
 
-It is a pickle of a few dataclasses of torch. Importing them takes longer than most saves, so the pickle is made of
-calls that name them.
+The file is a pickle of some of torch's dataclasses. Importing them takes longer than most saves, so this module writes
+the pickle's opcodes itself, and refers to the classes by name.
 """
 
 import pickle
@@ -13,7 +13,7 @@ import torch
 from harness.core.checkpoints.chunks import Entry, Key, file_name
 
 FILE = ".metadata"
-_VERSION = "1.0.0"  # of DCP's format, which later versions of torch go on reading
+_VERSION = "1.0.0"  # the version of DCP's format; later versions of torch still read it
 
 
 class _Call(NamedTuple):
@@ -23,11 +23,11 @@ class _Call(NamedTuple):
 
 
 def metadata_of(entries: Mapping[Key, Entry]) -> bytes:
-    """Return the content of the file."""
+    """Return the bytes of `.metadata` for these entries."""
     described, paths, places = [], [], []
     for key, entry in entries.items():
         name = ".".join(key)
-        is_group = key[:2] == ("optimizer", "param_groups")  # the groups are a list
+        is_group = key[:2] == ("optimizer", "param_groups")  # torch indexes parameter groups by integers
         paths.append((name, (*key[:2], int(key[2]), *key[3:]) if is_group else key))
         described.append((name, _described(entry)))
         for chunk in entry.chunks:
@@ -39,7 +39,7 @@ def metadata_of(entries: Mapping[Key, Entry]) -> bytes:
 
 
 class _Pairs(NamedTuple):
-    """The items of a dict."""
+    """A dict to pickle, given as its (key, value) pairs."""
 
     items: list[tuple[Any, Any]]
 
@@ -61,7 +61,7 @@ def _opcodes(value: Any) -> Iterator[bytes]:
     elif isinstance(value, list):
         parts, end = tuple(value), pickle.LIST
     else:
-        yield pickle.dumps(value, 2)[2:-1]  # without the protocol's number and the stop
+        yield pickle.dumps(value, 2)[2:-1]  # strip the PROTO and STOP opcodes
         return
     yield pickle.MARK
     for each in parts:

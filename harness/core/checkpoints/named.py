@@ -1,4 +1,4 @@
-"""What an algorithm provides so that its model and optimizer are saved by name, and can be loaded in another layout."""
+"""The interface through which an algorithm saves its model and optimizer by name, for loading in any layout."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
@@ -12,7 +12,7 @@ STATE, GROUPS = ("optimizer", "state"), ("optimizer", "param_groups")  # as in t
 
 
 class NamedState(ABC):
-    """A rank's part of the one model of a run, and of its optimizer. Ranks that hold the same element agree on it."""
+    """A rank's shard of the run's model and optimizer. Ranks that hold the same element have the same value."""
 
     @abstractmethod
     def weights(self) -> Mapping[str, Shard]:
@@ -22,12 +22,12 @@ class NamedState(ABC):
     def optimizer_items(self) -> Iterator[Item]:
         """Yield the optimizer's state under `STATE` and the options of its groups under `GROUPS`.
 
-        A group is named by any text that all ranks agree on, and that sorts it among the others.
+        The name of a group is any string that is equal on all ranks. The groups are sorted by their names.
         """
 
     @abstractmethod
     def groups(self) -> Mapping[str, list[str]]:
-        """Return the names of this rank's parameters in each of these groups."""
+        """Return the names of this rank's parameters in each parameter group."""
 
     @abstractmethod
     def rest(self) -> Any:
@@ -39,5 +39,5 @@ class NamedState(ABC):
 
         Args:
             weights_key: the first part of the weights' keys.
-            rest: what `rest` has returned on this rank; on rank 0 if the layout was another one.
+            rest: the result of `rest()` on this rank, or on rank 0 if the checkpoint has another layout.
         """

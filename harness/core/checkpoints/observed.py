@@ -1,6 +1,6 @@
-"""The model in the checkpoint of an algorithm that has no `NamedState`: the one that would be evaluated.
+"""Saves the model of an algorithm that has no `NamedState`, from the snapshots that would be evaluated.
 
-Ranks leave a snapshot each. Rank 0 maps them into memory, and averages or joins them one parameter at a time.
+Each rank writes a snapshot. Rank 0 memory-maps the snapshots, and averages or joins them one parameter at a time.
 """
 
 import ctypes
@@ -33,7 +33,7 @@ def leave(folder: Path, rank: int, snapshot: Snapshot) -> None:
 
 
 def collected(folder: Path, num_ranks: int) -> list[Snapshot]:
-    """Return the snapshots that ranks have left. Of an ensemble, only the first member counts."""
+    """Return the snapshots that the ranks have written. For an ensemble, return only the first member."""
     found = []
     for path in filter(Path.exists, (note_of(folder, "snapshot", rank) for rank in range(num_ranks))):
         with readable(path):
@@ -42,14 +42,14 @@ def collected(folder: Path, num_ranks: int) -> list[Snapshot]:
 
 
 def buffers_of(snapshots: Sequence[Snapshot], are_replicas: bool) -> Buffers:
-    """Return the mean of the replicas' buffers. In a split model the lowest rank that has changed one counts."""
+    """Return the mean of the replicas' buffers; for a split model, each from the lowest rank that changed it."""
     if are_replicas:
         return mean_buffers([each.buffers for each in snapshots])
     return {name: buffer for each in reversed(snapshots) for name, buffer in each.buffers.items()}
 
 
 def parameters_of(snapshots: Sequence[Snapshot], layout: Sequence[Slot]) -> Iterator[tuple[str, torch.Tensor]]:
-    """Yield each parameter: the mean of its elements over the snapshots that have them."""
+    """Yield the name and value of each parameter. Each element is averaged over the snapshots that hold it."""
     runs = [None if each.part is None else _runs(each.part, layout) for each in snapshots]
     for number, slot in enumerate(layout):
         found: list[tuple[slice | torch.Tensor, torch.Tensor]] = []
@@ -63,7 +63,7 @@ def parameters_of(snapshots: Sequence[Snapshot], layout: Sequence[Slot]) -> Iter
 
 
 def _mean(found: Sequence[tuple[slice | torch.Tensor, torch.Tensor]], length: int) -> torch.Tensor:
-    """Sum differences from one replica, so that the mean of equal replicas is exact."""
+    """Return the elementwise mean. It sums differences from one replica, so the mean of equal replicas is exact."""
     base = found[0][1].new_full((length,), torch.nan)
     shift, counts = torch.zeros(length, dtype=torch.promote_types(base.dtype, torch.float32)), torch.zeros(length)
     for indices, values in found:
@@ -77,7 +77,7 @@ def _mean(found: Sequence[tuple[slice | torch.Tensor, torch.Tensor]], length: in
 
 
 def _release(mapped: torch.Tensor) -> None:
-    """Give back the pages of a part of a mapped file, which are read again if they are needed."""
+    """Release the memory pages of a memory-mapped tensor. They are read from disk again on the next access."""
     start = mapped.data_ptr() // mmap.PAGESIZE * mmap.PAGESIZE
     if mapped.numel() and mapped.is_contiguous():
         length = mapped.data_ptr() + mapped.nbytes - start
@@ -85,7 +85,7 @@ def _release(mapped: torch.Tensor) -> None:
 
 
 def _runs(part: torch.Tensor, layout: Sequence[Slot]) -> Mapping[int, list[slice]]:
-    """Return where a shard has elements of each parameter, by the parameter's number."""
+    """Return the slices of a shard that belong to each parameter, by the parameter's index in `layout`."""
     ends = torch.tensor([slot.stop for slot in layout])
     numbers, counts = torch.bucketize(part, ends, right=True, out_int32=True).unique_consecutive(return_counts=True)
     runs, start = defaultdict(list), 0

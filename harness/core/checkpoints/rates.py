@@ -1,15 +1,15 @@
-"""Gives a saved state the learning rate with which a run resumes.
+"""Rescales the learning rates in a saved state when a run resumes with another learning rate.
 
 Optimizers and schedulers keep the rate in their `state_dict`. A checkpoint records the rates that a tracked object had
-before its first step. Where the new object begins with another one, the saved rate changes by the same factor. So a
-rate that does not follow from `algorithm.learning_rate`, such as that of an outer optimizer, stays.
+before its first step. If the resumed object begins with another rate, the saved rate changes by the same factor. So a
+rate that does not follow from `algorithm.learning_rate`, such as that of an outer optimizer, is unchanged.
 """
 
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 _RATES = {"lr", "learning_rate", "initial_lr", "max_lr", "min_lr", "swa_lr", "base_lrs", "max_lrs", "_last_lr"}
-# where Rprop (option etas) and ASGD (option lambd) keep a rate
+# Rprop (option `etas`) and ASGD (option `lambd`) also keep a learning rate in their per-parameter state.
 _RATES_IN_STATE = {"etas": "step_size", "lambd": "eta"}
 
 
@@ -23,7 +23,7 @@ def rates_in(state: Any) -> dict[str, float]:
 
 
 def rescale_(state: Any, then: Mapping[str, float], now: Mapping[str, float]) -> None:
-    """Change the learning rates in a saved state, given `rates_in` of the new object then and now."""
+    """Multiply the learning rates in a saved state by now / then, the initial `rates_in` of the two executions."""
     factors = {path: now[path] / then[path] for path in then.keys() & now.keys() if then[path]}
     for path, holder, key in [*_places(state, "", False)] if any(each != 1 for each in factors.values()) else ():
         holder[key] = holder[key] * _nearest(path, factors)
@@ -35,14 +35,14 @@ def rescale_(state: Any, then: Mapping[str, float], now: Mapping[str, float]) ->
 
 
 def rescale_state_(state: dict[str, Any], group: Mapping[str, Any], factor: float) -> None:
-    """Change the state of a parameter, if its optimizer keeps a multiple of the learning rate there."""
+    """Rescale the state of one parameter, if its optimizer keeps a multiple of the learning rate there."""
     for option, key in _RATES_IN_STATE.items():
         if factor != 1 and option in group and key in state:
             state[key] *= factor
 
 
 def _nearest(path: str, factors: Mapping[str, float]) -> float:
-    """Return the factor of a path. A rate that began at 0, or came later, takes that of its nearest neighbour."""
+    """Return the factor for a path. A rate that began at 0, or was added later, uses the nearest path's factor."""
     while path and path not in factors:
         path = path.rpartition("/")[0]
         if near := sorted(each for each in factors if each.startswith(f"{path}/")):

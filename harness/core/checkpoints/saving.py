@@ -1,4 +1,4 @@
-"""One rank's part in writing the model and the optimizer of a checkpoint, in the steps of `writing.py`.
+"""Saves one rank's part of the model and the optimizer, following the steps of `writing.py`.
 
 | key | holds |
 |---|---|
@@ -31,14 +31,14 @@ TRAINING, BUFFERS = "training", "buffers"
 
 
 class ModelSaver:
-    """Writes the entries of one rank. All ranks call `offer`, `write` and, on rank 0, `assign` and `finish`.
+    """Writes the entries of one rank. All ranks call `offer` and `write`; rank 0 also calls `assign` and `finish`.
 
     Args:
         seed: the run's seed.
         are_replicas: whether ranks observe models of their own, which are averaged.
 
     Attributes:
-        notes: on rank 0, what each rank has said in its offer.
+        notes: on rank 0, the metadata that each rank has sent with its offer.
     """
 
     def __init__(
@@ -50,10 +50,11 @@ class ModelSaver:
         self.notes: list[dict[str, Any]] = []
 
     def offer(self, folder: Path, named: NamedState | None, snapshot: Snapshot | None, own: Mapping[str, Any]) -> None:
-        """Offer the rank's tensors.
+        """Send rank 0 the list of tensors that this rank could write.
 
         Args:
-            snapshot: the model that the rank has observed, if it counts and there is no `named`.
+            snapshot: the rank's observed model; None if there is a `named`, or the saved model does not use this
+                rank's.
             own: the state that goes into the rank's own file.
         """
         weights, optimizer = ([], []) if named is None else ([*self._weights(named)], [*named.optimizer_items()])
@@ -78,18 +79,18 @@ class ModelSaver:
         self._writer.offer(folder, items, note)
 
     def assign(self, folder: Path) -> None:
-        """Choose the writers, and get ready to write the observed model."""
+        """On rank 0, choose the rank that writes each piece, and prepare to write the observed model."""
         snapshots = observed.collected(folder, self._num_ranks)
         buffers = [*self._of_buffers(observed.buffers_of(snapshots, self._are_replicas))]
         self.notes = assign(folder, self._num_ranks, [item.key for item in buffers])
         self._further = self._observed(snapshots, buffers)
 
     def write(self, folder: Path) -> int:
-        """Write the rank's chunks, and return their bytes."""
+        """Write the rank's chunks, and return their size in bytes."""
         return self._writer.write(folder, self._further)
 
     def finish(self, folder: Path) -> None:
-        """Write the indexes."""
+        """On rank 0, write the parameter groups and the index files."""
         entries, contents = joined_entries(folder, self._num_ranks), self._models.contents
         names = {} if contents is None else contents.names
         trainable = [] if contents is None else [plain_name(slot.name) for slot in contents.layout]
@@ -114,7 +115,7 @@ class ModelSaver:
         yield from copies
 
     def _constants(self, changed: Collection[Key]) -> list[Item]:
-        """Return the frozen parameters and the buffers that have not changed. Those of another seed do not count."""
+        """Return the frozen parameters and unchanged buffers. Ranks above 0 whose model has another seed have none."""
         contents = self._models.contents
         if contents is None or (contents.seed != self._seed and self._rank > 0):
             return []
@@ -154,7 +155,8 @@ def is_finite(state: Any) -> bool:
     if isinstance(state, torch.Tensor):
         if not (is_dense(state) and state.is_floating_point()) or state.element_size() == 1:
             return True
-        return math.isfinite(state.sum()) or bool(state.isfinite().all())  # a sum needs no memory, and may overflow
+        # Try the sum first: it needs no memory, but may overflow.
+        return math.isfinite(state.sum()) or bool(state.isfinite().all())
     return all(map(is_finite, state.values() if isinstance(state, Mapping) else _listed(state)))
 
 

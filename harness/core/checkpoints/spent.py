@@ -11,11 +11,11 @@ class Spent:
     """The seconds of a run so far, on its own clock, in five parts that sum to its run time.
 
     Args:
-        productive_s: in steps that were kept.
-        save_s: in saving checkpoints that became complete.
-        lost_s: from the last checkpoint before each fault until that fault.
-        detect_s: from each fault until all ranks had ended.
-        restart_s: from then until the ranks had loaded their checkpoint.
+        productive_s: the time of steps whose results were kept.
+        save_s: the time of saves that completed.
+        lost_s: the time from the last checkpoint before each fault until that fault.
+        detect_s: the time from each fault until all ranks had ended.
+        restart_s: the time from then until the new ranks had loaded their checkpoint.
         faults: the rank and the time of each fault.
     """
 
@@ -28,7 +28,7 @@ class Spent:
 
     @property
     def total_s(self) -> float:
-        """The run's time."""
+        """The total run time, which is the sum of the five parts."""
         return sum(getattr(self, part) for part in PARTS)
 
     def plus(self, **seconds: float) -> Self:

@@ -1,9 +1,9 @@
-"""Lets all ranks write the entries of a checkpoint together, so that what several of them hold is written once.
+"""Lets all ranks write a checkpoint together, so that a tensor that several ranks hold is written once.
 
     every rank `offer`s its pieces;  barrier;  rank 0 `assign`s each to a rank;  barrier;
     every rank `write`s;  barrier;  rank 0 joins the lists of chunks
 
-The ranks talk through files in the checkpoint's folder, which need no process group.
+The ranks communicate through files in the checkpoint's folder, so they need no process group.
 """
 
 import json
@@ -26,11 +26,11 @@ _NOTES = "unfinished-"  # the prefix of the files through which ranks exchange m
 
 
 class Kind(IntEnum):
-    """How the writer is chosen among the ranks that offer a piece. The offers of the lowest kind count."""
+    """How the writer is chosen among the ranks that offer a piece. Only offers of the lowest kind compete."""
 
-    CHANGED = 0  # ranks may have different values, such as BatchNorm's statistics: the lowest rank writes its own
-    EQUAL = 1  # the rank that has the least to write so far
-    CONSTANT = 2  # as above, but into a file that later checkpoints link to
+    CHANGED = 0  # values may differ by rank, as BatchNorm's statistics do: the lowest rank writes
+    EQUAL = 1  # all ranks have the same values: the rank with the fewest bytes assigned so far writes
+    CONSTANT = 2  # like EQUAL, but written to a file that later checkpoints hard-link
 
 
 class Item(NamedTuple):
@@ -42,17 +42,17 @@ class Item(NamedTuple):
 
 
 def note_of(folder: Path, what: str, rank: int) -> Path:
-    """Return a file for a message of one rank. It is deleted before the checkpoint is complete."""
+    """Return the path of a temporary file for one rank's message. `finish` deletes the file."""
     return folder / f"{_NOTES}{what}-{rank}"
 
 
 class Writer:
-    """One rank's part in the checkpoints of an execution."""
+    """Offers and writes one rank's pieces, for all checkpoints of an execution."""
 
     def __init__(self, rank: int) -> None:
         self._rank = rank
-        self._offered: list[tuple[Item, Any, torch.Size | None]] = []  # with a piece and its tensor's shape, or a value
-        self._constant: tuple[list[str], Path, list[Any]] | None = None  # the last file of constants, and its chunks
+        self._offered: list[tuple[Item, Any, torch.Size | None]] = []  # (item, piece or value, unsharded shape)
+        self._constant: tuple[list[str], Path, list[Any]] | None = None  # (labels, path, entries) of the last constants
 
     def offer(self, folder: Path, items: Iterable[Item], more: Mapping[str, Any]) -> None:
         """Send rank 0 the list of pieces that this rank could write, together with the entries of `more`."""
@@ -61,7 +61,7 @@ class Writer:
         write_json(note_of(folder, "offer", self._rank), {"offers": offers, **more})
 
     def write(self, folder: Path, further: Iterable[Item] = ()) -> int:
-        """Write what was assigned to this rank, and further items one at a time. Return the bytes."""
+        """Write the pieces assigned to this rank, then `further` one at a time. Return the bytes written."""
         own = [self._offered[number] for number in read_json(note_of(folder, "task", self._rank))]
         constant, self._offered = [each for each in own if each[0].kind == Kind.CONSTANT], []
         changing = [each for each in own if each[0].kind != Kind.CONSTANT]
@@ -97,7 +97,7 @@ class Writer:
 
 
 def assign(folder: Path, num_ranks: int, left_out: Iterable[Key] = ()) -> list[dict[str, Any]]:
-    """Choose a writer for each piece, and return the other entries of the ranks' offers."""
+    """Choose a writer for each piece, and return the metadata that each rank has sent with its offer."""
     notes = [read_json(note_of(folder, "offer", rank)) for rank in range(num_ranks)]
     holders, unwanted = defaultdict(list), {json.dumps(key) for key in left_out}
     for rank, note in enumerate(notes):
@@ -118,7 +118,7 @@ def assign(folder: Path, num_ranks: int, left_out: Iterable[Key] = ()) -> list[d
 
 
 def joined_entries(folder: Path, num_ranks: int) -> dict[Key, Entry]:
-    """Return the entries that the ranks have written. A tensor is left out unless its chunks make it up."""
+    """Return the entries that the ranks have written, without tensors that their chunks do not cover fully."""
     entries: dict[Key, Entry] = {}
     for rank in range(num_ranks):
         for key, fields in read_json(note_of(folder, "chunks", rank)):
@@ -130,7 +130,7 @@ def joined_entries(folder: Path, num_ranks: int) -> dict[Key, Entry]:
 
 
 def finish(folder: Path, entries: Mapping[Key, Entry], more: Mapping[str, Any]) -> None:
-    """Write both indexes, ours with `more`, and delete the ranks' notes."""
+    """Write index.json, with the extra fields `more`, and `.metadata`. Then delete the ranks' message files."""
     with durable(folder / INDEX) as file:
         file.write(json.dumps({**more, "entries": [[key, *entry] for key, entry in entries.items()]}).encode())
     with durable(folder / metadata.FILE) as file:

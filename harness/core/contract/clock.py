@@ -1,7 +1,7 @@
 """The run's own clock, as one worker reads it.
 
-An algorithm asks `worker.clock.now()` and cannot tell which clock answers: the host's or the simulator's.
-A virtual second never wears a real second's name: `kind` says which one it is, and every record keeps it.
+An algorithm asks `worker.clock.now()` and cannot tell which clock answers: the host's or the simulator's. `kind` names
+the clock, and every record stores it, so that virtual and real seconds are never confused.
 """
 
 from abc import ABC, abstractmethod

@@ -1,7 +1,7 @@
 """Turns messages into bytes and back. Unlike pickle, decoding imports nothing and calls nothing that the bytes name.
 
 A message is the length of a JSON text, that text, and the bytes of its tensors and arrays. In the text, None, bools,
-numbers and strings stand for themselves. Any other value is a list that begins with its kind, such as ["tuple", 1, 2].
+numbers and strings are plain JSON. Any other value is a list that begins with its kind, such as ["tuple", 1, 2].
 """
 
 import json
@@ -31,7 +31,7 @@ class NoData(WorkerFailed):
 
 
 def bytes_of(tensor: torch.Tensor) -> memoryview:
-    """Return the bytes of a tensor of the CPU, without a copy if it is contiguous."""
+    """Return the bytes of a CPU tensor, without a copy if it is contiguous."""
     flat = tensor.contiguous().view(-1)
     return flat.as_strided(flat.shape, (1,)).view(torch.uint8).numpy().data  # a single element may have any stride
 
@@ -43,7 +43,7 @@ def encode(value: object, aside: Callable[[torch.Tensor], int | None] | None = N
         aside: returns a number for a tensor that the caller sends separately, and None for any other.
 
     Raises:
-        NoData: naming the type of a value that is none of these.
+        NoData: if a value has none of these types; the message names its type.
     """
     writer = _Writer(aside)
     text = json.dumps(writer.tree(value), separators=(",", ":")).encode()
@@ -51,11 +51,11 @@ def encode(value: object, aside: Callable[[torch.Tensor], int | None] | None = N
 
 
 class Decoder:
-    """Reads messages, and makes objects of some classes only. It sets their fields, and runs no constructor.
+    """Decodes messages, and creates objects of the allowed classes only. It sets fields and runs no constructor.
 
     Args:
-        kinds: dataclasses, named tuples and errors. The classes in the annotations of their fields are accepted too,
-            and so are the subclasses of an error that this process has loaded.
+        kinds: the allowed dataclasses, named tuples and errors. The classes in the annotations of their fields are
+            accepted too, and so are the subclasses of an error that this process has loaded.
 
     >>> Decoder().decode(encode({(1, 2): [range(3), torch.ones(2)]}))
     {(1, 2): [range(0, 3), tensor([1., 1.])]}
@@ -86,7 +86,7 @@ class Decoder:
             aside: returns the tensor that was sent separately under a number.
 
         Raises:
-            NoData: if the bytes are not a valid message, or name another class.
+            NoData: if the bytes are not a valid message, or name a class that is not allowed.
         """
         try:
             end = _LENGTH.size + _LENGTH.unpack_from(message)[0]
@@ -236,13 +236,13 @@ class _Reader:
         return made
 
     def _error(self, names: list[str], text: str, plain: dict[str, Any]) -> BaseException:
-        """Return an error of its own class, or of the nearest base class that is accepted."""
+        """Rebuild an error as its own class, or as the nearest base class that is allowed."""
         kinds = [each for each in self._classes.values() if issubclass(each, BaseException)]
         for kind in kinds:
             kinds += kind.__subclasses__()
         known = {_name(kind): kind for kind in kinds}
         for kind in (known[name] for name in names if name in known):
-            with suppress(TypeError):  # it also derives from a built-in error with a layout of its own
+            with suppress(TypeError):  # the class may derive from a built-in error with another memory layout
                 error = Exception.__new__(kind, text)
                 vars(error).update({name: each for name, each in plain.items() if not hasattr(kind, name)})
                 return error

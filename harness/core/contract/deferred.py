@@ -1,4 +1,4 @@
-"""Checks of values that lie on a GPU, for which the host must not wait in a step.
+"""Defers checks of GPU values, so that the host does not synchronize with the device in a step.
 
 The values are copied to pinned memory, and checked once the copy has arrived: some steps later, and at the latest when
 the worker next waits for its device, as it does before a checkpoint and at its end.
@@ -15,7 +15,7 @@ _thread = threading.local()
 
 
 def check_later(check: Callable[..., None], *numbers: float | torch.Tensor) -> None:
-    """Call `check` with these scalars as Python's numbers; at once, unless one of them is on a GPU."""
+    """Call `check` with these scalars as Python numbers: now if none is on a GPU, else once they reach the host."""
     if not any(isinstance(each, torch.Tensor) and each.is_cuda for each in numbers):
         check(*(each.tolist() if isinstance(each, torch.Tensor) else each for each in numbers))
         return
@@ -26,7 +26,7 @@ def check_later(check: Callable[..., None], *numbers: float | torch.Tensor) -> N
 
 
 def make_checks() -> None:
-    """Make those checks of the calling thread whose values have arrived."""
+    """Run the calling thread's pending checks whose values have reached the host."""
     waiting: deque[tuple[Any, Callable[..., None], list[Any]]] = getattr(_thread, "waiting", deque())
     while waiting and waiting[0][0].query():
         _, check, copies = waiting.popleft()

@@ -1,7 +1,7 @@
 """Lets a message of fake tensors carry the few values that its receiver reads, such as a header.
 
-A fake tensor has no values, so these travel as an attribute of the tensor, which the simulator passes from the tensor
-that is sent to the one that receives. They add no bytes and take no time. Tensors with values are left as they are.
+A fake tensor has no values, so the header travels as an attribute, which the simulator copies from the sent tensor to
+the receiving one. The header adds no bytes and takes no time. Real tensors are not changed.
 """
 
 import torch
@@ -12,12 +12,12 @@ _ATTRIBUTE = "announced_values"
 
 
 def announce(message: torch.Tensor, *values: float) -> torch.Tensor:
-    """Return the message, which is about to be sent. If it is fake, its receiver can still read these values."""
+    """Attach `values` to a fake message, so that its receiver can read them, and return the message."""
     if isinstance(message, FakeTensor):
         setattr(message, _ATTRIBUTE, [*values])
     return message
 
 
 def announced(message: torch.Tensor) -> list[float]:
-    """Return the values that the sender of a fake message has announced."""
+    """Return the values that the sender has attached to a fake message with `announce`."""
     return getattr(message, _ATTRIBUTE, [])

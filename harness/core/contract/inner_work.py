@@ -1,7 +1,7 @@
-"""Lets an algorithm mark the work of a replica, as opposed to what replicas do with each other.
+"""Lets an algorithm mark the work inside a replica, as opposed to communication between replicas.
 
-With `timed_as`, marked work of a small model takes the time that the large model's takes, with all its collectives
-(hardware/simulated/timed_as). Other runs ignore the marks.
+With `timed_as`, marked work of a small model takes as long as the same work of the large model, including its
+collectives (hardware/simulated/timed_as). Other runs ignore the marks.
 """
 
 import threading
@@ -12,7 +12,7 @@ from typing import ParamSpec, TypeVar
 
 Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result")
-Watcher = Callable[[str], AbstractContextManager[object]]  # returns the context for marked work of a name
+Watcher = Callable[[str], AbstractContextManager[object]]  # maps a marked function's name to a context
 
 
 class _Thread(threading.local):
@@ -37,7 +37,7 @@ def inner_work(function: Callable[Arguments, Result]) -> Callable[Arguments, Res
 
 @contextmanager
 def watched_by(watcher: Watcher | None) -> Iterator[None]:
-    """Let the calling thread do its marked work in the watcher's contexts until this context ends."""
+    """Run each marked function that this thread calls in the block inside the context that `watcher` returns."""
     before, _thread.watcher = _thread.watcher, watcher
     try:
         yield

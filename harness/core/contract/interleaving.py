@@ -1,4 +1,4 @@
-"""The decisions that timing makes in an asynchronous run, recorded so that `replay=<run>` can repeat them.
+"""Records the timing-dependent decisions of an asynchronous run, so that `replay=<run>` can repeat them.
 
 Timing decides which samples a worker claims next, from which rank a server receives next, and what a worker reads from
 the clock. Given these decisions the weights follow from the seed, on any hardware, so that a run of processes can be
@@ -18,20 +18,20 @@ from typing import Any, TypeVar
 from harness.errors import UserError
 
 FILE = "interleaving.json"  # in a run's directory
-CHUNK = 65_536  # numbers converted to text at a time
+CHUNK = 65_536  # how many numbers are converted to JSON at a time
 Number = TypeVar("Number", int, float)
 
 
 @dataclass(frozen=True)
 class Interleaving:
-    """The decisions of one rank, in arrays, since an asynchronous run adds some at every update.
+    """The decisions of one rank. They are stored in compact arrays, since every update adds some.
 
     Args:
-        claims: the positions at which the batches begin that it claimed, in the order of their pool.
-        sources: the senders of the messages that it received from any rank.
-        counts: the samples and updates that the run had counted before each of its observations, in turn.
+        claims: the start position of each batch that the rank claimed, in its pool's sample order.
+        sources: the sender of each message that the rank received from any source.
+        counts: the run's sample count and update count before each of the rank's observations, alternating.
         turns: 0 for each turn of the worker itself, 1 for each of its background activity.
-        times: the values in seconds that it read from the run's clock for decisions.
+        times: the clock readings, in seconds, on which the rank based decisions.
     """
 
     claims: array = field(default_factory=partial(array, "q"))
@@ -42,12 +42,12 @@ class Interleaving:
 
 
 class Decisions:
-    """One kind of decision of one rank: recorded as timing makes it, or taken from an earlier run.
+    """Records one kind of decision of one rank, or replays it from an earlier run.
 
     Args:
         kind: a field of `Interleaving`.
         does: the verb for error messages, such as "receives".
-        now: where this run's decisions are recorded.
+        now: the `Interleaving` that records this run's decisions.
         replay: the decisions of the run to repeat, by rank; empty to let timing decide.
     """
 
@@ -111,7 +111,7 @@ def read(path: Path) -> list[Interleaving]:
     """Read the decisions of all ranks from a file.
 
     Raises:
-        UserError: if the file is missing, damaged, or was written by an older version; it names the setting.
+        UserError: if the file is missing, damaged, or was written by an older version.
     """
     try:
         ranks = json.loads(path.read_text(encoding="utf-8"))

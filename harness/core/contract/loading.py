@@ -1,4 +1,4 @@
-"""The settings `loader.*`, and what hardware provides to read batches in other processes."""
+"""The settings `loader.*`, and the hardware's interface to loader processes."""
 
 from dataclasses import dataclass
 from typing import Any, Literal, Protocol
@@ -12,13 +12,13 @@ from harness.state.random_streams import RandomStream
 
 @dataclass(frozen=True)
 class Loader(Component):
-    """How workers read their batches, in the words of torch's `DataLoader`.
+    """How workers read their batches. The settings are named as in torch's `DataLoader`.
 
     Args:
         num_workers: the loader processes of each real worker; 0 if it reads its batches itself.
-        prefetch_factor: the batches that each loader process reads ahead.
+        prefetch_factor: the number of batches that each loader process reads ahead.
         pin_memory: whether rows reach a GPU from pinned memory, so that the host does not wait for the copy.
-        seed_by: what decides random augmentation: the position of the samples in the run, or the rank's random stream.
+        seed_by: what seeds random augmentation: the samples' position in the run, or the rank's random stream.
     """
 
     num_workers: Natural = 0
@@ -33,20 +33,20 @@ class Loader(Component):
 
 
 class Request(Protocol):
-    """Rows that a loader process has been asked for. Call one of the two methods once."""
+    """A pending request to a loader process for rows. Call either `rows` or `cancel`, once."""
 
     def rows(self) -> Any:
         """Wait for the rows and return them, or raise the error that reading them has raised."""
 
     def cancel(self) -> None:
-        """Give up the rows, and any error."""
+        """Discard the rows, and any error from reading them."""
 
 
 class Loaders(Protocol):
     """The loader processes of one worker."""
 
     def wait_until_ready(self) -> None:
-        """Wait until they have opened their data."""
+        """Wait until the loader processes have opened their data."""
 
     def request(self, indices: torch.Tensor, stream: RandomStream | None) -> Request:
-        """Ask for `problem.read(indices, stream)`. The indices are on the CPU, and so will the rows be."""
+        """Ask a loader process for `problem.read(indices, stream)`. The indices and the rows are on the CPU."""

@@ -9,7 +9,7 @@ import numpy as np
 from harness.errors import UserError
 
 Measures = Mapping[str, Any]  # key of docs/reference/metrics.md -> list of values, or a `Conclusion`
-MOST_BINS = 1_000_000  # the most bins of a histogram
+MOST_BINS = 1_000_000  # the maximum number of bins in a histogram
 
 
 @dataclass(frozen=True)
@@ -20,13 +20,13 @@ class Conclusion:
 
 
 def check_kind(measures: Measures, key: str, kind: type) -> None:
-    """Refuse a key that was recorded by the other of `Worker.measure` and `Worker.conclude`.
+    """Refuse a key that is used with both `Worker.measure` and `Worker.conclude`.
 
     Args:
-        kind: `list` to measure, `Conclusion` to conclude.
+        kind: `list` for a call of `measure`, `Conclusion` for a call of `conclude`.
 
     Raises:
-        UserError: naming the key.
+        UserError: if the key already holds the other kind.
     """
     if key in measures and not isinstance(measures[key], kind):
         raise UserError(f"{key!r} is recorded by both worker.measure and worker.conclude: use one of them, or two keys")
@@ -40,7 +40,7 @@ def copied(measures: Measures) -> Measures:
 def so_far(measures: Sequence[Measures]) -> list[Measures]:
     """Return the conclusions of all ranks, and the measures that every measuring rank has recorded.
 
-    It is for a run that did not end.
+    This summarizes a run that has not finished.
 
     >>> so_far([{"sync": [1.0], "wait": [2.0]}, {"sync": [3.0]}, {}])
     [{'sync': [1.0]}, {'sync': [3.0]}]
@@ -57,8 +57,8 @@ def so_far(measures: Sequence[Measures]) -> list[Measures]:
 def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
     """Return mean, 95th percentile and maximum of every measure over all ranks.
 
-    Whole numbers are also counted in a histogram of 0, 1, 2, ... if all are among its `MOST_BINS`. Conclusions are
-    returned as they are.
+    Integer measures also get a histogram of 0, 1, 2, ... if all values are in [0, `MOST_BINS`). Conclusions are
+    returned unchanged.
 
     Args:
         measures: one mapping per rank.

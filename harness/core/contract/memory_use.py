@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 GIB = 2**30
-NEGLIGIBLE = 0.02  # fraction of the missing memory: a setting that saves less is not mentioned
+NEGLIGIBLE = 0.02  # a setting that saves less than this fraction of the missing memory is not mentioned
 
 
 @dataclass(frozen=True)
@@ -14,8 +14,8 @@ class Saving:
 
     Args:
         typed: the setting as a user types it.
-        least_bytes: the least that it saves.
-        most_bytes: the most that it saves.
+        least_bytes: a lower bound on the memory saved.
+        most_bytes: an upper bound on the memory saved.
     """
 
     typed: str
@@ -38,10 +38,10 @@ class MemoryUse:
     """The memory that the fullest device needs, and the memory that it has.
 
     Args:
-        peak_bytes: the most that is in use at a time.
-        kept_bytes: the part of it that is kept from step to step: parameters and the optimizer's state.
+        peak_bytes: the peak memory in use.
+        kept_bytes: the persistent part of the peak: parameters and optimizer state.
         limit_bytes: the device's memory.
-        state_bytes: the optimizer's state alone.
+        state_bytes: the size of the optimizer state alone.
     """
 
     peak_bytes: int
@@ -51,7 +51,7 @@ class MemoryUse:
 
     @property
     def missing_bytes(self) -> float:
-        """The memory that has to be saved."""
+        """The number of bytes by which the peak exceeds the limit."""
         return self.peak_bytes - self.limit_bytes
 
     @property
@@ -69,12 +69,12 @@ class MemoryUse:
         return Saving(typed, 0.0, (1 - 1 / times) * self.passing_bytes)
 
     def sharers(self, now: int) -> int:
-        """Return the number of workers across which persistent memory must be sharded to fit; currently `now`.
+        """Return the number of workers across which persistent memory must be sharded to fit, instead of `now`.
 
-        If transient memory alone exceeds the device, persistent memory gets half of it.
+        If transient memory alone exceeds the limit, the result shrinks persistent memory to half of the limit.
 
         Returns:
-            `now` times a power of two, or 0 if nothing is kept.
+            `now` times a power of two, or 0 if there is no persistent memory.
 
         >>> MemoryUse(peak_bytes=100, kept_bytes=80, limit_bytes=50).sharers(4)
         16

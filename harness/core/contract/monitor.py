@@ -1,4 +1,4 @@
-"""The runner's side of a run in progress: it takes snapshots as they come, and evaluates them in pauses."""
+"""The interface through which hardware passes progress and snapshots to the runner during a run."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -7,9 +7,9 @@ from harness.core.contract.place import Observation
 
 
 class Monitor:
-    """A progress callback that also takes snapshots. This base class leaves them all in `Execution.observations`.
+    """A progress callback that also receives snapshots. The base class leaves them in `Execution.observations`.
 
-    Hardware that only calls it with the samples processed works too: its snapshots are evaluated after the run.
+    Hardware may just call the monitor with the sample count. Its snapshots are then evaluated after the run.
 
     Attributes:
         folder: where large snapshots wait for their evaluation; None for the system's temporary folder.
@@ -20,12 +20,12 @@ class Monitor:
 
     @property
     def probes_from(self) -> float:
-        """The fewest samples at which another probe is needed; infinite once the target is met. It never falls."""
+        """The sample count from which probes are still needed; infinite once the target is met. It never falls."""
         return 0.0
 
     @staticmethod
     def of(progress: Callable[[int], None]) -> "Monitor":
-        """Return the monitor that `Hardware.execute` was given, or one around its plain callback."""
+        """Return `progress` if it is a monitor, or else wrap the plain callback in one."""
         return progress if isinstance(progress, Monitor) else Monitor(progress)
 
     def __call__(self, samples: int) -> None:
@@ -36,11 +36,11 @@ class Monitor:
         """Report the `time.perf_counter()` at which a wall clock has started."""
 
     def keep(self, observation: Observation) -> Observation:
-        """Take a snapshot, in any thread, and return what belongs in `Execution.observations`."""
+        """Receive a snapshot, in any thread, and return the entry to store in `Execution.observations`."""
         return observation
 
     def is_due(self) -> bool:
-        """Return whether it is time for a pause, if the hardware has snapshots that it has not handed over yet."""
+        """Return whether a pause is due, provided that the hardware holds snapshots that it has not passed on."""
         return False
 
     def wants_pause(self) -> bool:
@@ -51,10 +51,10 @@ class Monitor:
         """Evaluate the snapshots that are complete, in the thread that called `Hardware.execute`."""
 
     def write_rows(self) -> None:
-        """Evaluate as `evaluate` does, but at the call of a simulated rank, while no other rank runs."""
+        """Evaluate the complete snapshots when a simulated rank asks for it. No other rank runs meanwhile."""
 
     def cancel_evaluation(self) -> None:
-        """Make `evaluate` return soon, from any thread. What it has not evaluated waits for a later call."""
+        """Make `evaluate` return soon; any thread may call this. The remaining snapshots wait for a later call."""
 
     def give_up_pauses(self, reason: str) -> None:
         """Evaluate the remaining snapshots after the run, and tell the user why."""

@@ -1,6 +1,7 @@
-"""Finds the period of a run's communication: the number of steps after which its ranks send the same again.
+"""Finds the period of a run's communication: the number of steps after which the pattern of messages repeats.
 
-The time of a step means little if an exchange happens only every H steps. It is then the mean over whole periods.
+The time of a single step means little if ranks communicate only every H steps. The reported step time is then the mean
+over whole periods.
 """
 
 from collections.abc import Hashable, Iterable, Sequence
@@ -10,11 +11,11 @@ import numpy as np
 
 SCALARS_BYTES = 16  # a payload up to this size is a loss, a norm or a count, and not a part of a model
 
-Group = frozenset[int]  # the ranks of a collective, or the two of a message
+Group = frozenset[int]  # the ranks of a collective, or the sender and receiver of a message
 
 
 class Sent(NamedTuple):
-    """The payload of one rank in one step, without scalars."""
+    """The bytes that one rank sent in one step, not counting scalars, and the groups that it sent to."""
 
     size_bytes: int
     groups: frozenset[Group]
@@ -24,7 +25,7 @@ class SentLog:
     """Records the payload of one rank, step by step.
 
     Args:
-        scalars_bytes: the largest payload that is left out.
+        scalars_bytes: payloads up to this size are ignored.
 
     Attributes:
         steps: an entry for each call of `cut`, with what was sent since the call before.
@@ -45,7 +46,7 @@ class SentLog:
     def cut(self) -> None:
         """End one step and begin the next."""
         sent = Sent(self._size_bytes, frozenset(self._groups))
-        self.steps.append(self.steps[-1] if self.steps[-1:] == [sent] else sent)  # equal steps take no memory
+        self.steps.append(self.steps[-1] if self.steps[-1:] == [sent] else sent)  # equal steps share one object
         self._size_bytes, self._groups = 0, set()
 
 
@@ -55,7 +56,7 @@ def find_period(steps: Sequence[Hashable]) -> int | None:
     >>> find_period("aab" * 2 + "a"), find_period("a"), find_period("aabaa")
     (3, 1, None)
     """
-    borders = [0] * len(steps)  # of each prefix, the length of the longest proper prefix that it also ends with
+    borders = [0] * len(steps)  # for each prefix, the length of its longest proper prefix that is also a suffix
     for end in range(1, len(steps)):
         length = borders[end - 1]
         while length and steps[end] != steps[length]:
@@ -69,13 +70,13 @@ def are_connected(groups: Iterable[np.ndarray], num_workers: int, num_ranks: int
     """Return whether these groups link each of the first `num_workers` ranks to all others, perhaps through servers.
 
     Args:
-        groups: arrays of ranks, shape (groups, ranks of a group) each.
+        groups: arrays of ranks, each of shape (groups, group size).
 
     >>> halves = np.array([[0, 1], [2, 3]])
     >>> are_connected([halves], 4, 4), are_connected([halves, np.array([[1, 3]])], 4, 4)
     (False, True)
     """
-    arrays, lowest = [*groups], np.arange(num_ranks)  # the lowest rank that each is known to be linked to
+    arrays, lowest = [*groups], np.arange(num_ranks)  # for each rank, the lowest rank known to be linked to it
     while lowest[:num_workers].any():
         before = lowest.copy()
         for ranks in arrays:

@@ -1,7 +1,7 @@
 """A collective in which each rank sends one tensor to one other rank, as around a ring.
 
-It is an all-to-all with one part that is not empty. A simulated group is told the whole pattern, so that it can time
-it without the ranks that are not simulated, and replay it.
+It is an all-to-all in which each rank has one non-empty split. A simulated group receives the whole pattern, so that
+the simulator can time and replay the collective without simulating all ranks.
 """
 
 from typing import NamedTuple
@@ -27,7 +27,7 @@ def permute(tensor: torch.Tensor, targets: tuple[int, ...], group: dist.ProcessG
     """Begin to send a contiguous tensor, and to receive one of the same shape.
 
     Args:
-        targets: for each rank of the group the rank to which it sends. All ranks pass the same.
+        targets: the destination of each rank of the group. All ranks pass the same tuple.
     """
     received, rank = torch.empty_like(tensor), group.rank()
     if hasattr(group, "permute"):

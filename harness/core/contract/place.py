@@ -1,4 +1,4 @@
-"""The interface between one worker and the hardware that runs it."""
+"""The backend interface: what the hardware provides to one worker."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Mapping, Sequence
@@ -21,7 +21,7 @@ from harness.kernels.merge import merge
 from harness.sampling.policies import Share
 from harness.state.buffers import Buffers
 
-# samples handed out; samples processed; updates applied; samples that only advance the progress bar
+# These count samples handed out, samples processed, updates applied, and samples that only advance the progress bar.
 COUNTERS: tuple[str, ...] = ("dealt", "samples", "updates", "advanced")
 COUNTERS += ("paused",)  # workers that have stopped for an evaluation
 COUNTERS += (
@@ -44,21 +44,20 @@ class Observation:
     """A snapshot of the model, taken and evaluated off the clock.
 
     Args:
-        time_s: the run's own clock; on real hardware the worker's, converted to the run's once that has ended well.
+        time_s: the run time. Real hardware stores the worker's time, and converts it after a successful run.
         host_s: `time.perf_counter()` of the host at that time.
         samples: global samples processed.
         updates: updates applied to the model.
         parameters: flat copy of the trainable parameters on the CPU, shape (parameters,).
-        member: the rank of the worker, if this is its own model or its part of a split one; None if it is the run's
-            model.
-        milestone: number of the milestone at which it was taken, from 0.
+        member: the worker's rank, if this is its own model or its shard; None if it is the run's model.
+        milestone: the index of the evaluation point at which the snapshot was taken, from 0.
         part: int64 positions of `parameters` in the flat model, of the same shape; None if they are the whole model.
         buffers: the buffers that training has changed, by the seed of their model; an ensemble has a seed for each row.
-        is_probe: whether it was taken only to locate the target; `milestone` is then the number of the probe.
-        in_flight: the samples that other workers are estimated to have processed, and have not counted yet.
-        of_replica: whether `part` is that of one of several models, which are averaged.
-        metrics: those of the model, if the workers have evaluated it; `parameters` is then empty.
-        initial_metrics: those of the initial model, in the first observation that the workers have evaluated.
+        is_probe: whether the snapshot only serves to locate the target; `milestone` is then the probe's index.
+        in_flight: an estimate of the samples that other workers have processed but not counted yet.
+        of_replica: whether `part` is a shard of one of several replicas, which are averaged.
+        metrics: the model's metrics, if the workers have evaluated it; `parameters` is then empty.
+        initial_metrics: the initial model's metrics; set only in the first observation that the workers evaluate.
     """
 
     time_s: float
@@ -83,11 +82,11 @@ class Place(ABC):
     Attributes:
         node: the number of the worker's socket among those that hold workers of this run; 0 if workers share no memory.
         num_nodes: how many sockets hold workers; 1 if workers share no memory.
-        num_memories: how many NUMA nodes shared tensors may lie on.
+        num_memories: the number of NUMA nodes on which shared tensors can be placed.
         on_gpu: whether the worker computes on a GPU, real or simulated.
         host_memory: how a worker on a GPU reaches shared tensors; None on a CPU.
         loaders: the worker's loader processes; None if it has none.
-        interleaving: the decisions that timing has made for this worker.
+        interleaving: the worker's timing-dependent decisions, recorded for replay.
         measures: what the worker has measured and concluded; see `harness.core.contract.measures`.
     """
 
@@ -116,12 +115,12 @@ class Place(ABC):
 
     @property
     def probes_from(self) -> float:
-        """`Monitor.probes_from`, as far as this worker knows it. Reading it takes no time."""
+        """The last value of `Monitor.probes_from` that this worker knows. Reading it takes no run time."""
         return 0.0
 
     @abstractmethod
     def add(self, counter: str, amount: int) -> int:
-        """Atomically add to a counter of the run, and return its value before.
+        """Atomically add to a counter of the run, and return its previous value.
 
         Args:
             counter: one of `COUNTERS`; if threads or simulated ranks share memory, also `sampling.counter` of any pool.
@@ -129,17 +128,17 @@ class Place(ABC):
 
     @abstractmethod
     def count(self, samples: int, updates: int, alone: bool) -> tuple[int, int]:
-        """Atomically add to the run's `samples` and `updates`, and return their values before.
+        """Atomically add to the run's `samples` and `updates`, and return their previous values.
 
         Args:
-            alone: whether no other rank counts, so that no lock is needed.
+            alone: whether this is the only rank that counts, so that no lock is needed.
         """
 
     def swap(self, counter: str, expected: int, desired: int) -> int:
         """Atomically set a counter if it has the expected value, and return its value afterwards.
 
         Raises:
-            UserError: if the hardware cannot, and so has no checkpoints.
+            UserError: if the hardware has no compare-and-swap, and therefore no checkpoints.
         """
         raise UserError(f"{type(self).__name__} has no method `swap`, which checkpoints need: leave checkpoint.* unset")
 
@@ -151,7 +150,7 @@ class Place(ABC):
         tensor is ready.
 
         Args:
-            node: 0 .. num_nodes - 1, the node whose memory holds it; None leaves that to the hardware's settings.
+            node: the node whose memory holds the tensor, 0 .. num_nodes - 1; None lets the hardware's settings decide.
 
         Raises:
             UserError: if workers share no memory.
@@ -166,16 +165,16 @@ class Place(ABC):
         fresh: bool = False,
         sequential: bool = False,
     ) -> Rows:
-        """Return a kernel over rows in the memory that the data policy asks for, copying them if necessary.
+        """Return the kernel with its rows placed in the memory that the data policy asks for, copied if necessary.
 
         All workers call it with the same arguments, except `share`.
 
         Args:
-            name: identifies these rows.
-            kernel: returned as it is if its rows cannot be copied.
-            shares: the rows that each node's memory holds; under None those that the hardware's settings place.
-            share: the worker's own, one of `shares`.
-            fresh: copy the rows even if they would not move.
+            name: a name that identifies these rows.
+            kernel: the kernel to place. It is returned unchanged if its rows cannot be copied.
+            shares: the rows that each node's memory holds; under the key None, the hardware's settings choose the node.
+            share: this worker's rows, one of `shares`.
+            fresh: whether to copy the rows even if they are in the right memory already.
             sequential: whether rows will be visited in the order in which they are stored; only virtual time depends on
                 it.
         """
@@ -214,7 +213,7 @@ class Place(ABC):
         """Run a function of this worker in the background; it may communicate, and it ends before the run does."""
 
     def all_ranks(self) -> dist.ProcessGroup:
-        """Return a process group of all ranks, data servers included, apart from the algorithm's. Called once.
+        """Return a separate process group of all ranks, including data servers. It is called once.
 
         Raises:
             UserError: if workers exchange no messages.
@@ -226,11 +225,11 @@ class Place(ABC):
         """Wait at a barrier of the first `num_workers` ranks. Called in the thread that trains."""
 
     def barrier(self, num_ranks: int) -> None:
-        """Wait for the first `num_ranks` ranks, servers too, however long they take. The harness's own barrier."""
+        """Wait at the harness's own barrier for the first `num_ranks` ranks, servers too, with no timeout."""
         self.meet(num_ranks)
 
     def all_reduce_aside(self, tensor: torch.Tensor, operation: Any) -> None:
-        """Reduce a tensor over all workers, unrecorded and however long they take, if `Hardware.evaluates_on_workers`.
+        """All-reduce a tensor over all workers, unrecorded and with no timeout; see `Hardware.evaluates_on_workers`.
 
         Args:
             operation: a `dist.ReduceOp`.
@@ -246,7 +245,7 @@ class Place(ABC):
 
     @abstractmethod
     def spend(self, seconds: float, idle: bool) -> None:
-        """Let run time pass once the device has finished its work. Called in the thread that trains.
+        """Wait for the device, then let `seconds` of run time pass. Called in the thread that trains.
 
         Args:
             idle: whether the worker waits meanwhile; otherwise the time counts as computing.
@@ -263,7 +262,7 @@ class Place(ABC):
         """Advance the progress bar; a later observation counts these samples."""
 
     def write_rows(self) -> None:  # noqa: B027 - real workers would have to pause for it
-        """Have the snapshots so far evaluated and recorded, since a resumed run cannot take them again."""
+        """Evaluate and record the snapshots taken so far, since a resumed run cannot take them again."""
 
     def totals(self) -> dict[str, Any]:
         """Return what the hardware has counted for this rank so far, for `harness.core.checkpoints.counts`."""

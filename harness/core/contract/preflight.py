@@ -13,10 +13,10 @@ class Axis:
 
     Args:
         size: the number of workers along the axis, >= 1.
-        alike: whether workers that differ only in this coordinate are symmetric, so that one can be simulated
+        alike: whether workers that differ only in this coordinate are symmetric, so that one simulated worker stands
             for all. They call the same operators on tensors of the same shapes, and the same collectives and messages,
-            each within its own groups along the other axes. Data-parallel, sharded and tensor-parallel
-            workers do; stages of a pipeline do not.
+            each within its own groups along the other axes. Data-parallel, sharded and tensor-parallel workers are
+            symmetric; pipeline stages are not.
         own_batches: whether workers along this axis train on different samples.
         name: what a `WorkerMesh` calls the axis, such as "replica", "data" or "tensor".
         continues: whether collectives also span this axis and the one before it, as if both were one.
@@ -34,7 +34,7 @@ class Axis:
 
 @dataclass(frozen=True)
 class Rounds:
-    """The rounds of a server that hands out the work, and that calls `observe` for each result (a report).
+    """The rounds of a server that hands out work and calls `observe` for each result, which is called a report.
 
     Args:
         report_samples: the mean number of samples in a report.
@@ -59,19 +59,20 @@ class Preflight:
     """An algorithm's description of a run before it starts. All fields are optional.
 
     Args:
-        axes: the mesh of the workers. Without one, every worker trains on batches of its own and is simulated itself.
+        axes: the mesh of the workers. Without one, every worker trains on batches of its own and is simulated
+            separately.
         metrics: numbers for the summary, by key of docs/reference/metrics.md.
         notes: warnings to print before the run, one line each.
-        unused: settings that change nothing because of another one, which is given as a user types it, such as
+        unused: maps each setting that has no effect to the setting that disables it, as a user types it, such as
             {"staleness": "algorithm.consistency=asynchronous"}.
         compute_dtype: the dtype of the model's matmuls, if it is not the problem's.
         direct_pairs: pairs of ranks whose untagged messages keep NCCL's order (docs/guides/algorithms.md), and go
             from GPU to GPU. All other messages between GPUs pass through the host.
-        period: the steps of a worker after which its communication repeats. A prediction is the mean over whole
-            periods. None if it is not known: a prediction then looks for it in the steps that it runs.
-        startup_steps: the first steps, which differ from those of later periods and which a prediction leaves out.
-        rounds: those of a federated server. A prediction is then of its rounds, and `period` counts its reports.
-        parts: into how many parts the model is cut that are sent one by one, by the setting that asks for them.
+        period: the number of steps after which a worker's communication repeats. A prediction is the mean over whole
+            periods. With None, a prediction detects the period in the steps that it runs.
+        startup_steps: the number of initial steps that differ from later periods. A prediction skips them.
+        rounds: the rounds of a federated server. A prediction then times rounds, and `period` counts reports.
+        parts: the number of model fragments that are sent separately, keyed by the setting that chooses it.
         float8: the recipe by which the model's linear layers compute in float8; None if none does.
     """
 
@@ -93,12 +94,12 @@ class Preflight:
 
     @property
     def replica_size(self) -> int:
-        """The number of neighbouring workers that train one model together: those inside the axes "replica"."""
+        """The number of consecutive workers that train one model: the product of all axes except "replica"."""
         inside = [axis.size for axis in self.axes if axis.name != "replica"]
         return prod(inside) if len(inside) < len(self.axes) else 1
 
     def batch_of(self, rank: int, num_workers: int) -> tuple[int, int]:
-        """Return which batch of a step a worker trains on, counted from 0, and how many different ones a step has.
+        """Return the index of a worker's batch within a step, and the number of distinct batches in a step.
 
         >>> split_model_twice = Preflight([Axis(3), Axis(2, own_batches=False)])
         >>> [split_model_twice.batch_of(rank, 6) for rank in range(6)]
@@ -114,6 +115,6 @@ class Preflight:
         return batch, batches
 
     def batches_of_update(self, num_workers: int, synchronous: bool) -> int:
-        """Return the batches of one optimizer step: those of all workers if they are synchronous, else a replica's."""
+        """Return the number of batches in one optimizer step: of all workers if synchronous, else of one replica."""
         batches = self.batch_of(0, num_workers)[1]
         return batches if synchronous else max(1, batches * self.replica_size // num_workers)

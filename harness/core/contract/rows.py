@@ -20,7 +20,7 @@ class Rows:
     """A worker's share of the rows, with the kernel that stores them.
 
     Args:
-        first: the kernel's number of the share's first row.
+        first: the kernel's index of the share's first row.
     """
 
     kernel: Kernel
@@ -59,8 +59,8 @@ class StoredRows:
     """Rows that are visited where they are stored.
 
     Args:
-        order: the order of a share's rows, in the kernel's numbers.
-        epoch_rows: rows of an epoch.
+        order: the order in which the share's rows are visited, as the kernel's row indices.
+        epoch_rows: the number of rows in an epoch.
     """
 
     def __init__(self, kernel: Kernel, order: Order, epoch_rows: int) -> None:
@@ -72,20 +72,20 @@ class StoredRows:
         return False
 
     def samples(self, epoch: int, start: int, stop: int) -> torch.Tensor:
-        """Return the rows at positions start .. stop - 1 of an epoch, int32, in the kernel's numbers."""
+        """Return the kernel's row indices, int32, for positions start .. stop - 1 of an epoch."""
         before = epoch * self._epoch_rows
         return self._order.rows(before + start, before + stop)
 
 
 class PermutedRows:
-    """Two copies of a share's rows: one is visited while the other receives the order of the next epoch.
+    """Two copies of a share's rows: workers read one while the other is filled in the order of the next epoch.
 
     A worker that begins an epoch may overwrite the copy of the epoch before last: all workers have passed a barrier
     since, so that none still reads it.
 
     Args:
         shares: the rows that each node's memory holds; see `Place.rows`.
-        share: the worker's own, one of `shares`.
+        share: this worker's rows, one of `shares`.
         order: returns the order of the share in whole epochs, given where its rows are stored.
     """
 
@@ -125,7 +125,7 @@ class PermutedRows:
         return True
 
     def samples(self, epoch: int, start: int, stop: int) -> torch.Tensor:
-        """Return positions start .. stop - 1 of an epoch in the kernel's numbers, int32."""
+        """Return the kernel's row indices, int32, for positions start .. stop - 1 of an epoch."""
         return self._numbers[start:stop]
 
     def _compile(self) -> None:
@@ -143,7 +143,7 @@ def within_epochs(positions: Iterator[tuple[int, int]], rows: int, epochs: int) 
 
     Args:
         positions: for each batch the position at which it starts, and its size.
-        rows: rows of an epoch.
+        rows: the number of rows in an epoch.
 
     Yields:
         the epoch, and the positions in it at which the batch starts and stops.
@@ -164,7 +164,7 @@ def within_epochs(positions: Iterator[tuple[int, int]], rows: int, epochs: int) 
 
 
 def _own_part(rows: int, nodes: Sequence[int], node: int | None, rank: int) -> tuple[int, int]:
-    """Return the range of positions that a worker copies, of those that it shares with the workers of its node."""
+    """Return the range of rows that this worker copies. The workers of a node divide the rows evenly."""
     sharers = [other for other, at in enumerate(nodes) if node in (None, at)]
     index = sharers.index(rank)
     return rows * index // len(sharers), rows * (index + 1) // len(sharers)

@@ -1,7 +1,7 @@
 """Keeps snapshots on disk until they are evaluated, and serialises them to send them between processes.
 
-A large tensor is written to a file, which is mapped and then unlinked. It takes no memory that the kernel cannot
-reclaim, and its disk space is freed with the tensor, however the process ends.
+A large tensor is written to a file, which is mapped and then unlinked. It takes no memory that the operating system
+cannot reclaim, and its disk space is freed with the tensor, however the process ends.
 """
 
 import ctypes
@@ -21,7 +21,7 @@ from harness.core.contract.place import Observation
 from harness.errors import UserError, unwritable
 
 PREFIX = ".snapshot-"
-INLINE_BYTES = 1 << 19  # a smaller tensor is part of its message
+INLINE_BYTES = 1 << 19  # smaller tensors are sent inside the message
 MAPPED_BYTES = 1 << 20  # a smaller tensor stays in memory: a process may have only some 65,000 mappings
 
 _SNAPSHOTS = Decoder(Observation)
@@ -30,7 +30,7 @@ _mapped: weakref.WeakSet[torch.UntypedStorage] = weakref.WeakSet()
 
 @dataclass(frozen=True)
 class TensorFile:
-    """The bytes of a tensor in a file that can be opened once."""
+    """A file with the bytes of a tensor. It can be opened only once."""
 
     path: str
     shape: tuple[int, ...]
@@ -43,7 +43,7 @@ class TensorFile:
         """Write chunks of bytes to a new file in a folder, or in the system's temporary one.
 
         Raises:
-            UserError: if it cannot be written.
+            UserError: if the file cannot be written.
         """
         path = None
         try:
@@ -60,13 +60,13 @@ class TensorFile:
 
     @classmethod
     def of(cls, tensor: torch.Tensor, folder: Path | None) -> "TensorFile":
-        """Write a tensor of the CPU; see `write`."""
+        """Write a CPU tensor to a new file; see `write`."""
         return cls.write([bytes_of(tensor)], tensor.shape, tensor.dtype, folder)
 
     def open(self) -> torch.Tensor:
         """Return the tensor, and unlink the file."""
         size = os.stat(self.path).st_size
-        if size < MAPPED_BYTES:  # after a copy by torch, its threads would spin on the workers' cores
+        if size < MAPPED_BYTES:  # read without torch, whose threads would spin on the workers' cores afterwards
             raw = torch.empty(size, dtype=torch.uint8)
             with open(self.path, "rb") as file:
                 file.readinto(raw.numpy().data)
@@ -78,7 +78,7 @@ class TensorFile:
 
 
 def release_pages(tensor: torch.Tensor) -> None:
-    """Give back the memory of a contiguous part of a spooled tensor, which is read from disk again if it is needed."""
+    """Release the memory pages of a contiguous slice of a spooled tensor. The next access reads them from disk."""
     if tensor.untyped_storage() in _mapped:
         start = tensor.data_ptr() // mmap.PAGESIZE * mmap.PAGESIZE
         length = tensor.data_ptr() + tensor.nbytes - start

@@ -1,10 +1,11 @@
 """Gathers unsharded parameters for the workers that request them, a few at a time, from the shards of all workers.
 
-Workers proceed in rounds. In each, all say what they want: a bucket of neighbouring parameters, or nothing more. Each
-wanted bucket is then all-reduced. So workers may run different batches, or none, and use parameters in any order.
+Workers proceed in rounds. In each round, every worker requests a bucket of consecutive parameters, or reports that it
+is done. Each requested bucket is then all-reduced. So workers may run different batches, or none, and use parameters in
+any order.
 
-A worker fills what it lacks of a parameter with -inf, and the reduction takes the maximum. Unlike a sum, that is exact
-however many workers hold an element.
+A worker fills the elements that it does not hold with -inf, and the reduction takes the maximum. Unlike a sum, that is
+exact however many workers hold an element.
 """
 
 import io
@@ -19,12 +20,12 @@ from torch.distributed import ReduceOp
 from harness.core.contract.place import Place
 from harness.state.pieces import Piece
 
-Shards = Mapping[str, Sequence[Piece]]  # what a worker holds of the parameters, by their names
+Shards = Mapping[str, Sequence[Piece]]  # a worker's pieces of each parameter, by name
 
-POLL_S = 0.1  # between two checks whether the run is asked to stop
-BUCKET_BYTES = 2**25  # the most that several parameters take together, and at most a quarter of a worker's share
-ALIGNED = 64  # elements; some kernels refuse a tensor that begins elsewhere in a bucket
-_DONE, _STOP = -2, -1  # a worker's request, if it is not the number of a bucket
+POLL_S = 0.1  # the interval between checks for a request to stop the run
+BUCKET_BYTES = 2**25  # the largest bucket of several parameters; also capped at a quarter of a worker's shard
+ALIGNED = 64  # parameters start at multiples of this many elements, since some kernels refuse unaligned tensors
+_DONE, _STOP = -2, -1  # the requests that a worker can make instead of a bucket's index
 
 
 class Abandoned(BaseException):
@@ -32,11 +33,11 @@ class Abandoned(BaseException):
 
 
 class Gathering:
-    """One worker's side of the rounds. All workers call `finish` in the end, and the other collectives in one order.
+    """One worker's side of the gathering. All workers call the collectives in the same order, and `finish` last.
 
     Args:
         likes: a tensor with the shape and dtype of each parameter, in the same order on all workers.
-        device: where whole parameters are wanted.
+        device: the device on which the unsharded parameters are returned.
         should_stop: returns whether to abandon the rounds.
     """
 
@@ -59,7 +60,7 @@ class Gathering:
         """Return a new tensor with all values of a parameter, gathered from its shards.
 
         Raises:
-            Abandoned: if some worker should stop.
+            Abandoned: if `should_stop` is true on any worker.
         """
         if time.perf_counter() >= self._poll_s:
             self._poll_s = time.perf_counter() + POLL_S
@@ -119,7 +120,7 @@ class Gathering:
         return sum(each.values.numel() for each in self._shards.get(name, ()))
 
     def _filled(self, names: Sequence[str]) -> tuple[torch.Tensor, dict[str, torch.Tensor]]:
-        """Return a vector with what this worker holds of some parameters, and a view of it for each."""
+        """Return a flat buffer with this worker's pieces of some parameters, -inf elsewhere, and a view for each."""
         sizes = [self.likes[name].numel() for name in names]
         padded = [*(-(-size // ALIGNED) * ALIGNED for size in sizes[:-1]), sizes[-1]]
         flat = torch.empty(sum(padded), dtype=self.likes[names[0]].dtype, device=self._device)
@@ -137,7 +138,7 @@ class Gathering:
 
 
 def from_all_workers(place: Place, tensors: Mapping[str, torch.Tensor]) -> list[dict[str, torch.Tensor]]:
-    """Return a few small tensors of the CPU from each worker, in the order of ranks."""
+    """All-gather a few small CPU tensors, and return each worker's in the order of ranks."""
     torch.save(dict(tensors), file := io.BytesIO())
     own, lengths = bytearray(file.getbuffer() if tensors else b""), torch.zeros(place.num_workers, dtype=torch.int64)
     lengths[place.rank] = len(own)
@@ -151,7 +152,7 @@ def from_all_workers(place: Place, tensors: Mapping[str, torch.Tensor]) -> list[
 
 
 def _buckets_of(likes: Mapping[str, torch.Tensor], most_bytes: int) -> list[list[str]]:
-    """Group the names of consecutive parameters of one dtype into buckets of at most this size, or of one parameter."""
+    """Group consecutive parameters of one dtype into buckets of at most `most_bytes`; a larger one stays alone."""
     buckets, taken, dtype = list[list[str]](), 0, None
     for name, like in likes.items():
         if like.dtype != dtype or taken + like.nbytes > most_bytes:

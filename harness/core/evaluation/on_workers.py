@@ -1,4 +1,4 @@
-"""Evaluates and saves a run's model on its workers, between two steps. All of them call each method together.
+"""Evaluates and saves a run's model on its workers, between two steps. All workers call each method together.
 
 The model that is evaluated is not the one that trains. It is built on meta, and its parameters are lazy: each is
 gathered when a module needs it, and freed afterwards. So one mechanism serves every layout, an evaluation computes
@@ -35,10 +35,10 @@ Metrics = dict[str, float]
 
 
 class WorkerEvaluator:
-    """One worker's part in the evaluations of a run. The metrics are those that rank 0 returns.
+    """One worker's part in the evaluations of a run. Only the metrics that rank 0 returns are used.
 
     Args:
-        batch_size: the samples of a forward pass in training.
+        batch_size: the number of samples in a training forward pass.
         should_stop: returns whether the run is asked to save a checkpoint and end.
     """
 
@@ -51,12 +51,12 @@ class WorkerEvaluator:
         self._problem = problem if self._device == place.device else problem.to(CPU)
 
     def whole_shards(self, vector: torch.Tensor) -> Shards:
-        """Return the parameters in the flat vector of an unsplit model."""
+        """Split the flat vector of an unsharded model into named parameters, each as a single piece."""
         layout = layout_of(self._initial.model, len(vector))
         return {slot.name: [Piece((0,) * len(slot.shape), slot.view(vector))] for slot in layout}
 
     def averaged(self, shards: Shards) -> tuple[Shards, Metrics]:
-        """Return this worker's shards of the mean of all replicas, and how far these are apart."""
+        """Return this worker's shards of the mean of all replicas, and the replicas' consensus distance."""
         means, distance = Gathering(self._place, self._as_wide_as(shards), shards, self._device).averaged()
         return means, {"stat/consensus_distance": distance}
 
@@ -65,16 +65,16 @@ class WorkerEvaluator:
         return joined_buffers(from_all_workers(self._place, changed), are_averaged)
 
     def initial_metrics(self, is_last: bool) -> Metrics:
-        """Return the metrics of the model before the first step. Each worker makes some of its parameters again."""
+        """Return the metrics of the initial model. Each worker initialises some of the parameters again."""
         names = [*self._likes][self._place.rank :: self._place.num_workers]
         shards = {name: [Piece((0,) * self._likes[name].dim(), self._initial.initial(name))] for name in names}
         return self.metrics(shards, {}, is_last)
 
     def metrics(self, shards: Shards, buffers: Buffers, is_last: bool) -> Metrics:
-        """Return what the problem's `evaluate` does.
+        """Return the result of `problem.evaluate` for the model that all workers' shards form.
 
         Raises:
-            Abandoned: if the run is asked to stop meanwhile, unless this is its last evaluation.
+            Abandoned: if the run is asked to stop during an evaluation other than its last.
         """
         gathering = Gathering(self._place, self._likes, shards, self._device, bool if is_last else self._should_stop)
         rank, found = self._place.rank, {}
@@ -113,7 +113,7 @@ class WorkerEvaluator:
 
     @contextmanager
     def _model(self, gathering: Gathering, buffers: Buffers, is_saved: bool) -> Iterator[nn.Module]:
-        """Yield a new model in eval mode. All models get the same random numbers, and the worker's are kept."""
+        """Yield a new model in eval mode, with freshly seeded random generators. The worker's are restored after."""
         device = CPU if is_saved else self._device
 
         def read(name: str) -> torch.Tensor:
@@ -124,8 +124,8 @@ class WorkerEvaluator:
             replace_parameters_(model, lambda name, _: gathering.likes.get(name))
             # A file may hold the parts of a parameter, such as its experts, as tensors of their own.
             make_lazy_(model, device, source := lru_cache(1)(read) if is_saved else read, postpones=is_saved)
-            model.eval()  # not before: that of transformers refuses "meta"
-            if is_saved:  # save without what `eval` has written, such as adapters that loralib merges
+            model.eval()  # only now, since `eval` of transformers refuses meta tensors
+            if is_saved:  # discard changes that `eval` made to weights, such as loralib's merge of adapters
                 make_lazy_(model, device, source, postpones=True)
             load_buffers_(model, {name: each.to(device) for name, each in buffers.items()})
             with torch.no_grad(), torch.autocast(device.type, enabled=False), eager(), forked_generators(self._seed):

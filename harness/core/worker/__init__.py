@@ -1,7 +1,7 @@
 """The Worker: all that an algorithm sees of the machine it runs on.
 
-Most algorithms need six members: `rank`, `num_workers`, `seed`, `device`, `batches` and `observe`. Those that few need
-are in groups, one in each module of this folder.
+Most algorithms need six members: `rank`, `num_workers`, `seed`, `device`, `batches` and `observe`. The rarer ones are
+grouped in attributes such as `memory`, each with a module in this folder.
 
 `Worker` is final and holds the rules that are the same everywhere (budget, order of samples, snapshots).
 What differs between a pinned thread, a process and a simulated rank is behind `Place`.
@@ -39,19 +39,20 @@ class Worker:
     """One worker of a run.
 
     Attributes:
-        rank: 0 .. num_workers - 1, or beyond that if it is a server.
+        rank: 0 .. num_workers - 1 for a worker; servers have the ranks after these.
         seed: the run's seed, equal on every worker.
-        device: the device that holds its model.
+        device: the device that holds the worker's model.
         generator: this worker's own random number generator, seeded by (seed, rank).
         sees_values: False if the problem has fake tensors, which have shapes but no values.
         program: the algorithm, the problem and the budget of the run.
-        sampler: the elapsed epochs and the budget; batches by epoch, or of samples that the algorithm picks.
+        sampler: reports the elapsed epochs and the budget; yields batches by epoch, or of samples that the algorithm
+            picks.
         memory: tensors that workers share.
         kernels: runs native kernels.
         asynchronous: receives from any rank, and runs background activities.
         timing: reads the clock for decisions, synchronizes the device, and spends time on purpose.
         state: what the rank saves in checkpoints.
-        watch: checks that the model keeps to what its trial passes have shown.
+        watch: checks that the model behaves in training as it did in its trial passes.
         progress: reports progress between calls of `observe`.
     """
 
@@ -83,7 +84,7 @@ class Worker:
         )
         runtime = self.state._runtime
         runtime |= {"worker.generator": self.generator, "the counts": self._observer, "the kernels' salt": self.kernels}
-        # threads share the global generators
+        # Workers that are threads share the global generators, so only processes save them.
         if program.attempt.folder and not program.algorithm.releases_gil(program.problem):
             runtime["the global generators"] = GlobalGenerators()
 
@@ -94,7 +95,7 @@ class Worker:
 
     @property
     def hosts(self) -> Sequence[Hashable]:
-        """The host of each worker. Those of one host are joined by faster links than others are."""
+        """The host of each worker. Workers on the same host have faster links between them."""
         return self._place.hosts[: self.num_workers]
 
     def batches(self, problem: Problem, batch_size: int) -> Iterator[Samples]:
@@ -183,5 +184,5 @@ class Worker:
             self._observer.finish_early()
 
     def _last_observed(self) -> Any:
-        """Return a copy of the model that this worker observed last, as it is now, or None. The harness calls this."""
+        """Return a current copy of the model last passed to `observe`, or None. The harness calls this."""
         return self._observer.last()

@@ -48,13 +48,14 @@ class Asynchronous:
 
     def background(self, activity: Callable[[], None]) -> None:
         """Run a function of this worker in the background, such as a server or passive averaging."""
-        self._place.background(partial(copy_context().run, activity))  # the context has the rank's buffers
+        self._place.background(partial(copy_context().run, activity))  # the copied context holds the rank's buffers
 
     @contextmanager
     def turn(self) -> Iterator[None]:
-        """Run this block either in the worker itself or in its background activity, never in both at once.
+        """Run a block under a lock that the worker shares with its background activity.
 
-        A replayed run enters these blocks in the order of the recorded one. Only one background activity may use it.
+        A replayed run enters these blocks in the order of the recorded one. Only one background activity may take
+        turns.
         """
         mine, waits = int(self._synchronization.in_background()), True
         while waits:

@@ -1,4 +1,4 @@
-"""Carries one rank's counts over checkpoints; see `harness.core.checkpoints.counts`."""
+"""Carries one rank's counts across checkpoints; see `harness.core.checkpoints.counts`."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -15,7 +15,7 @@ class Counting:
     """The counts of one rank in one execution.
 
     Attributes:
-        served_bytes: returns what a data server has sent to this rank. Data servers take no part in checkpoints.
+        served_bytes: returns the bytes that data servers have sent to this rank; they save no counts themselves.
     """
 
     def __init__(self, place: Place, program: Program) -> None:
@@ -24,18 +24,18 @@ class Counting:
         self.served_bytes: Callable[[], int] = lambda: 0
 
     def resume(self) -> None:
-        """Leave out the bytes that a resumed rank has sent to set itself up, which the first execution has counted."""
+        """Exclude the bytes that a resumed rank sent during setup, since the first execution has counted them."""
         self._leave_out(self._sent() - self._repeated)
 
     @contextmanager
     def repeating(self) -> Iterator[None]:
-        """Leave out the bytes that the rank sends in this block too."""
+        """Exclude the bytes that the rank sends in this block from the run's counts."""
         before = self._sent()
         yield
         self._leave_out(self._sent() - before)
 
     def write(self, folder: Path) -> None:
-        """Add this rank's counts to a checkpoint, unless those before the one that it started from are unknown."""
+        """Add this rank's counts to a checkpoint, unless the run resumed from a checkpoint without counts."""
         place, earlier = self._place, self._attempt.counted or Counts()
         if self._attempt.start is not None and self._attempt.counted is None:
             return

@@ -1,8 +1,8 @@
-"""The observer of workers that evaluate their model together. It reports metrics where `Observer` sends snapshots.
+"""The observer for workers that evaluate their model together. It reports metrics instead of snapshots.
 
     all workers   step | barrier | the clock stops: [save the final model] evaluate | step
 
-Rank 0 reports for all. The wait at the barrier is on the clock, as the next step would have begun with it.
+Rank 0 reports for all workers. The wait at the barrier counts as run time, since the next step would have waited too.
 """
 
 import math
@@ -32,7 +32,7 @@ class EvaluatingObserver(Observer):
     """Counts one worker's samples and updates, and joins the other workers for each evaluation.
 
     Args:
-        check_model: raises an error if the trained model would be wrong. It is called before that is saved.
+        check_model: raises an error if the trained model would be wrong. It is called before the final model is saved.
     """
 
     def __init__(self, place: Place, program: Program, check_model: Callable[[], None]) -> None:
@@ -62,12 +62,12 @@ class EvaluatingObserver(Observer):
 
     @override
     def _report(self, milestone: int, member: int | None = None) -> None:
-        """Raise an error that ends the run if this worker's shard is not finite; the other workers do not know it."""
+        """End the run with an error if this worker's shard is not finite, which the other workers cannot see."""
         with torch.no_grad():
             self._require_finite(local_values(self._model))
 
     def _meet(self, milestone: int | None, probe: int | None, is_last: bool) -> None:
-        """Evaluate the model with the other workers where that is due, and save it if it is the final one."""
+        """Evaluate the model with the other workers if an evaluation is due, and save the model if it is final."""
         place = self._place
         if is_last:
             self._has_ended = True
@@ -89,7 +89,7 @@ class EvaluatingObserver(Observer):
     def _if_needed(self, probe: int) -> int | None:
         """Return the probe, or None if the runner does not need it.
 
-        Workers agree, as they learn that at different times.
+        An all-reduce makes the workers agree, since the runner's decision reaches them at different times.
         """
         needed_from = torch.tensor([self._place.probes_from], dtype=torch.float64)
         self._place.all_reduce_aside(needed_from, ReduceOp.MAX)
@@ -117,7 +117,7 @@ class EvaluatingObserver(Observer):
             return_freed_memory()
 
     def _run_model(self) -> tuple[Shards, Buffers, Metrics]:
-        """Return this worker's shards of the run's model, its buffers, and the consensus distance if it is a mean."""
+        """Return this worker's shards of the run's model, the buffers, and the consensus distance of any replicas."""
         algorithm, evaluator = self._program.algorithm, self._evaluator
         self._require_finite(vector := local_values(self._model).detach())
         shards = self._part(vector) if callable(self._part) else evaluator.whole_shards(vector)

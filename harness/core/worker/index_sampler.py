@@ -20,20 +20,20 @@ from harness.sampling.policies import Share
 if TYPE_CHECKING:
     from harness.core.contract.place import Place
 
-IsDue = Callable[[float], bool]  # given the epochs before a step: whether a checkpoint is due there
-CHUNK, MAX_CHUNK = 4096, 16384  # the samples to claim at once: usually, and in a long run
-LIKELY = 2**15  # samples to draw at a time in a run that may end early, whose budget says nothing of its length
+IsDue = Callable[[float], bool]  # takes the epochs elapsed before a step; returns whether a checkpoint is due
+CHUNK, MAX_CHUNK = 4096, 16384  # how many samples a worker claims at once: by default, and in a long run
+LIKELY = 2**15  # how many samples to draw at a time if the run may end long before its budget
 
 
 def chunk_size(budget: int, num_workers: int, first_milestone: int) -> int:
     """Return how many samples a worker claims at once if each is an update of its own.
 
-    They are few enough to observe the model at its milestones and to divide the budget evenly. Otherwise they are many,
-    since the Python code between two calls of a kernel takes as long as some 300 updates.
+    A chunk is small enough to hit the evaluation points and to divide the budget evenly. Within these limits it is
+    large, since the Python code between two calls of a kernel takes as long as some 300 updates.
 
     Args:
         budget: the samples of the run, over all workers.
-        first_milestone: the samples after which the model is first observed.
+        first_milestone: the sample count of the first evaluation point.
 
     >>> chunk_size(1_000, 1, 500), chunk_size(100_000, 2, 50_000), chunk_size(10_000_000, 2, 1_000_000)
     (125, 4096, 16384)
@@ -43,7 +43,7 @@ def chunk_size(budget: int, num_workers: int, first_milestone: int) -> int:
 
 
 def counter(pool: int) -> str:
-    """Return the name of the counter of samples that a pool has handed out. The first is one of `place.COUNTERS`."""
+    """Return the name of the counter of samples that a pool has handed out. Pool 0's is in `place.COUNTERS`."""
     return f"dealt by {pool}" if pool else "dealt"
 
 
@@ -64,15 +64,15 @@ class IndexSampler:
         self._fake, self._num_samples = program.problem.is_fake, program.problem.num_samples
         self._reads_stream = not self._fake and program.problem.training_stream is not None
         self._likely = math.inf if program.ending is None else LIKELY
-        self._cut = 0  # where the last interval was cut: in the run's samples, or in an asynchronous worker's own order
-        self._end = 0  # the run's samples after the last synchronous step, from which a longer run goes on
+        self._cut = 0  # where the last interval ended: in global samples, or in an asynchronous worker's own samples
+        self._end = 0  # the global sample count after the last synchronous step; an extended run continues there
         self._claim_left: tuple[int, int, int] | None = None  # the part of a batch that reaches into the next epoch
         self._epoch = 0  # the epoch that `epochs` has reached
         self.lockstep: Lockstep | None = None  # the workers that claim their batches together with this one
         self.seed_by, self._has_loaders = program.loader.seed_by, program.loader.num_workers > 0
 
     def state_dict(self) -> dict[str, Any]:
-        """Return how far the worker and its pool have come, between two intervals."""
+        """Return the positions of the worker and its pool in the sample order. Call it between two intervals."""
         share = self._share(self._num_samples, self._index)
         dealt = min(self._place.add(counter(share.pool), 0), share.budget)  # claims beyond the budget got no samples
         state = {"cut": self._cut or self._end, "claim_left": self._claim_left, "epoch": self._epoch, "dealt": dealt}
@@ -87,7 +87,7 @@ class IndexSampler:
 
     @cached_property
     def key_of_order(self) -> tuple[int, ...]:
-        """The numbers that tell this worker's order from those of others; empty if all have one order."""
+        """The key that distinguishes this worker's sample order from others; empty if all workers share one."""
         return self._share(self._num_samples, self._index).stream
 
     def order(self, num_samples: int) -> Order:
@@ -99,8 +99,8 @@ class IndexSampler:
     def _order(self, share: Share, placed: Rows | None = None, epochs: int | None = None) -> Order:
         """Return the order in which a share's rows are visited, numbered as `placed` stores them.
 
-        Its length is `epochs`, or the most that the worker can need. A worker with an order of its own visits as much
-        of it as its speed allows: it rarely needs more than an equal part of the budget.
+        The order covers `epochs` epochs, or else the most samples that the worker can need. A worker with its own order
+        gets as far as its speed allows, which is rarely beyond an equal fraction of the budget.
         """
         if self._reads_stream:
             return StreamOrder(self._place.device)
@@ -121,10 +121,10 @@ class IndexSampler:
         return Order(draw, share.rows, length, usual, block, place.device, lambda: place.clock.paused())
 
     def positions(self, num_samples: int, batch_size: int, is_due: IsDue) -> Iterator[tuple[float, int, int]]:
-        """Yield for each batch of this worker the epochs sampled before it, its position in the order, and its size.
+        """Yield (elapsed epochs, position in the sample order, size) for each batch of this worker.
 
         Args:
-            is_due: ends the batches before a checkpoint. The next call goes on from there.
+            is_due: stops the iteration when a checkpoint is due. The next call continues from there.
         """
         share = self._share(num_samples, self._index)
         if self._synchronous:
@@ -134,9 +134,9 @@ class IndexSampler:
         return self._claims(share, batch_size, is_due)
 
     def following(self, num_samples: int, batch_size: int, position: int, size: int) -> Iterator[tuple[int, int]]:
-        """Yield the positions and sizes of the batches after one, unless they depend on when other workers ask.
+        """Yield the positions and sizes of the batches after the given one; nothing if they depend on timing.
 
-        An asynchronous worker may not get as far.
+        An asynchronous worker may finish before it has taken all of these batches.
         """
         share, num_workers = self._share(num_samples, self._index), self._num_workers
         if self._synchronous:
@@ -148,7 +148,7 @@ class IndexSampler:
             yield from ((each, batch_size) for each in positions)
 
     def epochs(self, num_samples: int, is_due: IsDue) -> Iterator[int]:
-        """Yield the epochs of all workers; `is_due` is that of `positions`."""
+        """Yield the index of each epoch, which all workers share. `is_due` works as in `positions`."""
         for self._epoch in range(self._epoch, self._epochs(num_samples)):  # noqa: B020 - a checkpoint has it
             if is_due(self._epoch):
                 return
@@ -156,7 +156,7 @@ class IndexSampler:
         self._epoch = 0
 
     def of_epoch(self, epoch: int, num_samples: int, batch_size: int) -> Iterator[tuple[int, int, int]]:
-        """Claim batches until one reaches beyond an epoch; the rest of it is kept for the next call.
+        """Claim batches up to the end of an epoch. The rest of a batch that crosses it is kept for the next call.
 
         Yields:
             the position in the epoch at which the batch starts, its position in the worker's own order, and its size.
@@ -177,7 +177,7 @@ class IndexSampler:
         """Refuse a data policy that copies rows to other places.
 
         Raises:
-            UserError: naming the policy.
+            UserError: if the policy moves rows.
         """
         if self._data.moves_rows:
             raise UserError(
@@ -189,7 +189,7 @@ class IndexSampler:
         """Refuse a data policy with data servers.
 
         Raises:
-            UserError: naming the policy.
+            UserError: if the policy has data servers.
         """
         if self._data.servers():
             raise UserError(
@@ -201,7 +201,7 @@ class IndexSampler:
         """Refuse a data policy that gives each worker its own shard of the samples.
 
         Raises:
-            UserError: naming the policy.
+            UserError: if the policy shards the samples.
         """
         if self._parts is not None:
             raise UserError(
@@ -213,7 +213,7 @@ class IndexSampler:
         """Return this worker's rows, stored where the data policy puts them. All workers must call it.
 
         Raises:
-            UserError: if the policy copies rows, and those of the kernel cannot be copied.
+            UserError: if the policy copies rows, and the kernel's rows cannot be copied.
         """
         if self._data.moves_rows and kernel.row_data is None:
             raise UserError(
@@ -271,7 +271,7 @@ class IndexSampler:
     def _claims_together(
         self, workers: Lockstep, share: Share, batch_size: int, is_due: IsDue
     ) -> Iterator[tuple[float, int, int]]:
-        """Yield equal batches of the steps that the first worker claims for all. The last one is rounded up."""
+        """Yield this worker's equal part of each step that the first worker claims. The last batch is rounded up."""
         while True:
             if self._place.rank == workers.ranks[0]:
                 claim = None if is_due(0.0) else self._claim(share, batch_size * workers.batches, self._cut)
@@ -292,10 +292,10 @@ class IndexSampler:
         """Claim the next batch: the replayed one, or the first that no worker has claimed.
 
         Args:
-            own: the samples that this worker has claimed before.
+            own: the number of samples that this worker has claimed so far.
 
         Returns:
-            its position in the pool's order, its position in the worker's own, and its size; None after the last one.
+            (position in the pool's order, position in the worker's own order, size); None after the last batch.
         """
         if self._starts.exhausted:
             return None

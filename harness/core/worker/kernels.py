@@ -25,12 +25,13 @@ class Kernels(Stateful):
         self._salt = int(np.random.SeedSequence((program.seed, place.rank)).generate_state(1, np.uint64)[0]) >> 1
         self._program = program
         start = program.attempt.start
-        self._done = start.samples // program.workers(place.num_workers) if start else 0  # this worker's samples
+        # The samples that this worker has processed.
+        self._done = start.samples // program.workers(place.num_workers) if start else 0
         self._cuts = [each for each in reversed(program.cuts) if each > self._done]
 
     @property
     def chunk_size(self) -> int:
-        """The number of samples to claim at once if each is an update of its own."""
+        """The number of samples to claim at once if each sample is a separate update."""
         program = self._program
         workers = program.workers(self._place.num_workers)
         most = program.chunk or chunk_size(program.budget_samples, workers, program.milestones[0])
@@ -41,7 +42,8 @@ class Kernels(Stateful):
         """Yield batches as `worker.batches` does, with a kernel over the rows where the data policy has put them.
 
         Yields:
-            the kernel to run, and int32 indices of its samples, shape (<= batch_size,): epochs end between batches.
+            the kernel to run, and int32 indices of its samples, shape (<= batch_size,). No batch crosses the end of an
+            epoch.
         """
         num_samples, indices = len(kernel.indptr) - 1, self._sampler._indices
         indices.check_at_hand()
@@ -56,7 +58,7 @@ class Kernels(Stateful):
                 start = end
 
     def _piece_end(self, start: int, stop: int) -> int:
-        """Return the position of the next cut in a chunk, or its end."""
+        """Return the position of the next of `program.cuts` within a chunk, or else the chunk's end."""
         size = min(stop - start, self._cuts[-1] - self._done)
         self._done += size
         if self._done == self._cuts[-1]:
@@ -74,7 +76,7 @@ class Kernels(Stateful):
         """Run a native kernel on a chunk of samples: one call if real, one event per read and write if simulated.
 
         Args:
-            model: private, shared or split.
+            model: the model, which may be private, shared or split.
             samples: int32 indices, shape (n,).
             access: how updates reach a shared model; lock-free by default. All workers must use the same.
         """

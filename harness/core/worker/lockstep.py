@@ -8,15 +8,15 @@ import torch.distributed as dist
 
 from harness.core.contract.headers import announce, announced
 
-TAG = 7_001  # apart from the tags that algorithms use
+TAG = 7_001  # differs from the tags that algorithms use
 
 
 @dataclass(frozen=True)
 class Lockstep:
-    """Workers that take their steps together. The first one claims the samples of all, and sends the others its claim.
+    """Workers that step together. The first worker claims the samples for all, and sends their position.
 
     Args:
-        ranks: the workers.
+        ranks: the ranks of the workers.
         batches: the number of different batches in one of their steps.
         sees_values: False with fake tensors.
     """
@@ -27,7 +27,7 @@ class Lockstep:
     sees_values: bool
 
     def send(self, start: int | None) -> None:
-        """Send the others the position of the next step's first sample; None if there is no further step."""
+        """Send the other workers the position of the next step's first sample; None if there is no further step."""
         value = -1 if start is None else start
         message = announce(torch.full((1,), value, dtype=torch.int64, device=self.device), value)
         for work in [dist.isend(message, rank, tag=TAG) for rank in self.ranks[1:]]:
@@ -35,7 +35,7 @@ class Lockstep:
             work.wait()
 
     def receive(self) -> int | None:
-        """Return what the first worker has sent."""
+        """Return the position that the first worker has sent, or None if there is no further step."""
         message = torch.empty(1, dtype=torch.int64, device=self.device)
         dist.recv(message, self.ranks[0], tag=TAG)
         start = int(message if self.sees_values else announced(message)[0])

@@ -28,7 +28,7 @@ class SharedMemory:
 
         Args:
             name: the tensor's name, used once in a run.
-            node: the node whose memory holds it, 0 .. num_nodes - 1; None leaves that to the hardware's settings.
+            node: the node whose memory holds the tensor, 0 .. num_nodes - 1; None lets the hardware's settings decide.
 
         Raises:
             UserError: without shared memory, for a name used before or a missing node, or if workers' calls differ.
