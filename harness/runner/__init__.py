@@ -1,4 +1,4 @@
-"""One run from its settings to its summary."""
+"""Carries out one run, from its settings to its summary."""
 
 from twinclock_imports.shared_names import claim as _claim
 

@@ -1,8 +1,8 @@
 """Suggests how a run could reach the target that it missed, from its measured curve of `train/loss`.
 
-The second half of the curve decides. Two laws are fitted to it, a loss that decays exponentially with the epochs and
-one that decays as a power of them, and the better fit is continued to the target. The noisier the curve, the less far.
-A larger learning rate may do as well, as with `algorithm.linear_scaling`, but no curve tells which ones still converge.
+The advice uses the second half of the curve. An exponential decay and a power law in the epochs are fitted to it, and
+the better fit is extrapolated to the target. A noisier curve is extrapolated less far. A larger learning rate may work
+too, as with `algorithm.linear_scaling`, but the curve does not show which rates still converge.
 """
 
 import math
@@ -15,19 +15,19 @@ from algorithms.parts.advice.loss import smallest_batch, steadier
 from harness.records.metrics import Row, Summary
 from harness.target import LOSS, Target
 
-FEWEST = 4  # the fewest rows to which a law is fitted
-# multiplies the epochs that a fit predicts: enough for 97% of the recorded curves that were cut off to try it
+FEWEST = 4  # the fewest rows to which a curve is fitted
+# A safety factor on the predicted epochs. It was enough for 97% of the recorded curves that were truncated to test it.
 RESERVE = 1.5
-FURTHEST = 10.0  # no law is extrapolated beyond this multiple of the run's epochs
-STEADY = 0.8  # the loss falls steadily if a law explains this fraction of the variance of log(loss)
+FURTHEST = 10.0  # no fit is extrapolated beyond this multiple of the run's epochs
+STEADY = 0.8  # the loss falls steadily if a fit explains this fraction of the variance of log(loss)
 HUGE = 99.0  # a cap on log(epochs), far beyond any budget
 
 
 def advised(summary: Summary, rows: Sequence[Row], algorithm: Algorithm) -> Summary:
-    """Return why a run that finished missed its target and what would reach it, by key of docs/reference/metrics.md.
+    """Return the summary entry `target/advice`: why a finished run missed its target, and what would reach it.
 
-    Nothing is returned for a run that reached its target or has none, for a run whose loss rose, of which `run/warning`
-    tells, and where the curve does not tell.
+    The result is empty if the run reached its target or has none, if its loss rose (`run/warning` reports that), or if
+    the curve is inconclusive.
     """
     if summary.get("target/reached", True) or "run/warning" in summary:
         return {}
@@ -44,10 +44,10 @@ def advice(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_wo
     """Return why a curve ends above its target and which settings would reach it; "" if the curve does not show it.
 
     Args:
-        rows: as `harness.records.metrics.history` returns them.
-        target_loss: value of `train/loss` to reach.
-        algorithm: with the settings of the run.
-        num_workers: of the run.
+        rows: the run's history, from `harness.records.metrics.history`.
+        target_loss: the value of `train/loss` to reach.
+        algorithm: the run's algorithm, with its settings.
+        num_workers: the run's number of workers.
     """
     curve = [(row["progress/epoch"], row["train/loss"]) for row in rows if "train/loss" in row]
     epochs = curve[-1][0]
@@ -58,7 +58,7 @@ def advice(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_wo
     if needed is None:
         ways = ", or ".join(steadier(algorithm))
         return f"train/loss did not fall steadily in the second half of the run: try {ways}"
-    batch = rows[-2]["progress/sample"] / rows[-2]["progress/update"]  # the last update may be of fewer samples
+    batch = rows[-2]["progress/sample"] / rows[-2]["progress/update"]  # the last update may have fewer samples
     updates = f"{rows[-1]['progress/update']:,} updates of {batch:.0f} samples"
     ran = f"{epochs:.3g} epoch{'' if epochs == 1 else 's'}"
     fell = f"train/loss was still falling after {ran}, which {'is' if epochs == 1 else 'are'} {updates}"
@@ -76,7 +76,7 @@ def _best(rows: Sequence[Row], target: Target) -> str:
 
 
 def baseline_advice(rows: Sequence[Row], target_loss: Target | float) -> str:
-    """Return a sentence about a baseline that missed the target which its run reached, with settings that mend it."""
+    """Return a sentence that says that the baseline missed the target, and which settings would fix that."""
     if isinstance(target := target_loss, Target):
         if target.metric != LOSS:
             return f"the baseline missed the target: its {_best(rows, target)}: raise the budget, or set baseline=tuned"
@@ -94,10 +94,10 @@ def baseline_advice(rows: Sequence[Row], target_loss: Target | float) -> str:
 
 
 def search_advice(rows: Sequence[Row], target_loss: float, trials: int) -> str:
-    """Return which `budget.epochs` trains the trials of a search long enough, or "" where its best model does not tell.
+    """Return advice on the `budget.epochs` that a search needs to reach the target; "" if it cannot be estimated.
 
-    Trials share the epochs, and each begins anew, so that the rows of a search are no curve. Its best model is taken to
-    have come from the initial loss to its own exponentially.
+    Trials share the epochs and each starts afresh, so the rows of a search do not form one curve. The estimate assumes
+    that the best model's loss has decayed exponentially from the initial loss.
 
     >>> rows = [{"progress/epoch": 0.0, "train/loss": 1.0}, {"progress/epoch": 10.0, "train/loss": 0.5}]
     >>> search_advice(rows, target_loss=0.25, trials=16)
@@ -117,15 +117,15 @@ def search_advice(rows: Sequence[Row], target_loss: float, trials: int) -> str:
 def batch_size_for(times: float, batch: float, algorithm: Algorithm, num_workers: int) -> int | None:
     """Return the `algorithm.batch_size` that makes `times` as many updates in the same epochs.
 
-    The loss falls with updates, whatever number of samples they average, unless that makes them too noisy. So they must
-    average as many as are in one worker's batch now, which is what sequential SGD of the same settings does.
+    The loss falls with the number of updates, whatever their batch size, unless the gradients become too noisy. So an
+    update must still average at least one worker's present batch, as sequential SGD with the same settings does.
 
     Args:
-        times: how many times as many updates are needed; infinity for as many as there can be.
-        batch: samples of an update.
+        times: the factor by which the updates must increase; infinity for as many as possible.
+        batch: the number of samples in one update.
 
     Returns:
-        None where there is no such size, or where samples are not drawn in such batches.
+        None if no such size exists, or if the algorithm picks its own samples.
     """
     own = algorithm.batch_size
     batches = min(batch / own, num_workers) if own else 1.0  # the batches that one update averages
@@ -145,13 +145,13 @@ def rounded_up(epochs: float) -> str:
 
 
 def epochs_to(curve: Sequence[tuple[float, float]], target_loss: float) -> float | None:
-    """Return how many epochs reach the target if the loss goes on falling as it does, with a reserve.
+    """Return the epochs needed to reach the target if the loss keeps its trend, including a safety factor.
 
     Args:
         curve: at least two pairs of epochs and loss, both above 0.
 
     Returns:
-        infinity where the loss falls too slowly to foresee that; None where it does not fall steadily.
+        infinity if the loss falls too slowly to extrapolate; None if it does not fall steadily.
 
     >>> halved = [(epoch, 2.0**-epoch) for epoch in range(4, 9)]  # the loss, in every epoch
     >>> epochs_to(halved, target_loss=2.0**-10), epochs_to(halved, target_loss=2.0**-100)

@@ -1,4 +1,4 @@
-"""Executes a program, and after each fault again from its last checkpoint, as torchrun restarts all ranks of a job."""
+"""Executes a program, and restarts it from its last checkpoint after each fault, as torchrun restarts all ranks."""
 
 import signal
 import threading
@@ -23,12 +23,12 @@ class Attempts:
     """The executions of one run.
 
     Args:
-        folder: the folder of its checkpoints, which may hold one to resume from; None if it saves none.
+        folder: the run's checkpoint folder, which may hold a checkpoint to resume from; None if the run saves none.
 
     Attributes:
-        attempt: the last one that has begun.
+        attempt: the latest attempt that has begun.
         spent: the run's time so far.
-        was_told_to_stop: whether SIGTERM has come.
+        was_told_to_stop: whether the process has received SIGTERM.
     """
 
     def __init__(self, setup: Setup, folder: CheckpointFolder | None) -> None:
@@ -40,7 +40,7 @@ class Attempts:
         self.attempt = Attempt(setup.settings.checkpoint, folder, start, self.spent, self._fault)
 
     def execute(self, program: Program, live: Live, say: Callable[[str], None]) -> Execution:
-        """Return the last execution. The snapshots of earlier ones are in the rows of `live`.
+        """Execute the program until no fault ends it, and return that execution. `live` has the earlier rows.
 
         Args:
             say: prints a line.
@@ -66,7 +66,7 @@ class Attempts:
         return execution
 
     def goodput(self) -> Summary:
-        """Return the division of a finished run's time, by keys of docs/reference/metrics.md."""
+        """Return the breakdown of a finished run's time, by keys of docs/reference/metrics.md."""
         spent = self.spent
         if not (self._folder or self._settings.is_on) or spent.total_s <= 0:
             return {}
@@ -77,16 +77,17 @@ class Attempts:
         return found | {"goodput/checkpoints": latest.number if latest else 0, "goodput/hosts": hosts}
 
     def _lose(self, before: Spent, load_s: float | None, noticed_s: float) -> None:
-        """Account for an execution that its fault has ended.
+        """Account for the time of an execution that a fault has ended.
 
         Args:
-            before: the run's time before it.
-            load_s: the time in which it loaded its checkpoint; None if it has not.
+            before: the run time before this execution.
+            load_s: the time that loading the checkpoint took; None if the fault came before it was loaded.
             noticed_s: the time from the fault until all ranks had ended.
         """
         fault, latest = self.attempt.fault, self._folder.latest() if self._folder else None
         assert fault is not None
-        if self._folder and latest and latest.is_last and latest != self.attempt.start:  # no step would follow it
+        # No step follows the final checkpoint, so go back one.
+        if self._folder and latest and latest.is_last and latest != self.attempt.start:
             self._folder.go_back(latest := [None, *self._folder.kept()][-2])
         if latest is not None and latest != self.attempt.start:
             spent = latest.spent
@@ -99,7 +100,7 @@ class Attempts:
         self.spent, self.attempt = self.spent.plus(detect_s=noticed_s), replace(self.attempt, start=latest)
 
     def _restart(self, execution: Execution, live: Live, say: Callable[[str], None]) -> BaseException | None:
-        """Prepare the next attempt, or return why there is none."""
+        """Prepare the next attempt, or return the error that prevents it."""
         start, fault, is_real = self.attempt.start, self.attempt.fault, self._setup.hardware.clock_kind == "wall"
         assert fault is not None
         if (failure := live.rewind(execution.observations, start.samples if start else 0)) is not None:
@@ -123,7 +124,7 @@ class Attempts:
         return None
 
     def _wait_for_restart(self) -> None:
-        """Let detection and restart pass. Another fault meanwhile begins them anew, as in Daly's model."""
+        """Add the time of detection and restart. Another fault meanwhile starts both again, as in Daly's model."""
         while len(self.spent.faults) <= self._settings.max_restarts:
             fault_s = self._fault.time_s if self._fault else float("inf")
             for part, seconds in (("detect_s", self._settings.detect_s), ("restart_s", self._settings.restart_s)):
@@ -139,7 +140,7 @@ class Attempts:
 
     @contextmanager
     def _saving_on_sigterm(self, live: Live) -> Iterator[None]:
-        """Let SIGTERM in this block ask for a last checkpoint. Slurm and torchrun may each send one."""
+        """Within this block, SIGTERM requests a last checkpoint. Slurm and torchrun may each send one."""
         if (folder := self._folder) is None:
             yield
             return

@@ -1,8 +1,9 @@
 """Finds or runs a run's baselines: sequential SGD with its own learning rate and batches, and the run on one worker.
 
 Both are found in the index of runs, or run first. A run is found only if everything that decides its result is equal:
-settings, code, data, library versions and, for real hardware, the host. With baseline=fresh both are run again.
-One that cannot fit is left out, and one that would take too long is measured over a few steps (`baseline_size.py`).
+settings, code, data, library versions and, for real hardware, the host. With baseline=fresh both are run again. A
+baseline that cannot fit in memory is left out, and one that would take too long is measured over a few steps
+(`baseline_size.py`).
 """
 
 import math
@@ -36,36 +37,38 @@ from harness.terminal.progress import Progress
 from harness.terminal.summary import is_disturbed
 
 PACKAGES = ("algorithms", "harness", "hardware")
-ROUNDING = 1e-6  # relative difference of a float32 loss that another number of threads may cause
-FOUND = ("auto", "fresh", "full")  # the harness finds the baseline; any other value is the id of a run
+ROUNDING = 1e-6  # the relative change of a float32 loss that a different thread count may cause
+FOUND = ("auto", "fresh", "full")  # with these values of `baseline`, the harness finds or runs the baseline
 ASK = "baseline=full trains it to the end"
-RESERVE = 4  # the baselines of a run that ends at its target get at least this many times its epochs
+RESERVE = 4  # if a run ends at its target, its baselines get at least this many times its epochs
 
-_measured_here: set[str] = set()  # ids of this process's runs: a sweep on busy cores measures each baseline once
+_measured_here: set[str] = set()  # ids of this process's runs, so that a busy machine measures no baseline twice
 
 
 class Origin:
-    """Everything that decides the result of a run, as it is before the run."""
+    """Everything that decides the result of a run, captured before the run starts."""
 
     def __init__(self, setup: Setup) -> None:
         components = setup.problem, setup.algorithm, setup.data, setup.hardware, *filter(None, [setup.timed_as])
         self.dependencies = Dependencies(components, Path(setup.settings.runs_dir))
         self.key = run_key(setup)
-        if self.dependencies.has_user_code:  # its relative paths mean other files in another folder
+        if self.dependencies.has_user_code:  # relative paths in user code depend on the working directory
             self.key = key({"run": self.key, "folder": os.getcwd()})
 
     def add(self, index: RunIndex, record: Record) -> None:
         """Add the run to the index, once it has ended."""
         self.dependencies.write(record)
-        is_changed = record.manifest().get("changes")  # a new run with its last settings would not give its result
+        # A resume changed the settings, so a new run would give another result.
+        is_changed = record.manifest().get("changes")
         index.add(key({"changed": self.key}) if is_changed else self.key, record)
         _measured_here.add(record.manifest()["id"])
 
 
 def as_long_as(setup: Setup, outcome: Outcome) -> Setup:
-    """Return a run that could end early, with a budget in epochs for its baselines, which are run after it.
+    """Return the setup with a budget in epochs for the baselines of a run that could end early. They run after it.
 
-    They get some times its epochs, a power of two so that other runs can reuse them, and end at the target.
+    The budget is a multiple of the epochs that the run took, rounded up to a power of two so that other runs can reuse
+    the baselines. The baselines also end at the target.
     """
     target, epochs = setup.settings.target, setup.epochs
     has_target = target.level is not None and target.resolution is not None
@@ -85,18 +88,18 @@ def find_references(
     kept: KeptBaselines | None = None,
     ended: Outcome | None = None,
 ) -> References | None:
-    """Find or run what `setup` is compared with, as `baseline=auto|fresh|full|tuned|none|<run id>` says.
+    """Find or run the baselines of `setup`, as `baseline=auto|fresh|full|tuned|none|<run id>` says.
 
     Args:
         tuned: the sequential run of `baseline=tuned`.
-        kept: the baselines that the run has had before a resume. New ones are added to it.
-        ended: the run's outcome, if its baselines follow it.
+        kept: the baselines that the run had before a resume. New baselines are added to this object.
+        ended: the run's outcome, if its baselines run after it.
 
     Returns:
         None for `baseline=none`.
 
     Raises:
-        UserError: if there is no such run id, or its run cannot be compared with.
+        UserError: if there is no such run id, or that run is not comparable.
         WorkerFailed: if a baseline does not finish, for another reason than a lack of memory.
     """
     asked, kept = setup.settings.baseline, kept or KeptBaselines(setup)
@@ -114,7 +117,7 @@ class _Search:
     """Finds, runs, shortens or leaves out the baselines of one run; see `find_references`.
 
     Args:
-        is_fresh: whether the runs of the index are measured again.
+        is_fresh: whether to run baselines again even if the index has them.
     """
 
     setup: Setup
@@ -142,7 +145,7 @@ class _Search:
         return self.kept.limited(found, has_reached)
 
     def _new(self, role: str, wanted: Setup) -> Reference | None:
-        """Return the run for one of `ROLES`; None if it is the run itself."""
+        """Find or run the baseline for one of `ROLES`; None if the run is its own baseline."""
         kept, needs_all_ranks = self.kept, wanted.hardware.joins_world and self.setup.num_workers == 1
         if run_key(wanted) == run_key(self.setup) or needs_all_ranks:  # the ranks of a world can run only one program
             return None
@@ -191,9 +194,9 @@ def confirmed(
     progress: Progress,
     kept: KeptBaselines | None = None,
 ) -> References | None:
-    """Return the references of a run that has ended; new ones if an earlier run began with another loss than it did.
+    """Return the baselines of a finished run. They are run again if a reused one had another initial loss.
 
-    This catches changes that no file shows, such as those of data from a server. A resumed run gets no new ones.
+    This catches changes that no file shows, such as changed data on a server. A resumed run gets no new baselines.
     """
     if found is None or outcome.failure is not None or setup.settings.baseline not in ("auto", "full"):
         return found
@@ -247,7 +250,7 @@ def _recorded(wanted: Setup, index: RunIndex, progress: Progress) -> Reference |
 
 
 def _of_earlier_version(wanted: Setup, index: RunIndex) -> Reference | None:
-    """Return the baseline of a run that did not keep it: the last run of the same name, settings and length."""
+    """Return the baseline of a run of an earlier version: the last run with the same name, settings and length."""
     info = run_info(wanted, {}, None)
     for entry in reversed(index.entries()):
         if entry.name == info.name and entry.status == "finished" and (record := index.get(entry.id)):
@@ -260,7 +263,7 @@ def _of_earlier_version(wanted: Setup, index: RunIndex) -> Reference | None:
 
 
 def _unspoilt(record: Record, target: Target) -> Reference | None:
-    """Return a recorded run, or None if its files were edited so that nothing can be compared with it."""
+    """Return a recorded run as a reference, or None if its files were edited and can no longer be compared."""
     try:
         reference = _reference(record)
         summary = retarget(reference.summary, reference.rows, target)
@@ -273,10 +276,10 @@ def _unspoilt(record: Record, target: Target) -> Reference | None:
 def measured(
     setup: Setup, index: RunIndex, progress: Progress, watch: Callable[[int], None] | None = None
 ) -> tuple[Outcome, Record | None]:
-    """Run a baseline, and return its outcome and its record in the index, if it keeps files.
+    """Run a baseline, and return its outcome and its record; the record is None if no files are written.
 
     Args:
-        watch: takes its progress, see `execute`.
+        watch: a callback for the baseline's progress; see `execute`.
     """
     info, origin = run_info(setup, _described(setup), None), Origin(setup)
     label = f"running the baseline{'' if setup.settings.budget.until_target else ' first'}: {info.name}"
@@ -303,7 +306,8 @@ def _run(
         outcome = Outcome([], {}, {}, [], error)
     if size.is_out_of_memory(outcome.failure):
         return Reference.left_out(f"it seems to have run out of memory ({str(outcome.failure).partition('. ')[0]})")
-    if may_diverge and isinstance(outcome.failure, Diverged):  # a learning rate for many workers is too large for one
+    # A learning rate tuned for many workers may diverge on one.
+    if may_diverge and isinstance(outcome.failure, Diverged):
         return Reference([], outcome.summary)
     if isinstance(outcome.failure, TwinclockError):
         details = getattr(outcome.failure, "details", "")
@@ -338,7 +342,7 @@ def _given(run_id: str, setup: Setup, index: RunIndex) -> Reference:
 
 
 def _described(setup: Setup) -> dict[str, Any]:
-    """Return the settings of a baseline, which no command line has named."""
+    """Return the config of a baseline, built from its components since it has no command line."""
     components = ["algorithm", "hardware", "problem", "data", "settings"]
     if setup.timed_as is not None:
         components.append("timed_as")

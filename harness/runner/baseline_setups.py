@@ -17,8 +17,8 @@ CONSTANT = Constant(warmup_epochs=0.0, warmup_start=0.1)  # as in its YAML file
 def sequential(setup: Setup) -> Setup:
     """Return the baseline's setup: the fastest sequential code, on one worker with one thread of the same hardware.
 
-    That is per-sample SGD if the problem has a native kernel that the hardware can run, otherwise SGD with the run's
-    learning rate and batches, good or bad: `baseline=<run id>` names a better one. The kernel takes the problem's
+    The baseline is per-sample SGD if the problem has a native kernel that the hardware can run, otherwise SGD with the
+    run's learning rate and batches, good or bad: `baseline=<run id>` names a better one. The kernel takes the problem's
     learning rate, unless the run is per-sample SGD itself. Data servers are left out, since one worker has all rows.
     """
     own, problem = alone(setup).algorithm, setup.problem
@@ -35,7 +35,7 @@ def sequential(setup: Setup) -> Setup:
 
 
 def _passes(setup: Setup) -> int:
-    """Return the micro-batches of the sequential baseline: the run's where it may need them to fit, else one."""
+    """Return the number of micro-batches for the sequential baseline: the run's if memory may need them, else 1."""
     known = setup.algorithm.known_settings
     if setup.problem.is_large:
         return known.accumulate * known.micro_batches

@@ -18,9 +18,9 @@ from harness.state.random_streams import forked_generators
 from harness.target import Target
 
 FEW_STEPS = 10  # the fewest steps of a shortened baseline
-LONG_S = 300.0  # a real baseline is shortened if its pace shows that it needs longer than this to end
-PILOT_S = 10.0  # the seconds of training from which the pace is measured, and about the length of a shortened baseline
-PAUSE_S = 1.0  # a longer gap between two reports of progress is an evaluation
+LONG_S = 300.0  # a real baseline is shortened if, at its measured speed, it would need longer than this
+PILOT_S = 10.0  # the training time over which the speed is measured, and about the length of a shortened baseline
+PAUSE_S = 1.0  # a longer gap between two progress reports counts as an evaluation
 CUT_FRACTION = 0.02  # the fraction of the budget for a short baseline that replaces an interrupted one
 
 _NO_MEMORY = re.compile(
@@ -31,9 +31,9 @@ _NO_MEMORY = re.compile(
 
 
 def why_no_room(wanted: Setup) -> str:
-    """Return why a run on one worker cannot fit, as "does not fit: ..."; "" if it may.
+    """Return why a run on one worker cannot fit in memory, as "does not fit: ..."; "" if it may fit.
 
-    Activations are not counted, and no model is built with values.
+    Activations are not counted, and no weights are allocated.
     """
     if refusal := why_untimed(wanted):
         lacks = re.search(r"out of modelled memory: rank 0 needs ([^,]+)", str(refusal))
@@ -52,25 +52,25 @@ def why_no_room(wanted: Setup) -> str:
 
 
 def _states(optimizer: Optimizer) -> int:
-    """Return how many tensors of a parameter's size an optimizer keeps, as a step on a small matrix shows."""
+    """Return how many parameter-sized state tensors an optimizer keeps, measured by a step on a small matrix."""
     with forked_generators(0):
         matrix = nn.Parameter(torch.randn(4, 4))
         matrix.grad = torch.randn(4, 4)
         try:
             (bound := replace(optimizer, groups=[]).bind({"weight": matrix}, 1e-3)).step(1e-3)
-        except Exception:  # it needs the model's own parameters; a baseline that does not fit is left out later
+        except Exception:  # the optimizer needs the real model; a baseline that does not fit is dropped later
             return 0
     kept = [each for state in bound.state.values() for each in state.values() if isinstance(each, torch.Tensor)]
     return sum(each.numel() == matrix.numel() for each in kept)
 
 
 def is_out_of_memory(failure: BaseException | None) -> bool:
-    """Return whether a lack of memory, of a device or of the host, has ended a run."""
+    """Return whether a run has failed because a device or the host ran out of memory."""
     return isinstance(failure, Exception) and bool(_NO_MEMORY.search(f"{type(failure).__name__} {failure}"))
 
 
 def may_be_shortened(setup: Setup) -> bool:
-    """Return whether the baselines of a run may take far longer than it, or keep its checkpoints waiting."""
+    """Return whether a run's baselines may be shortened, since they may far outlast it or delay its checkpoints."""
     is_ahead = setup.num_workers > 1 or setup.settings.checkpoint.is_on
     return setup.settings.baseline in ("auto", "fresh") and setup.hardware.kind == "real" and is_ahead
 
@@ -93,10 +93,10 @@ class TooLong(KeyboardInterrupt):
 
 
 class Pace:
-    """Watches the progress of a baseline, which is not disturbed unless it is ended.
+    """Watches a baseline's progress, and ends the baseline if it would take too long.
 
     Args:
-        samples: those that it is expected to process.
+        samples: the number of samples that the baseline is expected to process.
         run_s: the time of the run itself, if that is known already. The baseline may then take twice as long.
     """
 
@@ -105,10 +105,10 @@ class Pace:
         self._first, self._last_s, self._trained_s = 0, 0.0, 0.0
 
     def __call__(self, done: int) -> None:
-        """Take the number of samples processed so far. The time up to the first ones does not count.
+        """Receive the number of samples processed so far. The time before the first samples does not count.
 
         Raises:
-            TooLong: if the rest would take too long.
+            TooLong: if the remaining samples would take too long.
         """
         before_s, self._last_s = self._last_s, time.perf_counter()
         if not self._first:

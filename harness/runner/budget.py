@@ -7,20 +7,20 @@ from harness.errors import require
 from harness.rules import Component, Count, Positive
 
 USUAL_EPOCHS, USUAL_OBSERVATIONS = 10, 40  # the defaults of conf/config.yaml
-LONGEST_EPOCHS = 1000  # the limit of a run that has none but its target
-MOST_SAMPLES = 2**30 - 2**20  # the limit of a run that has none but its seconds: the counters of a world hold no more
-PER_DOUBLING = 4  # a run that may end early has budget.observations rows while its samples double this many times
+LONGEST_EPOCHS = 1000  # the most epochs of a run whose only limit is its target
+MOST_SAMPLES = 2**30 - 2**20  # the most samples of a run limited only by seconds; a world's counters hold no more
+PER_DOUBLING = 4  # a run that may end early records `budget.observations` rows over this many doublings of its samples
 
 
 @dataclass(frozen=True)
 class Budget(Component):
-    """The length of the training, and how often the model is observed. The run ends at the first of its limits.
+    """The length of the training, and how often the model is observed. The run ends at the first limit reached.
 
     Args:
         epochs: global samples processed / size of the training set.
-        observations: snapshots of the model, evenly spaced in samples.
-        steps: batches of each worker if the algorithm is synchronous, else of all workers together.
-        tokens: tokens of all workers together.
+        observations: the number of snapshots of the model, evenly spaced in samples.
+        steps: the number of batches of each worker if the algorithm is synchronous, else of all workers together.
+        tokens: the number of tokens of all workers together.
         seconds: time on the run's own clock.
         until_target: whether the run ends once it has reached its target.
     """
@@ -39,12 +39,12 @@ class Budget(Component):
 
     @property
     def limits_samples(self) -> bool:
-        """Whether the largest number of samples is known before the run."""
+        """Whether the budget sets a maximum number of samples."""
         return (self.epochs, self.steps, self.tokens) != (None, None, None)
 
     @property
     def may_end_early(self) -> bool:
-        """Whether the run's clock or its target may end it."""
+        """Whether the run may end at a time limit or at its target."""
         return self.seconds is not None or self.until_target
 
     def most_epochs(self, num_samples: int, step_samples: int, tokens_per_sample: int | None) -> float:
@@ -52,10 +52,10 @@ class Budget(Component):
 
         Args:
             num_samples: the size of the training set.
-            step_samples: the samples of one of `steps`.
+            step_samples: the number of samples in one step, as `steps` counts them.
 
         Raises:
-            UserError: for a budget of tokens, if samples have none.
+            UserError: for a budget of tokens, if the problem's samples have no tokens.
 
         >>> Budget(None, 40, steps=50).most_epochs(1000, 64, None), Budget(2.0, 40, tokens=8e3).most_epochs(1000, 64, 8)
         (3.2, 1.0)
@@ -71,7 +71,7 @@ class Budget(Component):
         return min(limits, default=most if self.seconds is not None else min(most, LONGEST_EPOCHS))
 
     def milestones(self, samples: int, step_samples: int) -> list[int]:
-        """Return the sample counts of the rows of a run with this many samples at most.
+        """Return the sample counts of the evaluation points of a run that has at most `samples` samples.
 
         The end of a run that may end early is not known, so its rows are evenly spaced in the logarithm of the samples.
 
@@ -85,7 +85,7 @@ class Budget(Component):
 
 
 def growing(unit: int, fraction: float, most: int) -> list[int]:
-    """Return multiples of a unit up to `most`, each larger than the one before by one unit or by up to this fraction.
+    """Return increasing multiples of `unit` up to `most`. Each grows by one unit, or by up to `fraction` if more.
 
     >>> growing(10, 0.5, 150)
     [10, 20, 30, 40, 60, 90, 130]

@@ -1,4 +1,4 @@
-"""Refuses budgets and targets that a run cannot keep."""
+"""Refuses budgets and targets that a run cannot honour."""
 
 from harness.errors import UserError, require
 from harness.runner.evaluation import Evaluator
@@ -13,7 +13,7 @@ def check_budget(setup: Setup) -> None:
         UserError: naming the setting.
     """
     budget, target = setup.settings.budget, setup.settings.target
-    assert setup.epochs > 0  # refuses tokens that samples do not have
+    assert setup.epochs > 0  # this refuses a budget of tokens if the samples have none
     if target.metric != LOSS and not setup.problem.is_fake:
         known = Evaluator(setup.problem, setup.settings.seed).initial_metrics(
             setup.algorithm.seeds(setup.settings.seed)

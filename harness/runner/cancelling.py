@@ -1,4 +1,4 @@
-"""Ends an evaluation in mid-course, so that workers need not wait for it, nor a run that is asked to stop."""
+"""Cancels a running evaluation, so that it delays neither the workers nor a run that is asked to stop."""
 
 import math
 import signal
@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-WAKE = signal.SIGURG  # ignored by default, so that a late one does no harm
+WAKE = signal.SIGURG  # ignored by default, so a late signal does no harm
 
 
 class Cancelled(BaseException):
@@ -15,16 +15,17 @@ class Cancelled(BaseException):
 
 
 class Cancelling:
-    """The time from which evaluations are cancelled.
+    """Holds the deadline after which evaluations are cancelled.
 
-    One in the main thread ends between two operators, by a signal. One in another thread ends by itself.
+    An evaluation in the main thread is interrupted by a signal, between two operators. An evaluation in another thread
+    runs to its end.
     """
 
     def __init__(self) -> None:
         self._from_s, self._is_armed = math.inf, False
 
     def cancel(self, after_s: float = 0.0) -> None:
-        """Cancel the evaluation that runs after this many seconds, and all later ones. Called from anywhere."""
+        """Cancel the evaluation that is running in `after_s` seconds, and all later ones. Any thread may call this."""
         self._from_s = time.perf_counter() + after_s
         if not after_s:
             self._wake()
@@ -33,7 +34,7 @@ class Cancelling:
             timer.start()
 
     def check(self, *_: object) -> None:
-        """Raise `Cancelled` if the time has come."""
+        """Raise `Cancelled` if the deadline has passed."""
         if time.perf_counter() >= self._from_s:
             self._is_armed = False
             raise Cancelled

@@ -1,4 +1,4 @@
-"""Adds what a run had counted at its checkpoint to the execution that has started from there."""
+"""Adds the counts stored in a checkpoint to those of the execution that resumed from it."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -24,14 +24,14 @@ def with_counts(attempt: Attempt, program: Program, num_ranks: int) -> Attempt:
 
 
 def worker_batches(attempt: Attempt, decided: Sequence[Interleaving]) -> list[int]:
-    """Return the batches that each rank has claimed in the whole run; none if those before the attempt are unknown."""
+    """Return each rank's number of claimed batches over the whole run; [] if the earlier counts are unknown."""
     if not decided or (attempt.start is not None and attempt.counted is None):
         return []
     return (Counts(batches=[len(each.claims) for each in decided]) + (attempt.counted or Counts())).batches
 
 
 def add_counts_(execution: Execution, counted: Counts | None) -> None:
-    """Make the bytes and the measures of an execution those of the whole run."""
+    """Add the counts of earlier executions to this execution's bytes and measures, in place."""
     repeated = {key: execution.metrics.pop(key) for key in [*execution.metrics] if key.startswith(REPEATED)}
     if counted is None:
         return

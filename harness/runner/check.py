@@ -33,7 +33,7 @@ from harness.settings.folders import CONF
 from harness.settings.options import names_of
 from harness.terminal.commands import typed
 
-KERNELS = ("rows", "samples")  # how algorithms with native kernels take samples
+KERNELS = ("rows", "samples")  # the values of `Algorithm.takes` for algorithms with native kernels
 LONG_FOR_ADAM = 0.02  # at least ten times the usual learning rate of Adam
 
 
@@ -89,7 +89,7 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
 
 
 def _ask_algorithm(setup: Setup) -> None:
-    """Let the algorithm refuse the run. If it cannot train the problem, name those that it can train."""
+    """Let the algorithm refuse the run. If it cannot train the problem, name the problems that it can train."""
     try:
         setup.machine.check_size()
         assert setup.preflight
@@ -135,7 +135,7 @@ def _check_weights(setup: Setup) -> None:
     require(not setup.problem.is_fake, "weights.load", rule, path)
     rule = f"must be null with algorithm={setup.choices['algorithm']}, which starts from zeros"
     require(not setup.algorithm.starts_from_zeros, "weights.load", rule, path)
-    assert setup.problem.model_facts  # this loads them
+    assert setup.problem.model_facts  # this loads the weights
 
 
 def _notices_of_room(setup: Setup) -> list[str]:
@@ -152,14 +152,14 @@ def _notices_of_workers(setup: Setup) -> list[str]:
 
 
 def _notices_of_servers(setup: Setup) -> list[str]:
-    """Return a warning if servers leave fewer workers than runs without servers have, and the user chose no number."""
+    """Return a warning if servers take the place of workers, and the user has not set the number of workers."""
     offered, used = setup.hardware.workers_offered, setup.num_workers
     if setup.hardware.num_workers is not None or not setup.num_servers or used == offered:
         return []
     try:
         replace(setup.hardware, num_workers=offered + setup.num_servers).check_size()
         remedy = f"set hardware.num_workers={offered}"
-    except UserError:  # there is no room for as many workers beside the servers
+    except UserError:  # the hardware has no room for that many workers plus the servers
         remedy = f"give those hardware.num_workers={used}"
     return [
         f"hardware.num_workers=null: beside its servers this run has {used} of the {offered} workers that runs without "
@@ -206,7 +206,7 @@ def _check_gpus(setup: Setup) -> None:
 
 
 def _needs_autograd(setup: Setup) -> bool:
-    """Return whether the algorithm would run a native kernel, and on these GPUs uses autograd in its place."""
+    """Return whether these GPUs must use autograd in place of the native kernel that the algorithm would run."""
     on_gpus, is_native = setup.hardware.has_gpus and not setup.hardware.runs_kernels, setup.algorithm.releases_gil
     return on_gpus and is_native(setup.problem) and not is_native(setup.problem.without_kernel())
 
@@ -224,15 +224,15 @@ def _check_memory(setup: Setup) -> None:
 
 
 def _check_replay(setup: Setup) -> None:
-    """Refuse to repeat the timing of a run that differs in anything but hardware and the number of observations."""
-    # how often models are observed may differ: timing decides before each update, observed or not
+    """Refuse to replay a run that differs in anything but hardware and the number of observations."""
+    # The number of observations may differ, since decisions are recorded for every update, observed or not.
     if setup.settings.replay is None:
         return
     field, directory = f"replay={setup.settings.replay}", Path(setup.settings.replay)
     read(directory / FILE)
     other, own = Record(directory).manifest(), run_info(setup, {}, None)
     workers, config = {"num_workers": other.get("num_workers")}, other.get("config", {})
-    config = {**config.get("settings", {}), **config}  # a baseline has these in its section `settings`
+    config = {**config.get("settings", {}), **config}  # a baseline's manifest has these keys under `settings`
     budgets = config.get("budget", {}), asdict(setup.settings.budget)
     ended, epochs = ({key: each.get(key) for key in ("epochs", "steps", "tokens")} for each in budgets)
     if other.get("pair_id") == own.pair_id and ended == epochs:
@@ -314,7 +314,7 @@ def _check_streams(setup: Setup) -> None:
 
 
 def _check_compute(setup: Setup) -> None:
-    """Refuse to charge time by samples if several workers share the work on a sample: each would pay for all of it."""
+    """Refuse a per-sample compute model if workers share the work on a sample: each would pay for all of it."""
     compute = setup.hardware.known_settings.compute
     by_sample = compute is not None and compute.batch_s(2) > compute.batch_s(1)
     if by_sample and setup.preflight.batch_of(0, setup.num_workers)[1] < setup.num_workers:
@@ -351,7 +351,7 @@ def _notices_of_settings(setup: Setup) -> list[str]:
 
 
 def _notices_of_network(setup: Setup) -> list[str]:
-    """Return a warning for each setting of the network that the user may have chosen with another meaning in mind."""
+    """Return a warning for each network setting whose meaning the user may have misunderstood."""
     meanings = getattr(setup.hardware.known_settings.network, "unusual_meanings", {})
     is_preset = meanings and (CONF / "hardware" / f"{setup.choices['hardware']}.yaml").exists()
     typed_keys = {each.partition("=")[0].lstrip("+") for each in setup.invocation.overrides} if meanings else ()
@@ -366,7 +366,7 @@ def _notices_of_memory(setup: Setup) -> list[str]:
 
 
 def _notices_of_steps(setup: Setup) -> list[str]:
-    """Return a warning if Adam has a learning rate for SGD: its updates have that size in every coordinate."""
+    """Return a warning if Adam has a learning rate meant for SGD: Adam moves every element by about that much."""
     optimizer, rate = setup.algorithm.known_settings.optimizer, setup.algorithm.learning_rate
     unused = "learning_rate" in setup.preflight.unused
     if unused or not isinstance(optimizer, Adam) or rate < LONG_FOR_ADAM:

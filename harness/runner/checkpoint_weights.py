@@ -1,6 +1,6 @@
 """Lets `weights.load` name a checkpoint or an unfinished run, whose weights are copied to `<runs_dir>/weights/`.
 
-The copy stays as it is while that run goes on and deletes its checkpoints.
+The copy stays valid even if that run continues and deletes its checkpoints.
 """
 
 from pathlib import Path
@@ -22,11 +22,11 @@ from harness.settings.from_environment import read_again
 from harness.state.tensor_files import FILE, write
 from harness.state.weights import file_in
 
-COPIES = "weights"  # their folder in `runs_dir`
+COPIES = "weights"  # the folder of the copies, in `runs_dir`
 
 
 def copied_weights(path: Path, problem: Problem, runs_dir: Path) -> Path | None:
-    """Return the file with the weights of the checkpoint that an absolute path stands for; None if it is none.
+    """Return a file with the weights of the checkpoint at an absolute path; None if the path is no checkpoint.
 
     Raises:
         UserError: if the checkpoint cannot be read, or the file cannot be written.
@@ -44,7 +44,7 @@ def copied_weights(path: Path, problem: Problem, runs_dir: Path) -> Path | None:
 
 
 def export_format_1(checkpoint: Path, file: Path, problem: Problem | None = None) -> None:
-    """Write the model of a checkpoint that an earlier version wrote. Without a problem, that of its run is built."""
+    """Export the model of a checkpoint of format 1. Without `problem`, the problem of its run is built."""
     problem = problem or build(OmegaConf.create(read_again(_config_of(checkpoint), "problem")), "problem")
     state = model_of_format_1(problem, checkpoint).state_dict()
     with writable(file):
@@ -54,7 +54,7 @@ def export_format_1(checkpoint: Path, file: Path, problem: Problem | None = None
 
 
 def model_of_format_1(problem: Problem, checkpoint: Path) -> nn.Module:
-    """Return the model of a checkpoint that an earlier version wrote. Frozen parameters are as its run had them."""
+    """Return the model of a checkpoint of format 1. Frozen parameters get the values that they had in its run."""
     config = _config_of(checkpoint)
     if first := config.get("weights", {}).get("load"):
         path = Path(first).expanduser()

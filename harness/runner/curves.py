@@ -1,4 +1,4 @@
-"""Passes the rows of a run to its history file and its tracker while it goes on."""
+"""Passes the rows of a run to its history file and its tracker during training."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -18,7 +18,7 @@ class Curves:
     def __init__(self, record: Record | None = None, tracker: Tracker | None = None) -> None:
         self._record, self._tracker = record, tracker
         self.folder: Path | None = record.directory if record else None
-        self._tracked = -1  # the samples of the last row that the tracker has
+        self._tracked = -1  # the sample count of the last row sent to the tracker
         self._probes: list[Row] = []
 
     def recorded(self) -> list[Row]:
@@ -40,7 +40,7 @@ class Curves:
             self._probes = [*probes]
 
     def rewind(self, rows: Sequence[Row]) -> None:
-        """Replace the history by the rows up to a checkpoint. The tracker keeps those beyond it."""
+        """Replace the history by the rows up to a checkpoint. The tracker keeps the later rows."""
         if self._record is not None:
             self._record.rewrite(rows)
         self.track(rows)
@@ -52,7 +52,7 @@ class Curves:
         self.track([row])
 
     def track(self, rows: Sequence[Row]) -> None:
-        """Give the tracker those rows that come after all that it has."""
+        """Send the tracker the rows that are newer than its last one."""
         new = [row for row in rows if row["progress/sample"] > self._tracked]
         if new and self._tracker is not None:
             self._tracker.log(new)

@@ -18,7 +18,7 @@ from harness.state.parameters import load_parameters_, trainable
 from harness.state.random_streams import forked_generators
 
 CPU = torch.device("cpu")
-CHUNK = 2**17  # elements of workers' snapshots that are in memory at a time while they are joined
+CHUNK = 2**17  # how many elements of the snapshots are in memory at a time while they are joined
 
 Point = list[Observation]  # the snapshots of one evaluation point: the run's model, or one from each worker
 
@@ -28,7 +28,7 @@ class Evaluator:
 
     Args:
         seed: the run's seed.
-        device: that of the models.
+        device: the device of the models.
         cancellable: returns a context that another thread or a signal may end.
     """
 
@@ -51,14 +51,14 @@ class Evaluator:
             model, initial = self._model(seed, seeds[:row].count(seed))
             load_parameters_(model, rows[row].to(self._device))
             changed = {name: each.to(self._device) for name, each in seen.buffers.get(seed, {}).items()}
-            if new := changed.keys() - initial.keys():  # frozen parameters, which an earlier snapshot may need again
+            if new := changed.keys() - initial.keys():  # frozen parameters have changed: keep their initial values
                 initial |= {name: each.detach().clone() for name, each in model.named_parameters() if name in new}
             load_buffers_(model, {**initial, **changed})
             models.append(model)
         return models
 
     def metrics(self, seen: Observation) -> dict[str, float]:
-        """Return the metrics of a snapshot, and keep none of its parameters."""
+        """Return the metrics of a snapshot, and free the model's parameters afterwards."""
         return self._metrics(self.models(seen)) if seen.metrics is None else dict(seen.metrics)
 
     def initial_metrics(self, seeds: Sequence[int]) -> dict[str, float]:
@@ -77,7 +77,7 @@ class Evaluator:
         return self._built[seed, copy]
 
     def _metrics(self, models: Sequence[nn.Module]) -> dict[str, float]:
-        """Return the metrics of a model or an ensemble, always from the same random numbers, so that they repeat."""
+        """Return the metrics of a model or an ensemble. The random seed is fixed, so that the metrics repeat."""
         problem = self._problem
         with (
             torch.no_grad(),
@@ -106,8 +106,8 @@ def evaluate(problem: Problem, seed: int, observations: Sequence[Observation]) -
 def _one_thread() -> Iterator[None]:
     """Run a block with one torch thread.
 
-    Beside native code the others have little to do, and on a busy machine each operation would wait for them to get a
-    core, many times as long as it takes.
+    With a native kernel, further threads have little to do. On a busy machine each operation would wait far longer for
+    them to get a core than it takes to compute.
     """
     threads = torch.get_num_threads()
     torch.set_num_threads(1)
@@ -125,7 +125,7 @@ def _together(problem: Problem, models: Sequence[nn.Module]) -> dict[str, float]
 
 
 def averaged(observations: Sequence[Observation], num_workers: int) -> tuple[list[Observation], list[dict[str, float]]]:
-    """Return the observed states of the run's model, and how far the workers' models were apart.
+    """Return the snapshots of the run's model, and the consensus distance of the workers' models at each.
 
     If every worker observes its own model, the run's model is their average at each milestone. If every worker observes
     its part of a split model, the parts are joined, and then averaged over replicas. If a
@@ -133,9 +133,9 @@ def averaged(observations: Sequence[Observation], num_workers: int) -> tuple[lis
     models of all workers form an ensemble.
 
     Returns:
-        observations in the order of samples, an average having the time of the last worker; and for each average the
-        consensus distance, 1/P sum_i |w_i - average|^2 (Koloskova et al., ICML 2020, section 3). Milestones that some
-        worker did not reach before it died are left out.
+        the observations in the order of samples, where an average has the time of the last worker; and for each average
+        the consensus distance, 1/P sum_i |w_i - average|^2 (Koloskova et al., ICML 2020, section 3). Milestones that
+        some worker did not reach before it died are left out.
     """
     found = [joined(point) for point in points(observations, num_workers)]
     return [model for model, _ in found], [spread for _, spread in found]
@@ -168,7 +168,7 @@ def joined(point: Point) -> tuple[Observation, dict[str, float]]:
 
 
 def _joined(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
-    """Return the flat parameters of a model that was observed in parts, or the mean of several such replicas."""
+    """Return the flat parameters joined from shards. With replicas, return their mean and consensus distance."""
     parts = [(seen.part, seen.parameters) for seen in own if seen.part is not None and len(seen.part)]
     chunks = [pair for part, values in parts for pair in zip(part.split(CHUNK), values.split(CHUNK), strict=True)]
     length = 1 + max(int(_read(part).max()) for part, _ in chunks)
@@ -192,14 +192,14 @@ def _joined(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]
 
 
 def _read(chunk: torch.Tensor) -> torch.Tensor:
-    """Return a copy of a chunk, and give its pages back if they are those of a file."""
+    """Return a copy of a chunk, and release its memory pages if it is mapped from a file."""
     copy = chunk.clone()
     release_pages(chunk)
     return copy
 
 
 def _of_all(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
-    """Return the joined parts, the whole ensemble, or the average model with its consensus distance."""
+    """Return the joined shards, the whole ensemble, or the average model with its consensus distance."""
     if own[0].part is not None:
         return _joined(own)
     if own[0].parameters.dim() == 2:
@@ -213,7 +213,7 @@ def _of_all(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]
 
 
 def _buffers_of_all(own: Sequence[Observation]) -> dict[int, Buffers]:
-    """Return the mean of the workers' buffers, by seed. In a split model the lowest rank that changed one counts."""
+    """Return the workers' mean buffers by seed; for a split model, each from the lowest rank that changed it."""
     by_seed: dict[int, list[Buffers]] = {}
     for seen in own:
         for seed, buffers in seen.buffers.items():

@@ -24,10 +24,10 @@ def is_on_workers(
     hardware: Hardware,
     choices: Mapping[str, str],
 ) -> bool:
-    """Return whether the workers evaluate. Simulated ones live in the main process, so that they never do.
+    """Return whether the workers evaluate the model. Simulated workers never do: they live in the main process.
 
     Raises:
-        UserError: if they are wanted to, and cannot.
+        UserError: if `evaluate_on=workers` is set, and the workers cannot evaluate.
     """
     if wanted == "main" or not hardware.evaluates_on_workers or algorithm.compared_with == "nothing" or problem.is_fake:
         return False

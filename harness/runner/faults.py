@@ -1,4 +1,4 @@
-"""The faults of a run: one schedule for real and simulated hardware."""
+"""Schedules the injected faults of a run, identically for real and simulated hardware."""
 
 import heapq
 from collections.abc import Iterator, Sequence
@@ -19,9 +19,10 @@ class Faults(Component):
     Args:
         times_s: the times of faults, each on a random host.
         mtbf_s: the mean time between failures of each host, as a Poisson process; None for no such faults.
-        detect_s: the time from a fault until it is noticed. Real hardware waits for it, on top of what it needs.
-        restart_s: the time from then until new ranks start; likewise.
-        max_restarts: the number of faults after which the next one ends the run.
+        detect_s: the time from a fault until it is noticed. Real hardware adds it to the time that detection really
+            takes.
+        restart_s: the time from detection until new ranks start. Real hardware adds it to the real start-up time.
+        max_restarts: the number of faults that the run survives; the next fault ends it.
     """
 
     times_s: list[Positive] = field(default_factory=list)

@@ -1,4 +1,4 @@
-"""Makes the program of a rank other than 0 from its own settings and the job that rank 0 has sent."""
+"""Builds the program of a rank other than 0 from its own settings and the job that rank 0 has sent."""
 
 import os
 from dataclasses import replace
@@ -33,8 +33,8 @@ TRIAL_RESULTS = Decoder(ModelFacts, TrialWay, Traits, LossTerms, Trace, Outline,
 def as_recorded(config: DictConfig, setup: Setup, job: Job) -> Setup:
     """Return a rank's setup with the settings that a resume has kept or derived, such as the batch of a new layout.
 
-    Rank 0 has written them into the run's manifest. That names code, so it is read only from a folder that the rank's
-    own command line names, by `resume=`, `hydra.run.dir` or `runs_dir`.
+    Rank 0 has written these settings into the run's manifest. A manifest names code, so it is read only from a folder
+    that the rank's own command line names, by `resume=`, `hydra.run.dir` or `runs_dir`.
     """
     if (run := job.run_folder) is None or not (run / "manifest.json").is_file():
         return setup
@@ -46,10 +46,10 @@ def as_recorded(config: DictConfig, setup: Setup, job: Job) -> Setup:
 
 
 def joined_program(setup: Setup, job: Job, rank: int) -> Program:
-    """Return a rank's program. Its components get the changes that `check` has made to those of rank 0.
+    """Return a rank's program, whose components get the same changes that `check` has made on rank 0.
 
     Raises:
-        UserError: if its settings or data are not those of rank 0.
+        UserError: if the rank's settings or data differ from rank 0's.
     """
     setup = replace(setup, problem=job.informed(setup.problem, TRIAL_RESULTS))
     setup = replace(setup, algorithm=with_embeddings_named(setup.algorithm, setup.problem))

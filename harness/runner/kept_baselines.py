@@ -27,12 +27,12 @@ class KeptBaselines:
     """The baselines of one run over all its resumes.
 
     Args:
-        folder: the run's; None if it cannot be resumed, and nothing is kept.
+        folder: the run's folder; None if the run cannot be resumed, so that nothing is kept.
 
     Attributes:
         is_resumed: whether an earlier command has begun this run.
-        predates: whether that was of a version which kept no baselines, or had `baseline=none`.
-        were_cut: whether an earlier command has ended during a baseline, so that this one may be as short.
+        predates: whether the earlier command kept no baselines, because of its version or `baseline=none`.
+        were_cut: whether an earlier command was interrupted during a baseline, which may happen to this command too.
     """
 
     def __init__(self, setup: Setup, folder: Path | None = None) -> None:
@@ -44,7 +44,7 @@ class KeptBaselines:
         self._content = found or {"asked": asked, "settings": now, "changed": [], "begun": {}, "runs": {}}
         before, changed = self._content["settings"], self._content["changed"]
         changed += [key for key, value in now.items() if before.get(key, value) != value and key not in changed]
-        if asked != self._content["asked"] and asked != "auto":  # the user asks for other ones
+        if asked != self._content["asked"] and asked != "auto":  # the user now asks for other baselines
             whole = {role: run for role, run in self._content["runs"].items() if not run["limit"]}
             runs = whole if asked == "full" else {role: run for role, run in whole.items() if role == "alone"}
             self._content |= {"asked": asked, "begun": {}, "runs": {} if asked == "fresh" else runs}
@@ -64,11 +64,11 @@ class KeptBaselines:
         self._write()
 
     def get(self, role: str) -> Reference | None:
-        """Return a baseline as it was kept, or None."""
+        """Return the stored baseline for a role, or None."""
         return Reference(**self._content["runs"][role]) if role in self._content["runs"] else None
 
     def keep(self, role: str, reference: Reference) -> None:
-        """Keep a baseline."""
+        """Store the baseline for a role in the run's folder."""
         self._content["runs"][role] = vars(reference) | {"rows": [*reference.rows]}
         self._write()
 
@@ -84,12 +84,12 @@ class KeptBaselines:
         return f"a resume has changed {keys[0]}" if keys else ""
 
     def limited(self, reference: Reference, has_reached: bool) -> Reference:
-        """Return a baseline with the limit that another budget puts on it.
+        """Return a baseline, marked as limited if a resume has changed the run's budget.
 
-        That leaves the way to the target as it was, unless the learning rate's schedule depends on it.
+        A new budget does not change the time to the target, unless the learning rate schedule depends on the budget.
 
         Args:
-            has_reached: whether it has reached the target.
+            has_reached: whether the baseline has reached the target.
         """
         is_as_long = "budget" not in self._changed or (has_reached and not why_length_matters(self._setup))
         if is_as_long or reference.extent != "full":
@@ -103,7 +103,7 @@ class KeptBaselines:
 
 
 def _read(path: Path) -> dict[str, Any]:
-    """Return the content of the file; nothing if it is missing or damaged."""
+    """Return the content of `baselines.json`; {} if the file is missing or damaged."""
     with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
         found = json.loads(path.read_text(encoding="utf-8"))
         if all(Reference(**each) for each in found["runs"].values()):

@@ -27,7 +27,7 @@ class Rows:
     first: int
 
     def numbered(self, rows: torch.Tensor) -> torch.Tensor:
-        """Return rows of the share in the kernel's numbers, int32. Numpy adds, since the simulator charges torch."""
+        """Convert the share's row indices to the kernel's, int32. It uses numpy, which costs no simulated time."""
         return torch.from_numpy(rows.numpy() + np.int32(self.first)) if self.first else rows
 
 

@@ -1,4 +1,4 @@
-"""Checks between a worker's batches that a user's model keeps to what its trial passes have shown."""
+"""Checks between a worker's batches that a user's model behaves as it did in its trial passes."""
 
 from collections.abc import Iterator
 from typing import TypeVar
@@ -16,12 +16,12 @@ from twinclock_imports.users_modules import is_ours
 
 Batch = TypeVar("Batch")
 
-# one counter holds the number of workers that have ended and, in its higher bits, a sum of hashes
+# One counter holds the number of finished workers in its low bits, and a sum of hashes in its high bits.
 _WORKERS, _HASHES = 2**20, 2**20
 
 
 class ModelWatch:
-    """The checks of one rank. A user's algorithm may write to parameters itself, so that it gets none."""
+    """Checks the model of one rank. It is off for users' algorithms, which may write to parameters themselves."""
 
     def __init__(self, place: Place, program: Program) -> None:
         self._place, self._program = place, program
@@ -30,14 +30,14 @@ class ModelWatch:
         self.is_on = is_users and is_ours(type(algorithm).train.__module__)
         rewritten = (lambda: problem.traits.rewritten) if is_users else tuple
         self.parameters = WatchedParameters(algorithm.loses_writes_to, rewritten)
-        self._modules: dict[str, nn.Module] = {}  # those that this rank holds of a split model
+        self._modules: dict[str, nn.Module] = {}  # this rank's modules of a split model
         self._counters: Counters = {}
         self._path = 0
         self._weight: int | None = None
         self._has_finished = False
 
     def around(self, batches: Iterator[Batch]) -> Iterator[Batch]:
-        """Return these batches, with a check after each."""
+        """Return an iterator over `batches` that checks the model after each batch."""
         return self._checked(batches) if self.is_on else batches
 
     def expect_one_path(self, is_first: bool, group_size: int) -> None:
@@ -45,11 +45,11 @@ class ModelWatch:
         self._weight = 1 - group_size if is_first else 1
 
     def note_path(self, event: str) -> None:
-        """Note a call of a module, or a parameter that has got no gradient."""
+        """Add an event to this worker's path: the call of a module, or a parameter that got no gradient."""
         self._path = crc32(event.encode(), self._path)
 
     def finish(self) -> None:
-        """Make the checks that read values, once, after the last batch.
+        """Run the checks that read tensor values. They run once, after the last batch.
 
         Raises:
             UserError: if the trained model would be wrong.
@@ -79,7 +79,7 @@ class ModelWatch:
     def _checked(self, batches: Iterator[Batch]) -> Iterator[Batch]:
         has_begun = False
         for batch in batches:
-            if not has_begun:  # by now a checkpoint has been loaded
+            if not has_begun:  # not earlier, since a checkpoint must be loaded first
                 with self._place.clock.paused():
                     self._begin()
                 has_begun = True

@@ -17,18 +17,18 @@ from harness.errors import Diverged
 from harness.state.building import changed_buffers
 from harness.state.evaluation_point import EvaluationPoint
 
-CHECKS = 1000  # checks per run that the model is still finite, evenly spaced in samples
+CHECKS = 1000  # how often a run checks that the model is finite, evenly spaced in samples
 CHECK_STEPS = 16  # the fewest steps between two checks: a check is not timed, but it slows the next step
 
-_NOTHING = torch.empty(0)  # made at import: during a simulated run it would be charged as an operator
+_NOTHING = torch.empty(0)  # created at import, since a simulated run would charge it as an operator
 
 
 class Observer:
     """Counts one worker's samples and updates, and takes a snapshot at each evaluation point (a "milestone").
 
-    In a synchronous algorithm rank 0 reports the model, in an asynchronous one the worker that reaches the milestone.
-    In a decentralised algorithm every worker reports its own model, and if the model is split its part. Fake models
-    have no values to copy, so rank 0 only counts.
+    In a synchronous algorithm rank 0 reports the model; in an asynchronous one, the worker that reaches the milestone
+    does. In a decentralised algorithm every worker reports its own model, and in a split model its shard. A model of
+    fake tensors has no values to copy, so rank 0 only counts.
     """
 
     def __init__(self, place: Place, program: Program) -> None:
@@ -37,16 +37,16 @@ class Observer:
         # whether every synchronous worker counts, and not only rank 0
         self._counts_all = self._own or program.evaluates_on_workers
         self._milestones, self._check_samples = program.milestones, max(1, program.budget_samples // CHECKS)
-        # whether timing decides the counts, so that they are recorded
+        # whether the counts depend on timing, and so must be recorded for replay
         self._decides = not (self._synchronous or program.algorithm.needs_shared_memory)
         self._counts = Decisions("counts", "observes its model", place.rank, place.interleaving, program.replay)
-        self._seen, self._reached = (0, 0), 0  # the samples and updates seen; the evaluation points reached
+        self._seen, self._reached = (0, 0), 0  # (samples, updates) so far; evaluation points reached
         self._fake, self._program = program.problem.is_fake, program
         self._sum: torch.Tensor | None = None  # the sum of all parameters at the last check, on the CPU
         self._model: Observed | None = None  # the model that was observed last
         self._part: Part | None = None
         self._probes, self._probed = program.probes, 0
-        self._reported = -1  # the samples of this worker's last snapshot for a milestone
+        self._reported = -1  # the sample count at this worker's last milestone snapshot
         self._budget, self._chunks = program.budget_samples, None if self._synchronous else program.in_flight
         self._unchecked = 0  # updates of this worker since its last check
         self.point = EvaluationPoint()
@@ -99,7 +99,7 @@ class Observer:
             return local_values(self._model).detach().to("cpu", copy=True)
 
     def for_checkpoint(self) -> tuple[torch.Tensor, torch.Tensor | None] | None:
-        """Return this rank's flat model on the CPU and its `part`, if a snapshot of the run's model needs it now."""
+        """Return this rank's flat model on the CPU and its `part`; None if the checkpoint does not need this rank's."""
         is_current = self._seen[0] == self._place.add("samples", 0) and not (self._synchronous and self._place.rank)
         if self._model is None or callable(self._part) or not (self._own or is_current):
             return None
@@ -113,19 +113,19 @@ class Observer:
         return {"seen": self._seen}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        """Go on from a checkpoint. Milestones before it count as reported, since other workers will not report them."""
+        """Resume from a checkpoint. Earlier milestones count as reported, since other workers will not report them."""
         counted = self._place.add("samples", 0), self._place.add("updates", 0)
         self._seen = counted if self._synchronous else state["seen"]
         self._reached = bisect_right(self._milestones, self._place.add("samples", 0))
         self._probed = bisect_right(self._probes, self._place.add("samples", 0))
 
     def _counted(self, samples: int, updates: int) -> tuple[int, int]:
-        """Return the run's samples and updates before these; a replayed run gets the recorded counts."""
+        """Add to the run's counts and return their previous values; a replayed run gets the recorded values."""
         before = self._place.count(samples, updates, alone=self._synchronous)
         return (self._counts.decide(before[0]), self._counts.decide(before[1])) if self._decides else before
 
     def _take_due(self, before: int) -> None:
-        """Take the snapshots that a step from this count of samples has made due."""
+        """Take the snapshots that have become due since the sample count was `before`."""
         if self._probed < len(self._probes) and self._probes[self._probed] <= self._seen[0]:
             self._probe(before)
         reached = bisect_right(self._milestones, self._seen[0])
@@ -140,7 +140,7 @@ class Observer:
         self._reached = max(self._reached, reached)
 
     def _probe(self, before: int) -> None:
-        """Take a snapshot for the probes that this step has passed, as for milestones, if the runner needs them."""
+        """Take a snapshot for each probe that this step has passed, if the runner still needs it."""
         passed = bisect_right(self._probes, self._seen[0])
         first = self._probed if self._own else max(passed - 1, bisect_right(self._probes, before))
         self._probed = passed
@@ -153,14 +153,14 @@ class Observer:
         return max(0, min(done, self._budget - self._seen[0]))
 
     def _report_fake(self) -> None:
-        """Report time and counts of a fake model, at the end: an earlier wait for the device would delay the host."""
+        """Report the time and counts of a fake model. Synchronizing before the end would delay the host."""
         self._place.settle()
         self._place.report(Observation(self._place.clock.now(), time.perf_counter(), *self._seen, _NOTHING))
 
     def _check_finite(self) -> None:
         """Report the model if it is not finite any more. The check is off the clock.
 
-        On an accelerator it does not wait for the device: it reads the sum that an earlier check has computed.
+        On an accelerator the check does not synchronize: it reads the sum that an earlier check has computed.
         """
         with self._place.clock.paused(), torch.no_grad():
             flat = local_values(self._model)
@@ -191,6 +191,6 @@ class Observer:
                 self._require_finite(parameters)
 
     def _require_finite(self, values: torch.Tensor) -> None:
-        if not (values.sum().isfinite() or values.isfinite().all()):  # a sum needs no memory
+        if not (values.sum().isfinite() or values.isfinite().all()):  # try the sum first, since it needs no memory
             samples = self._seen[0]
             raise Diverged(f"the model is nan or infinite after {samples} samples: lower algorithm.learning_rate")

@@ -38,9 +38,9 @@ class Ending:
     """The limits that end a run before its samples are spent.
 
     Args:
-        seconds: the time on the run's own clock at which no further step begins.
-        at_target: whether it ends once a probe has met the target.
-        epochs: the epochs at which no further step begins. Unlike a budget, they leave the schedule as it is.
+        seconds: the run time after which no further step begins.
+        at_target: whether the run ends once a probe has met the target.
+        epochs: the epoch count after which no further step begins. Unlike a budget, it does not affect the schedule.
     """
 
     seconds: float = math.inf
@@ -57,18 +57,20 @@ class Program:
         budget_samples: global samples to process, over all workers, >= 1.
         milestones: increasing global sample counts at which the model is observed; the last is `budget_samples`.
         replay: the recorded timing decisions of an earlier run, by rank; empty to let timing decide.
-        preflight: the algorithm's answer for this run.
+        preflight: the result of `Algorithm.preflight` for this run.
         attempt: the checkpoint that this execution starts from, those that it saves, and the fault that ends it.
-        savings: returns settings with which a number of workers need less memory, for a prediction that does not fit.
-        probes: increasing global sample counts at which the model is observed as long as the runner needs it, to locate
-            the target.
-        ending: what may end the run before its samples are spent.
-        chunk: the samples that a worker claims at once for a native kernel; None to choose them by the budget.
+        savings: returns settings that would save memory, given the number of workers and the memory use of a prediction
+            that does not fit.
+        probes: increasing global sample counts at which snapshots are taken to locate the target, as long as the runner
+            needs them.
+        ending: the limits that may end the run before its samples are spent.
+        chunk: how many samples a worker claims at once for a native kernel; None to derive it from the budget.
         cuts: increasing counts of a worker's own samples at which a chunk is cut, so that a probe can be taken there.
-        most_samples: the budget up to which a prediction may run on, if its steps do not show their period.
-        timed_as: the program with fake tensors whose step times, bytes and memory this one has; None for its own.
+        most_samples: the sample count up to which a prediction may continue until it finds the period of its steps.
+        timed_as: a program with fake tensors whose step times, bytes and memory are charged for this one; None to
+            charge this program's own.
         evaluates_on_workers: whether the workers evaluate the model together, instead of sending snapshots.
-        weights_folder: the folder into which they then write the final model; None if it is not to be kept.
+        weights_folder: the folder into which evaluating workers write the final model; None if the model is not saved.
         knows_initial_metrics: whether an earlier execution has evaluated the initial model.
         loader: how workers read their batches.
     """
@@ -99,7 +101,7 @@ class Program:
         return self.algorithm.servers() + self.data.servers()
 
     def workers(self, num_ranks: int) -> int:
-        """Return how many of these ranks are workers. They are the first ones."""
+        """Return how many of these ranks are workers. Workers have the lowest ranks."""
         return num_ranks - self.servers()
 
     @property
@@ -119,13 +121,13 @@ class Program:
 
     @property
     def pass_size(self) -> int:
-        """The samples of a micro-batch, or of a batch without gradient accumulation."""
+        """The number of samples in a micro-batch, or in a batch if there is no gradient accumulation."""
         known = self.algorithm.known_settings
         samples = min(self.algorithm.batch_size, self.problem.num_samples)
         return max(1, -(-samples // (known.accumulate * known.micro_batches)))
 
     def layout(self, num_ranks: int) -> str:
-        """Return what decides which rank holds what. A checkpoint of another layout is resharded as it is loaded."""
+        """Return a description of the parallel layout. A checkpoint with another layout is resharded on loading."""
         schedule = getattr(self.algorithm, "pipeline_schedule", None)
         stages = [] if schedule is None else [type(schedule).__name__]
         axes = "x".join(str(axis.size) for axis in self.preflight.axes)
@@ -138,7 +140,7 @@ class Program:
         """Return a rank's name for messages: "worker 1", "server 0 (rank 2)", "data server 0 (rank 3)".
 
         Args:
-            worker: what a worker is called; "rank" if all ranks do the same.
+            worker: the word for a worker; "rank" if all ranks do the same.
         """
         number = rank - self.workers(num_ranks)
         if number < 0:
@@ -147,7 +149,7 @@ class Program:
         return f"server {number} (rank {rank})" if beyond < 0 else f"data server {beyond} (rank {rank})"
 
     def share(self, place: "Place") -> tuple[int, int]:
-        """Return which batch of a step this rank trains on, and how many there are. Servers have none."""
+        """Return the index of this rank's batch in a step (for a server, its rank), and the number of batches."""
         num_workers = self.workers(place.num_workers)
         batch, batches = self.preflight.batch_of(min(place.rank, num_workers - 1), num_workers)
         return (batch if place.rank < num_workers else place.rank), batches
@@ -185,7 +187,7 @@ class Program:
     def touch(self, device: torch.device, samples: int = 1) -> None:
         """Do the one-time work of a process before the clock starts: load the data and run the model once.
 
-        A large model that is split makes no pass, which would take long, and saves little of its first step.
+        A large split model only loads its data, since a pass would take long and speed up the first step little.
         """
         if self.problem.is_fake:
             return

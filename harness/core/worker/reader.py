@@ -1,12 +1,14 @@
-"""Reads the rows of a worker's batches, which algorithms and losses ask for by `problem.rows_of(samples)`.
+"""Reads the rows of a worker's batches, which algorithms and losses request with `problem.rows_of(samples)`.
 
-Algorithms get indices on their device, and cut them into micro-batches as they like. The address of such a view shows
-which part of which batch it is. So its indices are known on the host without a copy, and so is its position in the run:
+Algorithms get sample indices on their device, and slice them into micro-batches freely. The memory address of a slice
+identifies its batch and its offset. So the host knows the slice's indices, without a copy from the device, and its
+position in the run:
 
     rows <- gather(indices), with the global generators seeded by (seed, position)
 
-These rows do not depend on who reads them, or when. Loader processes read those parts of the next batches that were
-read of the last one. If the algorithm then asks for others, it waits longer, and gets the same rows.
+The rows do not depend on which process reads them, or when. Loader processes prefetch the same slices of the next
+batches as were read of the last batch. If the algorithm asks for other slices, it waits longer, but gets the correct
+rows.
 """
 
 from collections import Counter, deque
@@ -28,15 +30,15 @@ from harness.problems.batch import moved
 from harness.sampling.streaming import ROWS
 from harness.state.random_streams import RandomStream
 
-REMEMBERED = 256  # batches that an algorithm may take before it reads the first of them
+REMEMBERED = 256  # how many batches an algorithm may take before it reads the first of them
 AHEAD = "data/prefetched"  # a key of docs/reference/metrics.md
 
 
 class Part(NamedTuple):
-    """One reading of some samples of a batch.
+    """One read of a slice of a batch.
 
     Args:
-        first: where they begin, in the batch or in the worker's order.
+        first: the offset of the slice, in the batch or in the worker's sample order.
         repetition: how often these samples of this batch have been read before, as for several views of an image.
     """
 
@@ -56,10 +58,10 @@ class _Batch:
 
 
 class Reader:
-    """The reader of one worker.
+    """Reads and prefetches the rows of one worker's batches.
 
     Attributes:
-        is_on: False if the problem just indexes its tensors, on the worker's device, which needs no reader.
+        is_on: False if no reader is needed, since the problem just indexes tensors on the worker's device.
     """
 
     def __init__(self, place: Place, program: Program, indices: IndexSampler) -> None:
@@ -74,10 +76,10 @@ class Reader:
         self.is_on = self._on_host or self._may_augment
         self._recent: deque[_Batch] = deque(maxlen=REMEMBERED)  # the newest comes first
         self._requested: dict[Part, Request] = {}
-        self._counts: Counter[bool] = Counter()  # readings, by whether they had been requested
+        self._counts: Counter[bool] = Counter()  # the number of reads, keyed by whether they were prefetched
 
     def note(self, samples: torch.Tensor, position: int, following: Iterable[tuple[int, int]]) -> None:
-        """Note a batch of the worker's order, and have the following ones loaded.
+        """Register a batch of the worker's sample order, and start to prefetch the following batches.
 
         Args:
             following: the positions and sizes of the next batches, as far as they are known.
@@ -88,12 +90,12 @@ class Reader:
         self._recent.appendleft(_Batch(samples, on_host, position))
 
     def note_chosen(self, samples: torch.Tensor, on_host: torch.Tensor | None) -> None:
-        """Note samples that the algorithm has chosen itself, with their copy on the host if they are on a GPU."""
+        """Register samples that the algorithm has chosen itself, with their host copy if they are on a GPU."""
         if self.is_on:
             self._recent.appendleft(_Batch(samples, on_host, None))
 
     def rows(self, problem: Problem, samples: torch.Tensor) -> tuple[torch.Tensor, ...] | None:
-        """Return the rows of some samples on their device; None if they are no part of a recent batch."""
+        """Return the rows of some samples on their device; None if `samples` is not a slice of a recent batch."""
         found = self._find(samples) if problem is self._problem else None
         if found is None:
             return None
@@ -118,16 +120,16 @@ class Reader:
         return tree_map(partial(moved, device=samples.device, pinned=self._settings.pin_memory), rows)
 
     def readings(self) -> list[int]:
-        """Return how much of each recent batch has been read, for `forget`."""
+        """Return the number of reads of each recent batch, for `forget`."""
         return [len(batch.read) for batch in self._recent]
 
     def forget(self, readings: list[int]) -> None:
-        """Forget what has been read since a call of `readings`, so that reading it again gives the same rows."""
+        """Forget the reads since a call of `readings`, so that repeating them gives the same rows."""
         for batch, count in zip(self._recent, readings, strict=True):
             del batch.read[count:]
 
     def close(self) -> None:
-        """Give up what has been read in vain, and record how much was read ahead."""
+        """Cancel unused prefetch requests, and record the fraction of reads that were prefetched."""
         while self._requested:
             self._requested.popitem()[1].cancel()
         if self._loaders is not None:
@@ -138,7 +140,7 @@ class Reader:
         return self._settings.num_workers * self._settings.prefetch_factor
 
     def _find(self, samples: Any) -> tuple[_Batch, int] | None:
-        """Return the batch of which these samples are a view, and where in it they begin."""
+        """Return the batch of which `samples` is a view, and the view's offset in it."""
         if self._recent and type(samples) is torch.Tensor and samples.dim() == 1 and samples.is_contiguous():
             address = samples.data_ptr()
             for batch in self._recent:
@@ -148,7 +150,7 @@ class Reader:
         return None
 
     def _request(self, batches: list[tuple[int, int]], last: _Batch) -> None:
-        """Request the same parts of these batches as were read of the last batch, and cancel other requests."""
+        """Request the same slices of these batches as were read of the last batch, and cancel other requests."""
         assert self._loaders is not None
         alike = [position for position, size in batches if size == len(last.samples)]
         wanted = [part._replace(first=position + part.first) for position in alike for part in last.read]
@@ -163,7 +165,7 @@ class Reader:
         return self._indices.order(self._problem.num_samples).on_host.rows(position, position + size)
 
     def _stream(self, part: Part) -> RandomStream | None:
-        """Return the random stream that augments one reading. With a common order it equals a data server's stream."""
+        """Return the random stream that augments one read. If workers share an order, data servers use the same."""
         if not self._may_augment or self._indices.seed_by == "rank":
             return None
         order = self._indices.key_of_order

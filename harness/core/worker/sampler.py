@@ -1,4 +1,4 @@
-"""`worker.sampler`: how far the workers are in their budget, and other ways to draw batches than `worker.batches`."""
+"""`worker.sampler`: the progress through the budget, and alternatives to `worker.batches`."""
 
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -24,8 +24,8 @@ class Sampler:
 
     Attributes:
         budget: the number of samples that all workers process together.
-        step_samples: the samples of one optimizer step; see `Preflight.batches_of_update`.
-        total_epochs: the epochs of the whole run.
+        step_samples: the number of samples in one optimizer step; see `Preflight.batches_of_update`.
+        total_epochs: the number of epochs in the whole run.
         elapsed_epochs: the epochs that all workers had sampled before the last batch; equal on workers in lockstep.
         epoch: the epoch of the last batch, from 0.
         position: the offset within its epoch of the last batch that `epochs` has yielded, from 0.
@@ -46,7 +46,7 @@ class Sampler:
         if is_worker:
             state._runtime["the order of samples"] = self._indices
         if is_worker or program.data.servers():
-            self._indices.order(program.problem.num_samples)  # drawn before the clock starts
+            self._indices.order(program.problem.num_samples)  # draw the order before the clock starts
         if isinstance(program.data, Streamed) and is_worker:
             self._stream = stream = Stream(program.data, place.all_ranks())
             state._tracked.counting.served_bytes = lambda: stream.asked_bytes
@@ -61,7 +61,7 @@ class Sampler:
             the epoch, from 0, and this worker's batches of it, all of which must be taken.
 
         Raises:
-            UserError: if the data policy moves rows, or sends them.
+            UserError: if the data policy moves rows, or has data servers.
         """
         self._indices.check_unmoved()
         self._indices.check_at_hand()
@@ -98,11 +98,11 @@ class Sampler:
             yield batch
 
     def claim_together(self, ranks: Sequence[int], batches: int) -> None:
-        """Declare that these workers form one replica, so that they take equally many steps, also if asynchronous.
+        """Declare that these workers form one replica, so that they step together even in an asynchronous algorithm.
 
         Args:
-            ranks: neighbouring workers, all of which call this before their first batch.
-            batches: the number of different batches in one of their steps, as `Preflight.axes` has it.
+            ranks: consecutive ranks, all of which call this before their first batch.
+            batches: the number of different batches in one step of the replica, as declared in `Preflight.axes`.
         """
         self._indices.lockstep = Lockstep(ranks, batches, self._place.device, self._sees_values)
 

@@ -1,4 +1,4 @@
-"""The values of what a worker observes, and their indices in the flat model if they are a shard of it.
+"""Returns the values of the model that a worker observes and, for a shard, their indices in the flat model.
 
 A model under torch's `fully_shard` or `parallelize_module` has DTensors as parameters, which know how they are sharded.
 For any other shard the algorithm gives the indices itself, as `part`.
@@ -18,24 +18,24 @@ from harness.state.pieces import Piece
 
 # a model, its flat parameters, or a function that returns them
 Observed = nn.Module | torch.Tensor | Callable[[], torch.Tensor]
-# a shard's indices, or a function that cuts it into named pieces
+# a shard's indices, or a function that splits the shard into named pieces
 Part = torch.Tensor | Callable[[torch.Tensor], Mapping[str, Sequence[Piece]]]
 
-_DTENSORS = "torch.distributed.tensor"  # takes a second to import, and an algorithm that has DTensors has done so
+_DTENSORS = "torch.distributed.tensor"  # not imported here: that takes a second, and users of DTensors have done it
 
 
 def local_values(model: Observed | None) -> torch.Tensor:
-    """Return the flat parameters that this worker holds of a model. Those of a module are a copy."""
+    """Return this worker's parameters of a model as a flat vector. For a module, the vector is a copy."""
     return _joined(_evaluated(model))
 
 
 def values_and_part(
     model: Observed | None, part: torch.Tensor | None, program: Program
 ) -> tuple[torch.Tensor, torch.Tensor | None]:
-    """Return `local_values`, and their indices in the flat model; None if they are all of it. It sends no messages.
+    """Return `local_values` and their indices in the flat model, or None if unsharded. It does not communicate.
 
     Raises:
-        UserError: for a shard whose indices are not known, or that other workers would not add theirs to.
+        UserError: for a shard whose indices are unknown, or if the algorithm does not declare `splits_model`.
     """
     model, algorithm = _evaluated(model), program.algorithm
     if part is not None:
@@ -69,7 +69,7 @@ def _joined(model: nn.Module | torch.Tensor) -> torch.Tensor:
 
 
 def _indices(tensors: list[Any]) -> torch.Tensor:
-    """Shard the indices of each tensor's elements as the tensor is sharded. A plain tensor is whole on every worker."""
+    """Return the flat-model indices of this worker's elements. A plain tensor counts as replicated."""
     found, start = [], 0
     for each in tensors:
         indices = torch.arange(start, start := start + each.numel()).view(each.shape)

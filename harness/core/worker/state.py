@@ -2,10 +2,11 @@
 
     all ranks   end an interval, barrier, write their files (`checkpoints/writing.py`), rank 0 commits, barrier, go on
 
-Workers in lockstep must end an interval before the same step, and may be many steps apart. So the first one to
-reach a step decides for all whether it is taken. Other ranks end theirs as soon as they see that one of them has.
+Workers in lockstep must end an interval before the same step, although they may be many steps apart. So the first
+worker to reach a step decides for all whether it is taken. Other ranks end their interval as soon as they see that
+another rank has.
 
-A run that is over before its samples are spent ends in the same way: its last interval is cut short.
+A run that ends before its samples are spent uses the same mechanism: its last interval is cut short.
 """
 
 import math
@@ -25,7 +26,7 @@ from harness.core.worker.tracked import Tracked
 from harness.errors import UserError
 from harness.state.stateful import is_in_place
 
-POLL_S = 0.1  # host seconds between two checks whether the run is asked to stop
+POLL_S = 0.1  # host seconds between checks for a request to stop the run
 
 
 class State:
@@ -33,8 +34,8 @@ class State:
 
     Attributes:
         is_resumed: whether this rank starts from a checkpoint.
-        start_s: the run's time before this rank's clock started, without the start of real processes.
-        has_ended: whether the run's clock or its target has ended it.
+        start_s: the run time before this rank's clock started, not counting the start-up of real processes.
+        has_ended: whether the run has ended early, at its time limit or its target.
     """
 
     def __init__(self, place: Place, program: Program, observer: Observer) -> None:
@@ -50,7 +51,7 @@ class State:
         self._is_at_last_step = False  # whether the present step is one that the end of the budget may change
         self._has_begun = self._is_in_interval = self._has_stepped = self._is_stopping = False
         self._epochs = self._due_epochs = self._due_s = self._poll_host_s = 0.0
-        self._cuts = self._step = 0  # the counter of intervals cut short; the last decision of ranks in lockstep
+        self._cuts = self._step = 0  # the intervals cut short so far; the last decision of the ranks in lockstep
         self._load_s = self._save_s = 0.0
 
     def track(self, **objects: Any) -> None:
@@ -61,7 +62,7 @@ class State:
 
         Args:
             objects: tensors, generators, objects with torch's `state_dict` and `load_state_dict`, or lists and dicts of
-                tensors and plain values, by names that are used once.
+                tensors and plain values. Each name may be used once.
 
         Raises:
             UserError: for any other object, after the first batch, or if the checkpoint does not fit.
@@ -76,11 +77,13 @@ class State:
             self._tracked.add(name, value)
 
     def track_model(self, named: Callable[[], NamedState], **objects: Any) -> None:
-        """Save the run's one model and its optimizer by the names of parameters, so that any layout can load them.
+        """Save the run's model and its optimizer by parameter names, so that any layout can load them.
 
         Args:
-            named: returns this rank's part of them. It is called only in a run with checkpoints.
-            objects: the same state as `track` takes it, for checkpoints of format 1 and for decentralised workers.
+            named: returns this rank's shard of the model and the optimizer. It is called only in a run with
+                checkpoints.
+            objects: the same state in the form that `track` takes, for checkpoints of format 1 and decentralised
+                workers.
         """
         if self._program.algorithm.decentralised:
             self.track(**objects)
@@ -88,26 +91,28 @@ class State:
             self._tracked.add_model(named, objects)
 
     def track_streams(self, **streams: Any) -> None:
-        """Do what `track` does, for random streams. They begin anew if the run resumes in another layout."""
+        """Track random streams as `track` does. They start afresh if the run resumes in another layout."""
         self._tracked.streams.update(streams)
         self.track(**streams)
 
     def repeating(self) -> AbstractContextManager[None]:
-        """Return a context for a part of the set-up that a resumed run repeats after its first batch.
+        """Return a context for setup work that a resumed run repeats after its first batch.
 
-        The summary does not count the bytes that are sent in it, nor those of a resumed run before its first batch.
+        The summary counts neither the bytes sent in this context nor those that a resumed run sends before its first
+        batch.
         """
         return self._tracked.counting.repeating()
 
     def has_saved(self, name: str) -> bool:
-        """Return whether the run resumes from a checkpoint with an object of this name that is not tracked yet."""
+        """Return whether the checkpoint being resumed has an object of this name that is not tracked yet."""
         return self.is_resumed and self._tracked.has_saved(name)
 
     def intervals(self) -> Iterator[None]:
-        """Yield once for each stretch of training between two checkpoints, and save one after each but the last.
+        """Yield once for each interval of training, and save a checkpoint between intervals.
 
         `worker.batches` does this by itself. An algorithm with servers, or with messages in flight between batches,
-        loops over it on all ranks: `worker.batches` then ends with each interval, and so must all communication.
+        loops over `intervals()` on all ranks: `worker.batches` then ends with each interval, and so must all
+        communication.
         """
         if not self._has_intervals or self._is_in_interval:
             yield
@@ -137,9 +142,9 @@ class State:
                 return
 
     def is_due(self) -> bool:
-        """Return whether the interval should end here, for a loop without `worker.batches`. Ask before each step.
+        """Return whether the interval should end here, for a loop without `worker.batches`. Call it before each step.
 
-        The first call of an interval returns False. Once it has returned True, it does so on all ranks until the end.
+        The first call in an interval returns False. After one True, all ranks get True until the interval ends.
         """
         if not self._has_intervals or not self._has_stepped:
             self._has_stepped = True
@@ -152,19 +157,19 @@ class State:
         return is_due
 
     def _intervals_of_batches(self) -> Iterator[None]:
-        """Return `intervals` for `worker.batches`, which cannot end those of servers."""
+        """Return `intervals()` for `worker.batches`; refuse if there are servers, whose intervals it cannot end."""
         if self._has_intervals and not self._is_in_interval and self._program.algorithm.servers():
             need = "checkpoints" if self._folder else "budget.seconds and budget.until_target"
             raise UserError(f"with servers, `train` and `serve` must loop over worker.state.intervals() for {need}")
         return self.intervals()
 
     def _finish(self) -> None:
-        """Take part in all checkpoints, if this rank has ended without an interval."""
+        """Take part in all checkpoints if this rank has finished without ever calling `intervals`."""
         for _ in () if self._has_begun else self.intervals():
             pass
 
     def _is_due_for_all(self, epochs: float, step_samples: int | None = None) -> bool:
-        """Return whether the interval ends before this step, which all workers take after the same number of epochs."""
+        """Return whether the interval ends before this step. All workers in lockstep get the same answer."""
         if not self._has_intervals:
             return False
         self._epochs, step = epochs, self._step // 2 + 1
@@ -178,7 +183,7 @@ class State:
         return is_due
 
     def _is_last_step(self, epochs: float, step_samples: int) -> bool:
-        """Return whether a longer run may take this step in another way, and so needs a checkpoint before it."""
+        """Return whether this step may differ in a run with a larger budget, and so needs a checkpoint before it."""
         left = self._program.budget_samples - round(epochs * self._program.problem.num_samples)
         return left < step_samples or (left == step_samples and not self._program.algorithm.reshards)
 
@@ -259,4 +264,4 @@ class State:
         if every_epochs is not None:
             epochs = self._epochs or samples / self._program.problem.num_samples
             self._due_epochs = (math.floor(epochs / every_epochs + 1e-9) + 1 - 1e-9) * every_epochs
-        self._due_s = self._place.clock.now() + (every_s or math.inf) * (1 - 1e-9)  # sums of steps have rounding errors
+        self._due_s = self._place.clock.now() + (every_s or math.inf) * (1 - 1e-9)  # allow for rounding errors

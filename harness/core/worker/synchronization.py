@@ -1,4 +1,4 @@
-"""The barrier and the locks of a worker, which `Worker` and its groups of members use."""
+"""A worker's barrier and locks, which `Worker` and its attributes use."""
 
 import threading
 from collections.abc import Iterator
@@ -9,18 +9,19 @@ from harness.errors import UserError
 
 
 class Synchronization:
-    """Refuses calls of the barrier and the locks that would deadlock. The worker's own thread creates it."""
+    """Wraps the barrier and the locks, and refuses calls that would deadlock. Create it in the worker's thread."""
 
     def __init__(self, place: Place, num_workers: int) -> None:
         self._place, self._num_workers = place, num_workers
-        self._thread, self._own = threading.get_ident(), threading.local()  # per thread: `locks`, the names it holds
+        # Per thread: the names of the locks that it holds.
+        self._thread, self._own = threading.get_ident(), threading.local()
 
     def in_background(self) -> bool:
         """Return whether the caller is a background activity, and not the worker itself."""
         return threading.get_ident() != self._thread
 
     def check_thread(self, call: str) -> None:
-        """Refuse a call of a background activity."""
+        """Raise a UserError if the caller is a background activity."""
         if self.in_background():
             raise UserError(f"worker.{call} must be called by the worker itself, not by a background activity")
 

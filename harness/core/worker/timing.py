@@ -13,7 +13,7 @@ class Timing:
     """Reads one worker's clock, synchronizes its device, and adds artificial delays.
 
     Args:
-        start_s: the run's time before the worker's clock started, if the run has resumed.
+        start_s: the run time before the worker's clock started, if the run has resumed.
     """
 
     def __init__(self, place: Place, times: Decisions, synchronization: Synchronization, start_s: float = 0.0) -> None:
@@ -35,7 +35,7 @@ class Timing:
         The extra time passes at the end of the block; other workers are not held up.
 
         Raises:
-            UserError: for a smaller factor, or in a background activity.
+            UserError: if `factor` is below 1, or in a background activity.
         """
         self._check_thread("timing.slowed(...)")
         require(factor >= 1, "worker.timing.slowed", "must be given a factor >= 1", factor)

@@ -1,7 +1,7 @@
 """The objects that one rank saves in checkpoints and restores from them. `state.py` decides when.
 
-In the layout that saved a checkpoint, a rank restores all of its own file. In another one it takes the position in the
-data from the file of rank 0 and the buffers from the lowest ranks that had changed them, and draws new random numbers.
+If the layout is unchanged, each rank restores its own file. In another layout, a rank takes the position in the data
+from rank 0's file and each buffer from the lowest rank that had changed it, and reseeds its random generators.
 """
 
 import zlib
@@ -27,7 +27,7 @@ from harness.state.contents import plain_name
 from harness.state.random_streams import seed_generators
 from harness.state.stateful import load_, plain, state_of
 
-EARLIER_NAMES = {"optimizer": "inner"}  # the names under which earlier checkpoints of local SGD have its state
+EARLIER_NAMES = {"optimizer": "inner"}  # maps a name to its old name in earlier checkpoints of local SGD
 MODELS, OWN_GENERATOR, GENERATORS = "the models' buffers", "worker.generator", "the global generators"
 
 
@@ -35,11 +35,11 @@ class Tracked:
     """The objects that one rank tracks for checkpoints.
 
     Attributes:
-        objects: what the algorithm tracks, by name.
-        streams: those of them that are random streams.
-        runtime: what the harness tracks itself, and restores before the first interval.
-        step_samples: the samples of an optimizer step.
-        counting: what the rank counts for the summary.
+        objects: the objects that the algorithm tracks, by name.
+        streams: the tracked objects that are random streams.
+        runtime: the objects that the harness tracks itself, and restores before the first interval.
+        step_samples: the number of samples in an optimizer step.
+        counting: the rank's counts for the summary.
     """
 
     def __init__(self, place: Place, program: Program, observer: Observer) -> None:
@@ -81,7 +81,7 @@ class Tracked:
         self._spend(reader.size_bytes)
 
     def has_saved(self, name: str) -> bool:
-        """Return whether the checkpoint has an object of this name that is not restored yet, or another layout."""
+        """Return whether the checkpoint has an unrestored object of this name. It is always True in another layout."""
         return self._is_moved or name in self._saved["tracked"]
 
     def restore_runtime(self) -> float:
@@ -103,7 +103,7 @@ class Tracked:
         return self._saved["epochs"]
 
     def save(self, number: int, epochs: float, barrier: Callable[[], None]) -> None:
-        """Write this rank's part of a checkpoint. All ranks call it, and have written theirs when it returns.
+        """Write this rank's part of a checkpoint. All ranks call it, and it returns when all have written.
 
         Raises:
             Diverged: on rank 0, if the weights are not finite.
@@ -135,7 +135,7 @@ class Tracked:
         barrier()
 
     def finish(self, number: int) -> dict[str, Any]:
-        """Write the indexes of a checkpoint on rank 0, and return fields of its `Checkpoint`."""
+        """On rank 0, write the index files of a checkpoint, and return some fields for its `Checkpoint`."""
         assert self._folder is not None
         with self.uncharged():
             self._saver.finish(self._folder.of(number))
@@ -149,7 +149,7 @@ class Tracked:
 
     @contextmanager
     def uncharged(self) -> Iterator[None]:
-        """Return a context that is timed in real runs, but not in simulated ones, where its bytes model its time."""
+        """Run a block that only real runs time. Simulated runs charge for the bytes written and read instead."""
         clock = self._place.clock
         with clock.paused() if clock.kind == "virtual" else nullcontext(), _disable_current_modes():
             yield
@@ -191,7 +191,7 @@ class Tracked:
         return state
 
     def _take_over(self) -> None:
-        """Turn rank 0's state of another layout into this rank's."""
+        """Build this rank's state from rank 0's, for a checkpoint with another layout."""
         assert self._start is not None
         if self._named is None:
             fix = "resume as it was saved"
@@ -202,7 +202,7 @@ class Tracked:
         )
         saved.pop(OWN_GENERATOR, None)
         saved.pop(GENERATORS, None)
-        with self.uncharged():  # seeds that follow from the present states, which tensor-parallel ranks share
+        with self.uncharged():  # derive seeds from the current states, which tensor-parallel ranks share
             self.runtime[OWN_GENERATOR].manual_seed(
                 _later(self.runtime[OWN_GENERATOR].get_state(), self._start.samples)
             )

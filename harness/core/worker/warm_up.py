@@ -1,4 +1,4 @@
-"""Passes of a throw-away model before the clock starts, which need no more memory than the algorithm's own step."""
+"""Warms up with a throw-away model before the clock starts, in no more memory than the algorithm's step needs."""
 
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any
@@ -25,11 +25,11 @@ class _Seen(TorchDispatchMode):
 
     @classmethod
     def _should_skip_dynamo(cls) -> bool:
-        return False  # these are never compiled; torch's default answer would load its compiler, which takes a second
+        return False  # this mode is never compiled, and the default would import dynamo, which takes a second
 
 
 def load_data(problem: Problem, batch: torch.Tensor) -> None:
-    """Read what the loss of a batch needs, without a model."""
+    """Load the data that the loss of a batch needs, without building a model."""
     for name in problem.loss_reads:
         getattr(problem, name)
     if problem.has_rows:
@@ -37,7 +37,7 @@ def load_data(problem: Problem, batch: torch.Tensor) -> None:
 
 
 def whole_pass(problem: Problem, batch: torch.Tensor, seed: int, compute_dtype: str | None) -> None:
-    """Make the forward and backward pass of an algorithm whose workers hold the whole model."""
+    """Run one forward and backward pass, for an algorithm whose workers hold the whole model."""
     model = problem.build_model(batch.device, seed)
     with eager():
         _loss(problem, model, batch, compute_dtype).backward()
@@ -48,7 +48,7 @@ def pass_of_one_layer(problem: Problem, batch: torch.Tensor, seed: int, compute_
 
     Equal layers share their tensors, so values are wrong.
 
-    If even that does not fit, or the model does not take autocast, the first step is cold.
+    If even one layer does not fit, or the model fails under autocast, there is no warm-up.
     """
     with suppress(RuntimeError), eager():
         model = with_one_layer(on_meta(problem, seed, batch.device), batch.device)
