@@ -27,6 +27,11 @@ def write(
     return write_workers(path, "virtual", {rank: _timeline(name_of(rank), account) for rank, account in by_rank})
 
 
+def workers_of(accounts: Sequence[Account]) -> dict[int, WorkerTimeline]:
+    """Return the timelines of ranks 0, 1, 2, ..., which unlike accounts can be pickled."""
+    return {rank: _timeline(f"rank {rank}", account) for rank, account in enumerate(accounts)}
+
+
 def _timeline(name: str, account: Account) -> WorkerTimeline:
     steps_s = [step.at_s for step in account.steps if step.at_s < inf]  # a device that failed never reached some steps
     computing_s = [stream.until(inf) for stream in account.streams]

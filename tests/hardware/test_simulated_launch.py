@@ -574,19 +574,6 @@ def test_a_forked_worker_has_the_clock_and_the_cores_of_the_host(script, launch)
     assert launch(path, workers=1)[1][-1] == "[rank0] True"
 
 
-def test_ranks_are_started_once(script, launch):
-    path = script("""
-        import torch.multiprocessing as mp
-        def train(rank):
-            print("never")
-        if __name__ == "__main__":
-            mp.spawn(train, nprocs=2)
-    """)
-    status, lines, errors = launch(path)  # on two hosts
-    assert (status, lines) == (1, [])
-    assert errors.splitlines()[-1].startswith("error: nprocs of torch.multiprocessing.spawn must be 1, ")
-
-
 def test_a_process_that_a_rank_forks_makes_no_group(script, launch):
     path = script("""
         import multiprocessing
@@ -596,6 +583,7 @@ def test_a_process_that_a_rank_forks_makes_no_group(script, launch):
                 dist.init_process_group("gloo", init_method="tcp://localhost:1", rank=0, world_size=1)
             except ValueError as error:
                 raise SystemExit("only they are simulated" in str(error))
+        dist.init_process_group("gloo")
         process = multiprocessing.get_context("fork").Process(target=train)
         process.start()
         process.join()

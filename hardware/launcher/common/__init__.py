@@ -2,6 +2,7 @@
 
 options.py       what to run, and how torchrun would
 script.py        runs the script in a rank, and explains how it ended
+spawning.py      tells a script that starts its own ranks from a rank
 launchers.py     recognises the launchers of other packages
 steps.py         counts its steps; updates.py finds those of a script without an optimizer
 wandb_calls.py   reads what it logs to W&B, and marks its W&B runs

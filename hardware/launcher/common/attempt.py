@@ -1,7 +1,7 @@
 """What the ranks of a script have recorded from one start to their end. A restart begins another attempt."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import accumulate, zip_longest
 from typing import NamedTuple
 
@@ -31,6 +31,8 @@ class Attempt(Execution):
         sent: by rank, what it has sent in each step; empty if that is not known.
         logged: what the first rank that uses W&B has logged.
         notes: sentences about what was not done as on a real machine.
+        num_spawned: the number of ranks if the script has started them itself, else 0.
+        earlier: the spawns before this one, if it is the last of a parent; see `with_spawns`.
     """
 
     start_s: float = 0.0
@@ -39,6 +41,25 @@ class Attempt(Execution):
     sent: list[list[Sent]] = field(default_factory=list)
     logged: list[Logged] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+    num_spawned: int = 0
+    earlier: list["Attempt"] = field(default_factory=list)
+
+
+def with_spawns(parent: Attempt, spawns: Sequence[Attempt]) -> Attempt:
+    """Return the attempt of a script that may have started ranks itself.
+
+    That is its last spawn, with the failure of the parent. Spawns follow each other on the run's clock, and the
+    parent's own time and steps are left out.
+    """
+    if not spawns:
+        return parent
+    starts_s = accumulate((spawn.end_s for spawn in spawns), initial=parent.start_s)
+    *earlier, last = [replace(spawn, start_s=start_s) for spawn, start_s in zip(spawns, starts_s, strict=False)]
+    notes = [note for each in (parent, *spawns) for note in each.notes]
+    if parent.failure is None and last.failure is not None:
+        notes.append(f"the script went on after its last spawn had failed: {last.failure}")
+    logged = last.logged or [Logged(last.end_s, len(last.steps_s), each.values) for each in parent.logged]
+    return replace(last, failure=parent.failure, notes=[*dict.fromkeys(notes)], logged=logged, earlier=earlier)
 
 
 def last_of_all(steps_s: Sequence[Sequence[float]]) -> list[float]:

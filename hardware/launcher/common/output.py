@@ -1,14 +1,17 @@
 """Show what ranks print, in whole lines with the rank's number in front."""
 
 import ctypes
+import io
 import os
 import re
+import sys
 from typing import TextIO
 
 from hardware.memory_file import memory_file
 from harness.errors import TwinclockError
 
 _ENDS = re.compile(rb"(?<=\n)|(?<=\r)(?!\n)")  # a carriage return ends a line that the next one overwrites
+_LABELLED = re.compile(rb"\[rank\d+\] ")
 _KEPT_BYTES = 2**24  # the most text that stays in memory after it was shown
 _PUNCH_HOLE = 3  # mode of fallocate(2) that frees a range and keeps the size of the file
 
@@ -22,9 +25,14 @@ class Output:
 
     Args:
         target: the stream on which it is shown.
+        is_shown: False to show only the lines that it relays.
+
+    Attributes:
+        relays: whether the rank is a parent, whose ranks write to the file too. Their lines have a number already.
     """
 
-    def __init__(self, rank: int, target: TextIO) -> None:
+    def __init__(self, rank: int, target: TextIO, is_shown: bool = True) -> None:
+        self._is_shown, self.relays = is_shown, False
         self._prefix, self._target = f"[rank{rank}] ", target
         self._file = memory_file(f"output of rank {rank}")
         self._shown_bytes = self._freed_bytes = 0
@@ -69,9 +77,19 @@ class Output:
     def _write(self, lines: list[bytes]) -> None:
         try:
             for line in lines:
-                if line != b"\r":
-                    end = "" if line[-1:] in b"\r\n" else "\n"
-                    self._target.write(f"{self._prefix}{line.decode('utf-8', 'replace')}{end}")
+                is_relayed = self.relays and _LABELLED.match(line)
+                if line != b"\r" and (self._is_shown or is_relayed):
+                    prefix, end = "" if is_relayed else self._prefix, "" if line[-1:] in b"\r\n" else "\n"
+                    self._target.write(f"{prefix}{line.decode('utf-8', 'replace')}{end}")
             self._target.flush()
         except BrokenPipeError:
             raise OutputClosed("nobody reads the output any more") from None
+
+
+def open_standard_streams() -> None:
+    """Let `sys.stdout` and `sys.stderr` write whole lines to the files 1 and 2, in a process that was just forked."""
+    for number, name in enumerate(("stdout", "stderr"), 1):
+        file = io.BufferedWriter(io.FileIO(number, "w", closefd=False))
+        stream = io.TextIOWrapper(file, "utf-8", "replace", line_buffering=True)
+        setattr(sys, name, stream)
+        setattr(sys, f"__{name}__", stream)

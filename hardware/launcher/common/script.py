@@ -1,7 +1,9 @@
 """Run the script of a rank, and convert its exception or exit status into a Twinclock error."""
 
+import multiprocessing
 import os
 import random
+import re
 import runpy
 import sys
 import traceback
@@ -12,6 +14,7 @@ from types import ModuleType
 
 import numpy as np
 import torch
+from torch.multiprocessing.spawn import ProcessException, ProcessExitedException
 
 from hardware.launcher.common import launchers, steps
 from hardware.launcher.common.steps import Stopped
@@ -21,6 +24,7 @@ from twinclock_imports.shared_names import claimed, release
 from twinclock_imports.users_modules import NameClash, refuse_clashes
 
 _OURS = str(Path(__file__).parents[2]) + os.sep
+_ABOVE = (_OURS, os.path.dirname(multiprocessing.__file__))  # the code that calls a script, or a process of it
 _TOLD = 10_000  # characters sent to the launcher: the start of an error, and the end of its traceback
 
 Note = tuple[str, str, str, int]  # a failure: "user" or "failed", its message, its traceback, and an exit status
@@ -59,30 +63,43 @@ class Script:
         self._arguments, self._is_module, self._advice = [str(path), *arguments], is_module, advice
 
     def run(self, rank: int) -> None:
-        """Run the script, as the module `__main__`.
+        """Run the script, as the module `__main__`; see `explain` for what it raises."""
+        self.prepare()
+        self.explain(rank, self._main)
+
+    def prepare(self) -> None:
+        """Give this process the script's arguments, and let it import what the script would."""
+        sys.argv = self._arguments
+        sys.path[:] = [str(self._folder), *(each for each in sys.path if os.path.abspath(each) != ROOT)]
+        release("algorithms", "experiments")
+        launchers.refuse_in_script()
+
+    def _main(self) -> None:
+        main = sys.modules["__main__"] = sys.modules["__mp_main__"] = ModuleType("__main__")
+        vars(main).update(__file__=str(self._path), __builtins__=__builtins__)
+        refuse_clashes(self._path, "", claimed)
+        if self._is_module:
+            runpy._run_module_as_main(self._arguments[0])  # type: ignore[attr-defined]  # what `python -m` calls
+        else:
+            exec(compile(self._path.read_bytes(), str(self._path), "exec"), vars(main))
+
+    def explain(self, rank: int, code: Callable[[], None]) -> None:
+        """Call the script, or a part of it, and convert how it fails.
 
         Raises:
             Exited: if it leaves with another status than 0.
             WorkerFailed: if it raises an exception; the details are the script's part of the traceback.
         """
-        main = ModuleType("__main__")
-        vars(main).update(__file__=str(self._path), __builtins__=__builtins__)
-        sys.modules["__main__"], sys.argv = main, self._arguments
-        sys.path[:] = [str(self._folder), *(each for each in sys.path if os.path.abspath(each) != ROOT)]
-        release("algorithms", "experiments")
-        launchers.refuse_in_script()
         try:
-            refuse_clashes(self._path, "", claimed)
-            if self._is_module:
-                runpy._run_module_as_main(self._arguments[0])  # type: ignore[attr-defined]  # what `python -m` calls
-            else:
-                exec(compile(self._path.read_bytes(), str(self._path), "exec"), vars(main))
+            code()
         except Stopped:
             return
         except SystemExit as request:
             if status := exit_status(request):
                 words = "" if isinstance(request.code, int) else f": {request.code}"
                 raise Exited(f"rank {rank} exited with status {status}{words}", status) from None
+        except ProcessException as error:
+            raise _of_child(error) from None
         except WorkerFailed as error:
             raise WorkerFailed(str(error), _details(error)) from error
         except NameClash as error:
@@ -104,6 +121,20 @@ class Script:
         return f", at {os.path.relpath(own[-1].filename)}:{own[-1].lineno}" if own else ""
 
 
+def _of_child(error: ProcessException) -> TwinclockError:
+    """Return the failure of a rank that the script has spawned."""
+    if isinstance(failure := getattr(error, "failure", None), TwinclockError):  # the rank was simulated
+        return failure
+    rank = f"rank {error.error_index}"
+    if not isinstance(error, ProcessExitedException):
+        details = error.msg.partition("following error:\n")[2]
+        last = re.split(r"\n(?=\S)", details.rpartition('\n  File "')[2], maxsplit=1)[-1]
+        return WorkerFailed(f"{rank} failed: {last.strip()}", details)
+    if error.signal_name:
+        return WorkerFailed(f"{rank} was killed by {error.signal_name}")
+    return Exited(f"{rank} exited with status {error.exit_code}", error.exit_code)
+
+
 def exit_status(request: SystemExit) -> int:
     """Return the status with which Python ends a process on this request.
 
@@ -115,9 +146,13 @@ def exit_status(request: SystemExit) -> int:
     return int(request.code is not None)
 
 
-def seed_rank(seed: int, rank: int) -> None:
-    """Seed the generators of Python, numpy and torch's CPU for a script that does not, each rank differently."""
-    own = int(np.random.SeedSequence((seed, rank)).generate_state(1)[0])
+def seed_rank(seed: int, rank: int, spawn: int = 0) -> None:
+    """Seed the generators of Python, numpy and torch's CPU for a script that does not, each rank differently.
+
+    Args:
+        spawn: counts the spawns of a parent from 1; 0 for a rank of the launcher's.
+    """
+    own = int(np.random.SeedSequence((seed, rank, spawn) if spawn else (seed, rank)).generate_state(1)[0])
     random.seed(own)
     np.random.seed(own)
     torch.default_generator.manual_seed(own)  # torch.manual_seed would also seed devices, which costs a megabyte
@@ -146,7 +181,7 @@ def failure_of(note: Note) -> TwinclockError:
 def _details(error: Exception) -> str:
     """Return the traceback below the line that runs the script, down to where our own code begins."""
     report = traceback.TracebackException.from_exception(error)
-    frames = [*dropwhile(lambda frame: "runpy" in frame.filename, report.stack[1:])]
+    frames = [*dropwhile(lambda frame: "runpy" in frame.filename or frame.filename.startswith(_ABOVE), report.stack)]
     frames = [frame for frame in frames if frame.filename != steps.__file__]  # it wraps the first backward passes
     ours = (i for i, frame in enumerate(frames) if frame.filename.startswith(_OURS))
     report.stack = traceback.StackSummary.from_list(frames[: next(ours, None)])

@@ -5,7 +5,7 @@ import pickle
 import re
 import signal
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import count
@@ -14,7 +14,7 @@ from typing import Any
 
 import numpy as np
 
-from hardware.launcher.common.attempt import Attempt, Logged, last_of_all, measured
+from hardware.launcher.common.attempt import Attempt, Logged, last_of_all, measured, with_spawns
 from hardware.launcher.common.options import Options
 from hardware.launcher.common.script import Exited, failure_of
 from hardware.real.timing import timeline
@@ -36,12 +36,14 @@ class Job:
         cpus: the CPUs of each rank, which then runs like a worker of `hardware=cpu`; None to leave ranks, gloo's
             threads and the memory allocator as they are under torchrun.
         everywhere: the CPUs that the launcher may use.
+        may_spawn: whether rank 0 begins alone.
     """
 
     options: Options
     outputs: dict[int, tuple[str, str]]
     cpus: Sequence[tuple[int, ...]] | None
     everywhere: set[int]
+    may_spawn: bool = False
 
     @property
     def shares_cores(self) -> bool:
@@ -59,7 +61,7 @@ class Job:
 
 
 class RankFiles:
-    """The files of one rank in one attempt.
+    """The files of one rank in one attempt, or in one of its spawns, which are counted from 1.
 
     Attributes:
         journal: a line of JSON for each event, written as it happens.
@@ -67,9 +69,9 @@ class RankFiles:
         sent: the pickled list of what it has sent in each step, written then too.
     """
 
-    def __init__(self, folder: Path, attempt: int, rank: int) -> None:
+    def __init__(self, folder: Path, attempt: int, rank: int, spawn: int = 0) -> None:
         names = "journal", "ledger", "sent"
-        self.journal, self.ledger, self.sent = (folder / f"{attempt}.{rank}.{name}" for name in names)
+        self.journal, self.ledger, self.sent = (folder / f"{attempt}.{spawn}.{rank}.{name}" for name in names)
 
     def events(self) -> Events:
         """Return the events of the journal's whole lines."""
@@ -99,12 +101,33 @@ def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
         attempt.start_s = start_s - began_s
         if number < len(statuses):
             attempt.failure = _failure(events, *statuses[number])
-        elif all(each["finished"] for each in events):
-            attempt.metrics["comm/bytes_total"] = sum(each["finished"][0][1] for each in events)
-            attempt.sent = [pickle.loads(each.sent.read_bytes()) for each in files]
-            _add_ledgers(attempt, [pickle.loads(each.ledger.read_bytes()) for each in files], start_s)
-        attempts.append(attempt)
+        else:
+            _complete(attempt, files, events, start_s)
+        attempts.append(with_spawns(attempt, [*_spawns(folder, number)]))
     return attempts
+
+
+def _spawns(folder: Path, number: int) -> Iterator[Attempt]:
+    """Yield an attempt for each spawn of a parent in which a rank has begun."""
+    names = [[*map(int, path.name.split(".")[1:3])] for path in folder.glob(f"{number}.*.journal")]
+    for spawn, last in sorted(dict(sorted(each for each in names if each[0])).items()):  # type: ignore[arg-type]
+        files = [RankFiles(folder, number, rank, spawn) for rank in range(last + 1)]
+        events = [each.events() for each in files]
+        if started_s := [time_s for each in events for (time_s,) in each["started"]]:
+            attempt = _from_journals(events, min(started_s))
+            attempt.num_spawned = len(files)
+            if failed := [told for each in events for told in each["failed"]]:
+                attempt.failure = failure_of(min(failed, key=lambda told: told[0])[1])
+            _complete(attempt, files, events, min(started_s))
+            yield attempt
+
+
+def _complete(attempt: Attempt, files: Sequence[RankFiles], events: Sequence[Events], start_s: float) -> None:
+    """Add what ranks write at their end, if all have ended well."""
+    if all(each["finished"] for each in events):
+        attempt.metrics["comm/bytes_total"] = sum(each["finished"][0][1] for each in events)
+        attempt.sent = [pickle.loads(each.sent.read_bytes()) for each in files]
+        _add_ledgers(attempt, [pickle.loads(each.ledger.read_bytes()) for each in files], start_s)
 
 
 def _from_journals(events: Sequence[Events], start_s: float) -> Attempt:
@@ -113,6 +136,7 @@ def _from_journals(events: Sequence[Events], start_s: float) -> Attempt:
         end_s=max(time_s for each in events for own in each.values() for time_s, *_ in own) - start_s,
         steps_s=last_of_all([[time_s - start_s for (time_s,) in each["stepped"]] for each in events]),
         logged=[Logged(time_s - start_s, step, values) for time_s, step, values in logged],
+        notes=[note for _, note in events[0]["note"]],
     )
 
 

@@ -9,6 +9,8 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
+from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any
 
@@ -19,10 +21,14 @@ from typing_extensions import override
 
 from hardware.launcher.common import wandb_calls
 from hardware.launcher.common.guard import children
-from hardware.launcher.common.script import Script, note_of, seed_rank
-from hardware.launcher.common.steps import Steps
+from hardware.launcher.common.options import Options
+from hardware.launcher.common.output import open_standard_streams
+from hardware.launcher.common.script import Script, exit_status, note_of, seed_rank
+from hardware.launcher.common.spawning import apply_changes
+from hardware.launcher.common.steps import Steps, Stopped
 from hardware.launcher.real.collectives import Collectives
 from hardware.launcher.real.files import Job, RankFiles
+from hardware.launcher.real.spawns import STOP, Parent, Seat
 from hardware.real.timing.breakdown import Details, Ledger
 from hardware.real.timing.disturbance import TICK_S, CoreWatch
 from hardware.real.timing.meter import Meter
@@ -89,7 +95,7 @@ class Recorder:
         self._journal = os.open(files.journal, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         self._stopwatch = ScriptStopwatch()
         self._meter = Meter(self._stopwatch)
-        self._meter.calls_left = self._kept = events_kept(int(os.environ["WORLD_SIZE"]))
+        self._meter.calls_left = self._kept = events_kept(int(os.environ.get("WORLD_SIZE", 1)))
         self._collectives = Collectives(self._meter, rank, self._stopwatch.see)
         self._steps, self._ends = Steps(self._stepped, job.options.steps), list[float]()
         self._first = self._last = self._start = time.thread_time(), 0  # CPU seconds, and bytes sent
@@ -103,6 +109,11 @@ class Recorder:
         """Append an event to the journal, which the launcher can read even if this process is killed."""
         if os.getpid() == self._pid:
             os.write(self._journal, json.dumps([event, time.perf_counter(), *details]).encode() + b"\n")
+
+    def close(self) -> None:
+        """Stop recording."""
+        self._collectives.detach()
+        self._steps.close()
 
     def _keeping_the_peak(self) -> Callable[..., None]:
         reset = torch.cuda.reset_peak_memory_stats
@@ -155,21 +166,79 @@ class Recorder:
 def main() -> None:
     """Run the job in the folder that the command line names, as the rank that torchrun's environment names."""
     folder, rank = Path(sys.argv[1]), int(os.environ["RANK"])
-    job, files = Job.read(folder), RankFiles(folder, int(os.environ["TORCHELASTIC_RESTART_COUNT"]), rank)
-    options = job.options
-    _redirect(job.outputs.get(rank))
-    if job.cpus is not None:
-        pin(job.cpus[rank])
-        keep_freed_memory()
+    job, attempt = Job.read(folder), int(os.environ["TORCHELASTIC_RESTART_COUNT"])
+    options, parent = job.options, Parent(folder, attempt, rank, job.may_spawn)
+    if not parent.is_needed():
+        os._exit(0)
     seed_rank(options.seed, rank)
-    recorder = Recorder(job, rank, files)
+    recorder = _begin(job, rank, RankFiles(folder, attempt, rank))
+
+    def forked(seat: Seat) -> None:
+        recorder.close()
+        _take(seat, job)
+
+    parent.install(forked, partial(recorder.write, "note"))
     try:
-        Script(options.script, options.arguments_of_rank(), options.is_module).run(rank)
+        _script(options).run(rank)
     except TwinclockError as error:
         recorder.write("failed", note_of(error, rank))
         sys.exit(getattr(error, "status", 1))
     except KeyboardInterrupt:
         sys.exit(130)  # the launcher says so, once for all ranks
+    parent.become_rank()
+    _end(recorder, options)
+
+
+def arrive(*fields: Any) -> None:
+    """Make this new process the rank of the `Seat` with these fields, before it imports the script."""
+    seat = Seat(*fields)
+    job = Job.read(Path(seat.folder))
+    seed_rank(job.options.seed, seat.rank, seat.number)
+    _take(seat, job)
+    _script(job.options).prepare()
+
+
+def _take(seat: Seat, job: Job) -> None:
+    """Record the process that this one is about to run."""
+    apply_changes(seat.variables)
+    errors, bootstrap = os.dup(2), BaseProcess._bootstrap  # type: ignore[attr-defined]
+    recorder = _begin(job, seat.rank, RankFiles(Path(seat.folder), seat.attempt, seat.rank, seat.number))
+    open_standard_streams()
+
+    def recorded(run: Callable[[], None]) -> None:
+        try:
+            run()
+        except Stopped:
+            os.kill(seat.parent, STOP)
+        except BaseException as error:
+            if not isinstance(error, SystemExit) or exit_status(error):
+                recorder.write("failed", note_of(error, seat.rank))
+                if seat.rank not in job.outputs:
+                    os.dup2(errors, 2)  # Python prints the traceback, and nothing raises it in the parent
+                raise
+        _end(recorder, job.options)
+
+    def begin(process: Any, *arguments: Any, **options: Any) -> int:
+        BaseProcess._bootstrap = bootstrap  # type: ignore[attr-defined]
+        process.run = partial(recorded, process.run)
+        return bootstrap(process, *arguments, **options)
+
+    BaseProcess._bootstrap = begin  # type: ignore[attr-defined]
+
+
+def _script(options: Options) -> Script:
+    return Script(options.script, options.arguments_of_rank(), options.is_module)
+
+
+def _begin(job: Job, rank: int, files: RankFiles) -> Recorder:
+    _redirect(job.outputs.get(rank))
+    if job.cpus is not None:
+        pin(job.cpus[rank % len(job.cpus)])
+        keep_freed_memory()
+    return Recorder(job, rank, files)
+
+
+def _end(recorder: Recorder, options: Options) -> None:
     recorder.finish()
     gloo_threads.release()
     if options.steps is not None and dist.is_initialized():  # a script that was stopped has not done it

@@ -18,6 +18,7 @@ from hardware.launcher.common.guard import guarded
 from hardware.launcher.common.memory_guard import PREDICT_SIMULATED, MemoryGuard
 from hardware.launcher.common.options import Options
 from hardware.launcher.common.output import Output
+from hardware.launcher.common.spawning import may_spawn
 from hardware.launcher.real.files import Job, read_attempts
 from hardware.real.cores import cuda, simd
 from hardware.real.gpus import Gpus
@@ -29,6 +30,7 @@ from harness.errors import TwinclockError, UserError, WorkerFailed, require
 from twinclock_imports.shared_names import BEGIN
 
 LOOK_S = 0.25  # between two looks at the output of the ranks and at the free memory
+_SPAWNED = 64  # the ranks of a spawn whose output --log-rank all shows, if torchrun starts fewer
 _AGENT = Path(__file__).with_name("agent.py")
 _WHERE = ("--standalone", "--rdzv-backend", "--rdzv-endpoint", "--master-addr", "--master-port")  # agent.py decides
 _RANK = f"import sys; del sys.path[0]; {BEGIN}; from hardware.launcher.real.rank import main; main()"
@@ -63,16 +65,16 @@ def execute(hardware: Hardware, options: Options) -> list[Attempt]:
     """Run a script that `check` has accepted, and return its attempts; the last one has the failure of the run."""
     assert isinstance(hardware, RealMachine | Gpus)
     num_ranks = hardware.workers_offered
-    allow_files_for(num_ranks)
+    allow_files_for(max(num_ranks, _SPAWNED))
     with tempfile.TemporaryDirectory(prefix="twinclock-") as name, ExitStack() as stack:
         folder, streams = Path(name), (sys.stdout, sys.stderr)
         outputs = {
             rank: [stack.enter_context(closing(Output(rank, stream))) for stream in streams]
-            for rank in options.shown(num_ranks)
+            for rank in options.shown(max(num_ranks, _SPAWNED))
         }
         paths = {rank: (out.path, errors.path) for rank, (out, errors) in outputs.items()}
         cpus = _cpus(hardware)
-        Job(options, paths, cpus, os.sched_getaffinity(0)).write(folder)
+        Job(options, paths, cpus, os.sched_getaffinity(0), may_spawn(options)).write(folder)
         status, ending = _torchrun(hardware, options, folder, [each for pair in outputs.values() for each in pair])
         log = (folder / "log").read_text("utf-8", "replace")
         attempts = read_attempts(folder, num_ranks, log) or [Attempt()]

@@ -2,6 +2,7 @@
 
 run.py, rank.py  run the script: in the launcher's process, and in that of each rank
 ranks/           connects the ranks' processes with the engine in the launcher's
+spawns/          the ranks that a script starts itself
 cuda/            simulated CUDA devices
 fake/            large tensors without values, for `--fake`
 timing/          the virtual time of data loaders, `torch.compile` and the profiler

@@ -14,13 +14,13 @@ from typing import Any, NoReturn
 
 import torch.cuda.nccl
 import torch.distributed.rpc
-import torch.multiprocessing
 from torch import distributed as dist
 from torch.distributed import distributed_c10d as c10d
 
 from hardware.launcher.simulated import nccl
 from hardware.launcher.simulated.cuda.opening import shared_by
 from hardware.launcher.simulated.ranks.store import FileStore, RankStore, TCPStore, passed_on
+from hardware.launcher.simulated.spawns.parent import NOT_A_RANK, Parent
 from hardware.launcher.simulated.timing import compiling, loading
 from hardware.launcher.simulated.virtual_time import Clock, RankClock, virtual_time
 from hardware.simulated.torch_backend.process_group import BACKEND
@@ -40,15 +40,17 @@ class _Here:
     rank: int | None = None
     clock: RankClock | None = None
     store: RankStore | None = None
+    num_ranks: int = 0
+    parent: Parent | None = None  # None in a rank that was spawned
     child: bool = False  # whether a rank has forked this process
 
 
 _here = _Here()
 
 
-def become(rank: int, clock: RankClock, store: RankStore) -> None:
+def become(rank: int, clock: RankClock, store: RankStore, num_ranks: int, parent: Parent | None) -> None:
     """Turn this process, which was forked within `patched`, into a rank."""
-    _here.rank, _here.clock, _here.store = rank, clock, store
+    vars(_here).update(vars(_Here(rank, clock, store, num_ranks, parent)))
 
 
 def _leave() -> None:
@@ -78,7 +80,7 @@ def patched(num_ranks: int, compiles: bool) -> Iterator[None]:
     """
     with (
         virtual_time(_clock),
-        _simulated_groups(num_ranks),
+        _simulated_groups(),
         _simulated_stores(),
         _refused(compiles),
         _saved_at_once(),
@@ -94,15 +96,6 @@ def _refused(compiles: bool) -> Iterator[None]:
             "there is no torch.cuda on a simulated machine without GPUs: choose --hardware sim_dgx, or write "
             "device = 'cuda' if torch.cuda.is_available() else 'cpu'"
         )
-
-    def started(function: Callable, args: tuple = (), nprocs: int = 1, *arguments: Any, **options: Any) -> None:
-        """Call the function once: the other ranks of the host call it too."""
-        if nprocs != int(os.environ["LOCAL_WORLD_SIZE"]):
-            raise UserError(
-                f"nprocs of torch.multiprocessing.spawn must be {os.environ['LOCAL_WORLD_SIZE']}, the number of ranks "
-                f"that the launcher has started on this host, got {nprocs}"
-            )
-        function(int(os.environ["LOCAL_RANK"]), *args)
 
     def remote(*arguments: Any, **options: Any) -> NoReturn:
         raise UserError(
@@ -124,8 +117,6 @@ def _refused(compiles: bool) -> Iterator[None]:
     with (
         replaced(torch.cuda, meanings, _in_rank),
         replaced(torch.distributed.rpc, {"init_rpc": remote}, _in_rank),
-        replaced(torch.multiprocessing, {"start_processes": started}, _in_rank),
-        replaced(sys.modules["torch.multiprocessing.spawn"], {"start_processes": started}, _in_rank),
         replaced(torch, {"compile": uncompiled}, lambda: _in_rank() and not compiles),
     ):
         yield
@@ -153,36 +144,54 @@ def _saved_at_once() -> Iterator[None]:
         yield
 
 
+def _joined(rank: int, size: int) -> tuple[int, int]:
+    """Return the rank and the size of the default group, given what the script has asked for; -1 asks for nothing.
+
+    Raises:
+        UserError: if they are not those of this process.
+    """
+    if _here.rank is None:
+        raise UserError(NOT_A_RANK)
+    if _here.parent is not None and _here.parent.has_no_peers and (rank, size) == (0, 1):
+        return 0, 1  # as a test without a spawn makes it
+    if rank not in (-1, _here.rank) or size not in (-1, _here.num_ranks):
+        asked = f"init_process_group(rank={rank}, world_size={size}) must agree with"
+        own = f"this is rank {_here.rank} of {_here.num_ranks}"
+        if _here.parent is not None:
+            raise UserError(f"{asked} the launcher: {own}: leave both out, or read RANK and WORLD_SIZE")
+        raise UserError(
+            f"{asked} the order and the number of the processes that were started together: {own}; a script that "
+            "runs once on each node needs --nnodes"
+        )
+    _meet_others()
+    return _here.rank, _here.num_ranks
+
+
+def _meet_others() -> None:
+    if _here.parent is not None:
+        _here.parent.become_rank()
+
+
 @contextmanager
-def _simulated_groups(num_ranks: int) -> Iterator[None]:
+def _simulated_groups() -> Iterator[None]:
     new_group = c10d._new_process_group_helper
     made = Counter[str]()  # torch gives the name of a destroyed group to a new one
-
-    def check(rank: int, size: int) -> None:
-        if _here.child:
-            raise UserError(
-                "init_process_group in a process that a rank has started: the launcher has started the ranks already, "
-                "and only they are simulated"
-            )
-        if rank not in (-1, _here.rank) or size not in (-1, num_ranks):
-            raise UserError(
-                f"init_process_group(rank={rank}, world_size={size}) must agree with the launcher: this is "
-                f"rank {_here.rank} of {num_ranks}: leave both out, or read RANK and WORLD_SIZE"
-            )
 
     def rendezvous(
         url: str, rank: int = -1, world_size: int = -1, **options: Any
     ) -> Iterator[tuple[RankStore | None, int | None, int]]:
-        check(rank, world_size)
-        yield _here.store, _here.rank, num_ranks
+        if _here.parent is None or _here.parent.has_no_peers:  # the script may have set the variables itself
+            rank = int(os.environ.get("RANK", -1)) if rank < 0 else rank
+            world_size = int(os.environ.get("WORLD_SIZE", -1)) if world_size < 0 else world_size
+        yield _here.store, *_joined(rank, world_size)
 
     def simulated(size: int, rank: int, ranks: Any, backend: Any, store: Any, *arguments: Any, **options: Any) -> Any:
         options.pop("backend_options", None)
         is_bound = options.pop("device_id", None) is not None
         if not ranks:  # the default group
-            check(rank, size)
+            _joined(rank, size)
         if size < 0:  # torch leaves it to MPI
-            size, rank, store = num_ranks, _here.rank or 0, _here.store
+            size, rank, store = _here.num_ranks, _here.rank or 0, _here.store
         group, store = new_group(size, rank, ranks, dist.Backend(BACKEND), store, *arguments, **options)
         if group is not dist.GroupMember.NON_GROUP_MEMBER:
             c10d._world.pg_map[group] = backend, c10d._world.pg_map[group][1]  # `get_backend` returns it
@@ -234,7 +243,11 @@ def _simulated_stores() -> Iterator[None]:
     classes = {"TCPStore": TCPStore, "FileStore": FileStore}
 
     def making(cls: type) -> Callable:
-        return lambda *arguments, **options: cls(_here.store, *arguments, **options)
+        def make(*arguments: Any, **options: Any) -> RankStore:
+            _meet_others()
+            return cls(_here.store, *arguments, **options)
+
+        return make
 
     stores = {name: making(cls) for name, cls in classes.items()}
     with (

@@ -11,18 +11,18 @@ import multiprocessing.process
 import multiprocessing.util
 import os
 import resource
-import sys
 import threading
 import weakref
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Any, NoReturn
 
-from hardware.launcher.common import wandb_calls
+from hardware.launcher.common import spawning, wandb_calls
 from hardware.launcher.common.options import Options
+from hardware.launcher.common.output import open_standard_streams
 from hardware.launcher.common.script import Script, note_of, seed_rank
 from hardware.launcher.common.steps import Steps
 from hardware.launcher.simulated import debugger, dtensor_speed, patches
@@ -38,6 +38,9 @@ from hardware.launcher.simulated.ranks.device import RankAccelerator, RankHost
 from hardware.launcher.simulated.ranks.engine import RankEngine
 from hardware.launcher.simulated.ranks.store import RankStore
 from hardware.launcher.simulated.ranks.wire import Wire
+from hardware.launcher.simulated.spawns.child import Child
+from hardware.launcher.simulated.spawns.parent import Parent, guard_other_processes, refuse_spawn
+from hardware.launcher.simulated.spawns.server import Server
 from hardware.launcher.simulated.timing.script_costs import ScriptCosts
 from hardware.launcher.simulated.virtual_time import RankClock
 from hardware.simulated.costs.gpu.meter import end_kernel
@@ -64,6 +67,9 @@ class Life:
         began_s: what `time.time` says at virtual time 0.
         start_s: the time of the run at which this attempt starts.
         names_gpus: whether the text of the script names GPUs.
+        server: simulates the ranks that the script starts; None in these ranks.
+        may_spawn: whether rank 0 begins alone.
+        spawn, children: the number of a spawn, and the processes that its ranks run in place of the script.
     """
 
     simulation: Simulation
@@ -75,26 +81,35 @@ class Life:
     began_s: float
     start_s: float
     names_gpus: bool
+    server: Server | None = None
+    may_spawn: bool = False
+    spawn: int = 0
+    children: Sequence[Child] = ()
 
     def __call__(self, rank: int, wire: Wire, memory: mmap.mmap) -> NoReturn:
         """Run the script as a rank, and end the process."""
         machine = self.simulation.machine
         engine = RankEngine(rank, machine.engine.named(rank), machine.engine.deaths.get(rank, inf), wire)
+        if self.may_spawn and rank and not engine.ask("admission"):
+            os._exit(0)
+        parent = self.server and Parent(
+            engine, self.server, self.options, self.environments, self.may_spawn, self.began_s
+        )
         device = self._device(rank, engine)
         library = machine.fabric.protocol.library
         torch_world.belong_to(
             torch_world.RankWorld(RankFabric(engine, Arena(memory, self.options.fake), library), device)
         )
-        patches.become(rank, RankClock(engine, self.began_s), RankStore(engine))
+        patches.become(rank, RankClock(engine, self.began_s), RankStore(engine), machine.num_ranks, parent)
         _forget_the_launcher()
         _fork_by_default()
         _begin_anew(self.environments[rank], has_gpus(self.simulation.machine.compute))
-        seed_rank(self.options.seed, rank)
+        seed_rank(self.options.seed, rank, self.spawn)
         debugger.prepare(engine, self.terminal if rank == self.debugged else None)
         costs, reads = ScriptCosts(device, machine.compute, self.names_gpus), Reads()
         try:
             with self._faking(reads):
-                self._compute(engine, device, costs, reads, rank)
+                self._compute(engine, device, costs, reads, parent)
         except Died:
             engine.current.dies_s = inf  # the launcher knows that the rank has died
         except BaseException as error:
@@ -123,7 +138,9 @@ class Life:
         block_masks.sample(reads)
         return SkipsLargeOperators(reads)
 
-    def _compute(self, engine: RankEngine, device: RankHost, costs: ScriptCosts, reads: Reads, rank: int) -> None:
+    def _compute(
+        self, engine: RankEngine, device: RankHost, costs: ScriptCosts, reads: Reads, parent: Parent | None
+    ) -> None:
         """Run the script; its operators cost virtual time."""
         options, activity = self.options, engine.current
         activity.pay, activity.measure = partial(device.charge, 0.0), self.simulation.machine.compute.meter()
@@ -135,8 +152,21 @@ class Life:
         wandb_calls.listen(lambda values: engine.tell("logged", engine.now_s(), values), marks)
         with costs.watch():
             arguments, explained = options.arguments_of_rank(), lambda error: advice(error) or reads.advice(error)
-            Script(options.script, arguments, options.is_module, explained).run(rank)
+            self._run(Script(options.script, arguments, options.is_module, explained), activity.rank, parent)
             device.futures.settle()
+
+    def _run(self, script: Script, rank: int, parent: Parent | None) -> None:
+        """Run the script, or the process of it that this rank is."""
+        guard_other_processes()
+        if parent is not None:
+            parent.install()
+            script.run(rank)
+            script.explain(rank, parent.finish)
+            return
+        spawning.take_over(refuse_spawn, lambda process, start: start(process))
+        if not self.children[rank].is_forked:
+            script.prepare()
+        script.explain(rank, partial(self.children[rank].run, _fork_by_default))
 
 
 def _end_step(engine: RankEngine, parameters: object) -> None:
@@ -178,11 +208,7 @@ def _begin_anew(environment: Mapping[str, str], with_gpus: bool) -> None:
     if with_gpus and VISIBLE in os.environ:  # the launcher's own value names GPUs of this machine
         os.environ[VISIBLE] = ",".join(map(str, range(int(environment["LOCAL_WORLD_SIZE"]))))
     os.environ.update(environment)
-    for number, name in enumerate(("stdout", "stderr"), 1):
-        file = io.BufferedWriter(io.FileIO(number, "w", closefd=False))
-        stream = io.TextIOWrapper(file, "utf-8", "replace", line_buffering=True)
-        setattr(sys, name, stream)
-        setattr(sys, f"__{name}__", stream)
+    open_standard_streams()
 
 
 def _close_files() -> None:

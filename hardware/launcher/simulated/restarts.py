@@ -8,13 +8,11 @@ a static one they restart when their own ranks fail in turn, which counts. New p
 import math
 import sys
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Any
 
 from hardware.launcher.common.attempt import Attempt
 from hardware.launcher.common.options import Options
-from hardware.launcher.simulated.run import attempt
-from hardware.simulated.execution.restarts import since
+from hardware.launcher.simulated.run import attempt, later
 from hardware.simulated.machine import Simulated
 from harness.errors import WorkerFailed
 
@@ -35,13 +33,6 @@ def execute(hardware: Simulated, options: Options, identity: Mapping[str, Any]) 
             return attempts
         for each in counting:
             restarts[each] += 1
-        start_s += (math.floor(last.end_s / agent.monitor_interval_s) + 1) * agent.monitor_interval_s
+        took_s = last.start_s - start_s + last.end_s
+        start_s += (math.floor(took_s / agent.monitor_interval_s) + 1) * agent.monitor_interval_s
         print(f"note: {last.failure}; all ranks start again at {start_s:.6g} virtual s", file=sys.stderr)
-
-
-def later(hardware: Simulated, start_s: float) -> Simulated:
-    """Return the machine as it is from a virtual time on, with times that count from there."""
-    if not start_s:
-        return hardware
-    deaths = {rank: time_s - start_s for rank, time_s in hardware.deaths.items() if time_s > start_s}
-    return replace(since(hardware, start_s), deaths=deaths)

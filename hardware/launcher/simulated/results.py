@@ -9,9 +9,10 @@ from typing import Any
 from hardware.base import WorkerReport
 from hardware.launcher.common.attempt import Attempt, last_of_all, measured
 from hardware.launcher.simulated.ranks.proxy import Proxy
-from hardware.simulated import timeline
 from hardware.simulated.account import Split
 from hardware.simulated.machine import Simulation
+from hardware.simulated.timeline import workers_of
+from hardware.timeline import write
 
 
 def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) -> Attempt:
@@ -28,7 +29,7 @@ def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) 
         steps_s=last_of_all([[end.at_s for end, _ in proxy.steps if end.happened] for proxy in proxies]),
         sent=[simulation.machine.fabric.sent[place.rank].steps for place in places],
         logged=next((proxy.logged for proxy in proxies if proxy.logged), []),
-        timeline=partial(timeline.write, accounts=[place.timelines.account for place in places]),
+        timeline=partial(write, clock="virtual", workers=workers_of([place.timelines.account for place in places])),
         notes=[*dict.fromkeys(note for each in told for note in each.get("notes", ()))],
     )
     attempt.metrics = _metrics(simulation, attempt.end_s, host_s)

@@ -1,31 +1,38 @@
 """Run a script once as all ranks of a simulated machine; `restarts.py` repeats that after a failure."""
 
 import os
+import signal
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
 import numpy as np
 import torch
 
-from hardware.launcher.common.attempt import Attempt
+from hardware.launcher.common.attempt import Attempt, with_spawns
 from hardware.launcher.common.memory_guard import PREDICT, MemoryGuard
 from hardware.launcher.common.options import Options
+from hardware.launcher.common.spawning import may_spawn
 from hardware.launcher.simulated.cuda import opening
 from hardware.launcher.simulated.environment import environments
 from hardware.launcher.simulated.patches import patched
 from hardware.launcher.simulated.rank import Life
+from hardware.launcher.simulated.ranks.gate import Gate
 from hardware.launcher.simulated.ranks.processes import RankProcess, forked
 from hardware.launcher.simulated.ranks.proxy import Proxy
 from hardware.launcher.simulated.results import attempt_of
+from hardware.launcher.simulated.spawns.layout import laid_out
+from hardware.launcher.simulated.spawns.server import Outcome, Request, Server
 from hardware.real.workers.worker_process import import_optimizers
 from hardware.simulated.costs.compute import Fixed, Measured
 from hardware.simulated.engine.activity import Died
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.engine.own_process import old_objects_at_rest
+from hardware.simulated.execution.restarts import since
 from hardware.simulated.machine import Simulated, Simulation
 from hardware.simulated.torch_backend import torch_world
 from harness.environment import torch_private
@@ -76,27 +83,77 @@ def attempt(
     Returns:
         the attempt, and the node of the rank that has failed; None if no single rank has.
     """
-    began_s, nodes = time.perf_counter(), _nodes(hardware, options)
-    simulation = hardware.simulation(options.seed)
     _settle_autograd()
     import_optimizers()  # once for all ranks
     with suppress(AttributeError):  # only for speed: in a rank, init_process_group would copy these caches' memory
         torch._dynamo.trace_rules.clear_lru_cache()
-    added, shown = environments(nodes, options.agent, restarts), options.shown(len(nodes))
-    with _one_thread(), old_objects_at_rest(), _ranks(simulation, options, added, identity, start_s) as ranks:
-        proxies = [Proxy(simulation, *each) for each in zip(simulation.places, ranks, strict=True)]
+    source = options.source()
+    assert source is not None
+    names_gpus = opening.has_gpus(hardware.compute) and opening.names_gpus(source, options.arguments)
+    if names_gpus or (options.fake and opening.has_gpus(hardware.compute)):
+        opening.prepare()
+    added = environments(_nodes(hardware, options), options.agent, restarts)
+    life = partial(Life, options=options, identity=identity, names_gpus=names_gpus)
+
+    def spawned(requests: Sequence[Request], began: Callable[[list[int]], None]) -> Outcome:
+        first, num_gpus = requests[0], int(added[0]["LOCAL_WORLD_SIZE"])
+        layout = laid_out(later(hardware, first.start_s), options, requests, num_gpus, restarts)
+        own = partial(life, environments=layout.environments, spawn=first.number, children=layout.children)
+        own = partial(own, began_s=first.began_s, start_s=start_s + first.start_s)
+        outcome = _simulate(layout.hardware, options, own, began)
+        outcome.attempt.notes += layout.notes
+        return outcome
+
+    server = Server(spawned, options.steps)
+    of_script = partial(life, environments=added, server=server, may_spawn=may_spawn(options))
+    with server.serving() as spawns:
+        found, _, failed = _simulate(
+            hardware, options, partial(of_script, began_s=time.time() + start_s, start_s=start_s)
+        )
+    found.start_s = start_s
+    return with_spawns(found, spawns), None if failed is None else int(added[failed]["GROUP_RANK"])
+
+
+def later(hardware: Simulated, start_s: float) -> Simulated:
+    """Return the machine as it is from a virtual time on, with times that count from there."""
+    if not start_s:
+        return hardware
+    deaths = {rank: time_s - start_s for rank, time_s in hardware.deaths.items() if time_s > start_s}
+    return replace(since(hardware, start_s), deaths=deaths)
+
+
+def _simulate(
+    hardware: Simulated,
+    options: Options,
+    life: Callable[..., Life],
+    began: Callable[[list[int]], None] = lambda pids: None,
+) -> Outcome:
+    """Run one simulation.
+
+    Args:
+        life: returns what the ranks run, given the simulation and what pdb needs.
+        began: is called with the process ids of the ranks.
+    """
+    began_s, simulation = time.perf_counter(), hardware.simulation(options.seed)
+    engine, num_ranks = simulation.machine.engine, simulation.machine.num_ranks
+    shown, gate = [rank for rank in options.shown(num_ranks) if rank < num_ranks] or [0], Gate(engine)
+    with _one_thread(), old_objects_at_rest(), _ranks(simulation, options, life, shown) as ranks:
+        began([rank.pid for rank in ranks])
+        proxies = [Proxy(simulation, *each, gate) for each in zip(simulation.places, ranks, strict=True)]
         lives = [proxy.live for proxy in proxies]
         if options.agent.max_restarts:
             lives = [partial(_noticing_death, *each, hardware) for each in zip(proxies, ranks, strict=True)]
-        look = Watch(simulation.machine.engine, ranks, shown).look
+        look = Watch(engine, ranks, shown, gate).look
         simulation.run_lives(lives, look, stop=partial(_stop, ranks, options.agent.shutdown_timeout_s))
     found = attempt_of(simulation, proxies, time.perf_counter() - began_s)
-    found.start_s = start_s
     failed = next((rank for rank in ranks if rank.failure is not None and rank.failure is found.failure), None)
+    unfinished = 0 if found.failure is None else 1 if failed is None else -signal.SIGTERM
+    exit_codes = [0 if proxy.has_finished else int(unfinished) for proxy in proxies]
     if failed is None:
-        return found, None
+        return Outcome(found, exit_codes, None)
     found.end_s = max(failed.failed_at_s, simulation.places[failed.rank].finish_s)
-    return found, int(added[failed.rank]["GROUP_RANK"])
+    exit_codes[failed.rank] = -failed.killed_by or getattr(found.failure, "status", 1)
+    return Outcome(found, exit_codes, failed.rank)
 
 
 def _nodes(hardware: Simulated, options: Options) -> np.ndarray:
@@ -127,20 +184,13 @@ def _settle_autograd() -> None:
 
 @contextmanager
 def _ranks(
-    simulation: Simulation, options: Options, added: list[dict[str, str]], identity: Mapping[str, Any], start_s: float
+    simulation: Simulation, options: Options, life: Callable[..., Life], shown: Sequence[int]
 ) -> Iterator[list[RankProcess]]:
     """Start the ranks for this block, in processes that have torch imported and its calls replaced."""
-    machine, source = simulation.machine, options.source()
-    assert source is not None
-    names_gpus = opening.has_gpus(machine.compute) and opening.names_gpus(source, options.arguments)
-    if names_gpus or (options.fake and opening.has_gpus(machine.compute)):
-        opening.prepare()
-    shown, terminal = options.shown(machine.num_ranks), os.dup(1)
+    terminal = os.dup(1)
     try:
-        life = Life(
-            simulation, options, added, identity, shown[0], terminal, time.time() + start_s, start_s, names_gpus
-        )
-        with forked(machine.num_ranks, set(shown), life, _adapted(simulation, options)) as ranks:
+        own = life(simulation, debugged=shown[0], terminal=terminal)
+        with forked(simulation.machine.num_ranks, set(shown), own, _adapted(simulation, options)) as ranks:
             yield ranks
     finally:
         os.close(terminal)
@@ -180,8 +230,8 @@ def _stop(ranks: Sequence[RankProcess], timeout_s: float) -> None:
 class Watch:
     """Shows the output of ranks, notices failures and a lack of memory, and names a rank that keeps others waiting."""
 
-    def __init__(self, engine: Engine, ranks: Sequence[RankProcess], shown: Sequence[int]) -> None:
-        self._engine, self._ranks, self._shown = engine, ranks, shown
+    def __init__(self, engine: Engine, ranks: Sequence[RankProcess], shown: Sequence[int], gate: Gate) -> None:
+        self._engine, self._ranks, self._shown, self._gate = engine, ranks, shown, gate
         self._memory = MemoryGuard(PREDICT)
         self._events, self._since_s, self._told = -1, 0.0, False
 
@@ -190,6 +240,9 @@ class Watch:
         self._memory.look()
         for rank in self._ranks:
             rank.watch()
+        if self._gate.parents is not None:  # the launchers of its spawns watch their ranks
+            self._ranks[0].show_output()
+            return
         if len(self._shown) > 1:  # lines are in the order of virtual time
             self._ranks[self._engine.current.rank].show_output(listening=True)
         else:

@@ -17,7 +17,7 @@ from hardware.launcher.simulated import restarts
 from hardware.real.signals import deferred
 from hardware.simulated.machine import Simulated
 from harness.commands.launch import metrics
-from harness.commands.launch.setup import ScriptSetup, set_up
+from harness.commands.launch.setup import ScriptSetup, resized, set_up
 from harness.commands.launch.summary import show, show_curve
 from harness.compare import table
 from harness.compare.runs import read_runs
@@ -93,6 +93,11 @@ def launch(
     attempts = _execute(setup)
     last = attempts[-1]
     with deferred() as heard:
+        if last.num_spawned not in (0, info.num_workers):
+            info = resized(setup, last.num_spawned)
+            if record is not None:
+                changed = manifest(info, setup.notices)
+                record.amend({key: changed[key] for key in ("name", "num_workers", "pair_id", "config")})
         rows = metrics.history(attempts, has_values=not options.fake)
         summary = metrics.summary(attempts, rows, options, info.num_workers)
         summary |= info.stamp(info.tags[3:]) | {"time/wall_s": time.perf_counter() - began_s}

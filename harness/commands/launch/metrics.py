@@ -4,7 +4,7 @@ import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
-from statistics import fmean
+from statistics import fmean, median
 
 from hardware.launcher.common.attempt import Attempt, Logged, measured
 from hardware.launcher.common.options import Options
@@ -27,6 +27,7 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
     Args:
         has_values: whether logged numbers mean anything.
     """
+    attempts = _with_earlier(attempts)
     keys = {key for attempt in attempts for logged in attempt.logged for key in logged.values}
     losses = {
         ours: found for ours, theirs in LOSSES.items() if (found := next(filter(keys.__contains__, theirs), None))
@@ -49,6 +50,10 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
     return rows
 
 
+def _with_earlier(attempts: Sequence[Attempt]) -> list[Attempt]:
+    return [each for attempt in attempts for each in (*attempt.earlier, attempt)]
+
+
 def _renamed(values: Mapping[str, float], losses: Mapping[str, str]) -> Iterator[tuple[str, float]]:
     yield from ((f"script/{key}", value) for key, value in values.items())
     yield from ((ours, values[theirs]) for ours, theirs in losses.items() if theirs in values)
@@ -62,11 +67,13 @@ def summary(attempts: Sequence[Attempt], rows: Sequence[Row], options: Options, 
     found |= worker_metrics(last.workers, last.run_s or end_s - begin_s, updates=len(last.steps_s[1:]))
     found |= {key: value for row in rows for key, value in row.items()}
     found["time/run_s"] = last.start_s + last.end_s
-    found["comm/bytes_total"] = sum(attempt.metrics.get("comm/bytes_total", 0) for attempt in attempts)
+    found["comm/bytes_total"] = sum(each.metrics.get("comm/bytes_total", 0) for each in _with_earlier(attempts))
     if not found["comm/bytes_total"]:
         del found["comm/bytes_total"]
-    if steps_s := [row[STEP] for row in rows if STEP in row]:
-        del found[STEP]  # that of the last row
+    found.pop(STEP, None)  # that of the last row
+    if last.num_spawned:
+        found["run/spawns"] = [_spawn(each) for each in _with_earlier([last])]
+    if steps_s := _durations_s(last) if last.earlier else [row[STEP] for row in rows if STEP in row]:
         found |= step_time(steps_s, last, is_cut=len(last.steps_s) == options.steps)
         if STEP in found:
             found |= {f"{STEP}_mean": fmean(steps_s), f"{STEP}_max": max(steps_s)}
@@ -76,11 +83,22 @@ def summary(attempts: Sequence[Attempt], rows: Sequence[Row], options: Options, 
         found |= {key: found[source] for key, source in predicted.items() if source in found}
     if attempts[1:]:
         found["run/restarts"] = [
-            {"time_s": later.start_s, "error": str(earlier.failure or "")} for earlier, later in pairwise(attempts)
+            {"time_s": _with_earlier([later])[0].start_s, "error": str(earlier.failure or "")}
+            for earlier, later in pairwise(attempts)
         ]
     if warning := _warning(attempts, options):
         found["run/warning"] = warning
     return found
+
+
+def _durations_s(attempt: Attempt) -> list[float]:
+    return [end_s - begin_s for begin_s, end_s in pairwise(attempt.steps_s)]
+
+
+def _spawn(attempt: Attempt) -> Summary:
+    found = {"ranks": attempt.num_spawned, "start_s": attempt.start_s, "run_s": attempt.end_s}
+    steps_s = _durations_s(attempt)
+    return found | {"steps": len(attempt.steps_s)} | ({"step_s": median(steps_s)} if steps_s else {})
 
 
 def _warning(attempts: Sequence[Attempt], options: Options) -> str:

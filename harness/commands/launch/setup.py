@@ -15,6 +15,7 @@ from hardware.base import Hardware
 from hardware.launcher.common.options import Options
 from hardware.launcher.real import run as real
 from hardware.launcher.simulated import run as simulated
+from hardware.launcher.simulated.spawns.layout import MAX_RANKS
 from hardware.simulated.machine import Simulated
 from harness.environment import torch_versions
 from harness.errors import UserError, require
@@ -29,7 +30,6 @@ from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 
 PROBLEM = "scripts"  # stands where other runs name their problem, so that all scripts are compared in one table
-MAX_RANKS = 4096  # each is a process of this machine
 
 
 @dataclass(frozen=True)
@@ -75,6 +75,19 @@ def set_up(options: Options, sweep: str | None = None) -> ScriptSetup:
     info = _info(options, hardware, config, sweep)
     notices = [*torch_versions.notes(), *notices, *ignored]
     return ScriptSetup(options, hardware, tracking, info, Path(config.runs_dir).absolute(), notices)
+
+
+def resized(setup: ScriptSetup, num_ranks: int) -> RunInfo:
+    """Return the identity of a run whose script has started this number of ranks itself."""
+    info, config = setup.info, setup.info.config
+    script = {key: config["algorithm"][key] for key in ("source", "arguments")}
+    return replace(
+        info,
+        name=run_name(info.kind, info.tags[0], setup.options.hardware, num_ranks, info.seed),
+        num_workers=num_ranks,
+        pair_id=digest({"script": script, "num_workers": num_ranks, "seed": info.seed}),
+        config=config | {"hardware": config["hardware"] | {"num_workers": num_ranks}},
+    )
 
 
 def _calibrate_for(hardware: DictConfig) -> None:

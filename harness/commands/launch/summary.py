@@ -28,6 +28,7 @@ def show(console: Console, summary: Summary, timeline: str, files: str, tracking
     """
     lines = [
         ("steps", _steps(summary)),
+        ("spawns", _spawns(summary)),
         ("time", time_fractions(summary)),
         ("sent", _sent(summary)),
         ("memory", _memory(summary)),
@@ -83,6 +84,14 @@ def _steps(summary: Summary) -> str:
     elif MEAN_OF in summary:
         kind = f"mean of {summary[MEAN_OF]:,}, whose communication differs"
     return f"{seconds(summary[STEP], summary)} a step ({kind}); {count:,} steps in {whole}"
+
+
+def _spawns(summary: Summary) -> str:
+    spawns = summary.get("run/spawns", ())
+    if len(spawns) < 2:
+        return ""
+    ranks = spawns[-1]["ranks"]
+    return f"{len(spawns)}; step time, shares and memory are those of the last, with {ranks} rank{'s' * (ranks > 1)}"
 
 
 def _sent(summary: Summary) -> str:

@@ -4,6 +4,7 @@
     script, torch.distributed, SimulatedGroup        engine (SimPy), fabric, devices, store
     engine.py   clock, requests in batches   ─pipe─▸ proxy.py    the rank's baton thread, which carries requests out
     channel.py, device.py, store.py: stand-ins       processes.py  forks the ranks, and ends them
+                                                     gate.py     holds ranks back while rank 0 may be a parent
     arena.py    tensors in shared memory    ◂──────▸ arena.py    the same tensors, which it adds up
 
 All ranks are forked from one launcher that has imported torch, before it has any other thread. A rank keeps its own

@@ -45,6 +45,7 @@ class RankProcess:
         listening: whether it is the rank's turn, and the launcher waits for its next message.
         failure: the error that this rank has ended the run with, or None.
         failed_at_s: the virtual time of its failure, if the rank has told it.
+        killed_by: the signal that has ended it, or 0.
     """
 
     def __init__(
@@ -54,7 +55,7 @@ class RankProcess:
         self._stacks, self._outputs = stacks, outputs
         self.listening, self._showing = False, threading.Lock()
         self.failure: TwinclockError | None = None
-        self.failed_at_s = 0.0
+        self.failed_at_s, self.killed_by = 0.0, 0
         self._failed_s: float | None = None  # host time at which a failure was first seen
 
     def check(self, ended: bool = False) -> None:
@@ -107,6 +108,11 @@ class RankProcess:
             if self.listening or not listening:
                 self._show(last)
 
+    def relay(self) -> None:
+        """Let the lines of the ranks that this one starts keep their own numbers."""
+        for output in self._outputs:
+            output.relays = True
+
     def terminate(self) -> None:
         """Send SIGTERM, as torchrun does. A rank that handles it continues until it needs the launcher."""
         os.kill(self.pid, signal.SIGTERM)
@@ -141,7 +147,7 @@ class RankProcess:
             return None
         if result.si_code == os.CLD_EXITED:
             return Exited(f"rank {self.rank} exited with status {result.si_status}", result.si_status)
-        name = signal.Signals(result.si_status).name
+        self.killed_by, name = result.si_status, signal.Signals(result.si_status).name
         hint = "; the system does that where memory runs out: try --fake, or fewer ranks" if name == "SIGKILL" else ""
         return WorkerFailed(f"rank {self.rank} was killed by {name}{self._place(0) or hint}")
 
@@ -187,7 +193,8 @@ def forked(
 
 def _fork(rank: int, is_shown: bool, life: Life, elders: Sequence[RankProcess], guard: int) -> RankProcess:
     memory, (here, there), stacks = shared_memory(), wire(), memory_file(f"rank{rank}")
-    outputs = [Output(rank, stream) for stream in (sys.stdout, sys.stderr)] if is_shown else []
+    has_output = is_shown or rank == 0  # a parent passes on the output of its ranks
+    outputs = [Output(rank, stream, is_shown) for stream in (sys.stdout, sys.stderr)] if has_output else []
     if pid := fork():
         there.close()
         memory.madvise(mmap.MADV_DONTFORK)  # the other ranks do not need it

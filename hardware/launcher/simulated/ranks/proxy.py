@@ -5,6 +5,7 @@ from array import array
 from collections.abc import Callable
 from datetime import timedelta
 from functools import cache, partial
+from math import inf
 from typing import Any
 
 import torch
@@ -12,6 +13,7 @@ import torch.distributed as dist
 
 from hardware.launcher.common.attempt import Logged
 from hardware.launcher.simulated.ranks.arena import Spec, Views
+from hardware.launcher.simulated.ranks.gate import Gate
 from hardware.launcher.simulated.ranks.processes import RankProcess
 from hardware.launcher.simulated.ranks.wire import Ended
 from hardware.simulated.communication.exchange import Part
@@ -35,15 +37,20 @@ class Proxy:
     Args:
         place: the simulated rank, with its device.
         process: the process of the rank.
+        gate: the gate of all ranks; None if no other waits for this one.
 
     Attributes:
         steps: for each step of the script, a signal for its end on the device, and the bytes sent until then.
         logged: what the script has logged to W&B.
         told: the results that the rank has sent at its end; see `Life`.
+        has_finished: whether the rank has ended well.
     """
 
-    def __init__(self, simulation: Simulation, place: SimulatedPlace, process: RankProcess) -> None:
+    def __init__(
+        self, simulation: Simulation, place: SimulatedPlace, process: RankProcess, gate: Gate | None = None
+    ) -> None:
         machine = simulation.machine
+        self._gate = gate or Gate(machine.engine)
         self._engine, self._fabric, self._store = machine.engine, machine.fabric, machine.store.view()
         self._place, self._device, self._process = place, place.timelines, process
         self._views = Views(process.memory)
@@ -60,7 +67,7 @@ class Proxy:
         self._ended: list[tuple[int, float]] = []
         self._activity: Activity
         self._answered = True  # whether the rank got its answer before this thread had its turn
-        self._finished = False
+        self.has_finished = False
         self._waits_cost = SharedCore.of(self._fabric.protocol, simulation.machine.num_ranks).prolongs_waits
 
     def live(self) -> None:
@@ -74,7 +81,7 @@ class Proxy:
         if isinstance(self._device, StreamDevice):
             self._streams[0] = self._device.current_stream()
         try:
-            while not self._finished:
+            while not self.has_finished:
                 if not self._answered:
                     self._engine.let_others_go()  # they get their answers, and compute side by side with this rank
                 *requests, (name, *arguments) = self._process.hear()
@@ -90,7 +97,10 @@ class Proxy:
                         self._answer(answer)
         except Ended:
             self._process.check(ended=True)
+            self.has_finished = True
         finally:
+            if self._place.rank == 0:
+                self._gate.open()
             self._place.finish_s = min(activity.local_s, activity.dies_s)
             self._views.close()
             self._process.show_output(last=True)
@@ -114,6 +124,15 @@ class Proxy:
             pass  # the next `hear` notices it
 
     # Each of the following methods carries out the request of its name.
+
+    def _on_admission(self) -> bool:
+        return self._gate.admits(self._place.rank)
+
+    def _on_decide(self, parents: list[int] | None) -> None:
+        self._gate.open(parents)
+        if parents is not None:
+            self._process.relay()
+            self._activity.dies_s = inf  # the deaths of the hardware are those of its ranks
 
     def _on_place(self, path: str, line: int) -> None:
         self._where = CodePlace(path, line)
@@ -258,7 +277,7 @@ class Proxy:
         self._process.check()
         self._device.synchronize()
         self._activity.now()
-        self._finished = True
+        self.has_finished = True
 
 
 @cache

@@ -1,0 +1,153 @@
+"""Tell a script that starts its own ranks, a parent, from one that torchrun starts in every rank.
+
+Only running a script shows which it is. So if it may be a parent, rank 0 begins alone. When rank 0 makes a process
+group or a store, or ends, the other ranks begin. When it starts ranks first, it is the parent, and they never begin.
+"""
+# mypy: disable-error-code="attr-defined"
+
+import inspect
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from multiprocessing.process import BaseProcess
+from pathlib import Path
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
+
+import torch.distributed as dist
+import torch.multiprocessing
+
+from hardware.launcher.common.options import Options
+from harness.tracebacks import LIBRARIES
+
+RAN_IN_EVERY_RANK = (
+    "the script ran in every rank until it started its own, and from there on once: write the word spawn anywhere in "
+    "the script, such as in a comment, so that all of it runs once"
+)
+_STARTS = re.compile(r"\bspawn\b|\bstart_processes\b|\bProcess\b")
+_IMPORTS = re.compile(r"^\s*(?:from\s+(\.*)([\w.]*)\s+import\s+\(?\s*(\w+)|import\s+([\w.]+))", re.M)
+_TEST_RUNNERS = ("pytest", "py.test", "unittest")
+_MAKE_GROUPS = {"init_process_group", "init_device_mesh"}
+
+
+def may_spawn(options: Options) -> bool:
+    """Return whether the script runs tests, or it or a module of its folder names a way to start processes."""
+    source = options.source()
+    if source is None or options.script.name in _TEST_RUNNERS:
+        return True
+    folder, files = Path.cwd() if options.is_module else source.parent, [source.resolve()]
+    for file in files:
+        text = file.read_text("utf-8", "replace")
+        if _STARTS.search(text):
+            return True
+        files += [each for each in dict.fromkeys(_imported(text, file, folder)) if each not in files]
+    return False
+
+
+def _imported(text: str, file: Path, folder: Path) -> Iterator[Path]:
+    """Yield the files in a folder that the text of a file imports."""
+    for dots, package, name, module in _IMPORTS.findall(text):
+        base = file.parent.joinpath(*[".."] * (len(dots) - 1)) if dots else folder
+        path = base.joinpath(*(module or package).split("."))
+        for each in (f"{path}.py", path / "__init__.py", path / f"{name}.py"):
+            if os.path.isfile(each) and os.access(each, os.R_OK):
+                yield Path(each).resolve()
+
+
+def is_a_rank(process: BaseProcess) -> bool:
+    """Return whether the user's code that a process is to run calls `init_process_group`, directly or not."""
+    things = [process._target, *process._args, *process._kwargs.values(), type(process).run]
+    owners: list[Any] = [type(process)]  # the modules and classes in which names of attributes are looked up
+    names, seen = set[str](), dict[int, object]()
+    while things and not names & _MAKE_GROUPS:
+        while things:
+            if id(thing := things.pop()) not in seen:
+                seen[id(thing)] = thing
+                things += _called_by(thing, names, owners)
+        found = (vars(each).get(name) for owner in owners for each in _bases(owner) for name in ("__init__", *names))
+        things = [each for each in found if id(each) not in seen]
+    return bool(names & _MAKE_GROUPS)
+
+
+def _called_by(thing: object, names: set[str], owners: list[Any]) -> list[object]:
+    """Return what an object may call. Add the names in a function to `names`, and a module or a class to `owners`."""
+    kind = type(thing)
+    if kind is partial:
+        return [thing.func, *thing.args, *thing.keywords.values()]
+    if kind in (staticmethod, classmethod) or inspect.ismethod(thing):
+        return [thing.__func__, type(getattr(thing, "__self__", None))]
+    if kind is FunctionType:
+        if thing.__code__.co_filename.startswith(LIBRARIES):
+            return [getattr(thing, "__wrapped__", None)]
+        names.update(own := _names(thing.__code__))
+        return [*map(thing.__globals__.get, own), *inspect.getclosurevars(thing).nonlocals.values()]
+    if issubclass(kind, ModuleType | type):
+        module = thing if issubclass(kind, ModuleType) else sys.modules.get(thing.__module__)
+        if not (vars(module or sys).get("__file__") or "<").startswith(LIBRARIES):
+            owners.append(thing)
+    return []
+
+
+def _bases(owner: Any) -> tuple[Any, ...]:
+    return owner.__mro__ if isinstance(owner, type) else (owner,)
+
+
+def _names(code: CodeType) -> set[str]:
+    return set(code.co_names).union(*(_names(each) for each in code.co_consts if isinstance(each, CodeType)))
+
+
+def take_over(
+    start_processes: Callable[..., Any], start_rank: Callable[[BaseProcess, Callable[[BaseProcess], None]], None]
+) -> None:
+    """Replace the calls by which this process starts ranks, permanently.
+
+    Args:
+        start_processes: replaces torch's function of this name, which `spawn` calls. It gets that function first.
+        start_rank: starts a `Process` that is a rank. It gets the process and Python's own method.
+    """
+    module, pid = sys.modules["torch.multiprocessing.spawn"], os.getpid()
+    of_torch, start = module.start_processes, BaseProcess.start
+
+    def start_all(*arguments: Any, **options: Any) -> Any:
+        __tracebackhide__ = True  # from pytest
+        return (partial(start_processes, of_torch) if os.getpid() == pid else of_torch)(*arguments, **options)
+
+    def start_one(process: BaseProcess) -> None:
+        if os.getpid() == pid and process._popen is None and not has_peers() and is_a_rank(process):
+            start_rank(process, start)
+        else:
+            start(process)
+
+    module.start_processes = torch.multiprocessing.start_processes = start_all
+    BaseProcess.start = start_one  # type: ignore[method-assign, assignment]
+
+
+def has_peers() -> bool:
+    """Return whether this process is in a process group with others."""
+    return dist.is_initialized() and dist.get_world_size() > 1
+
+
+def changes_since(before: Mapping[str, str]) -> dict[str, str | None]:
+    """Return the environment variables that have changed; those that were removed are None."""
+    return {name: os.environ.get(name) for name in {*before, *os.environ} if os.environ.get(name) != before.get(name)}
+
+
+def apply_changes(changes: Mapping[str, str | None]) -> None:
+    """Set environment variables, and remove those that are None."""
+    for name, value in changes.items():
+        if value is None:
+            os.environ.pop(name, None)
+        else:
+            os.environ[name] = value
+
+
+class OnArrival:
+    """Runs Python code in the process that unpickles it, such as a spawned one before it imports the script."""
+
+    def __init__(self, code: str) -> None:
+        self._code = code
+
+    def __reduce__(self) -> tuple:
+        return exec, (self._code, {})

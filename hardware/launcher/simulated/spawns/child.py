@@ -1,0 +1,130 @@
+"""A process of the script's that becomes a rank: how the parent packs it, and how the rank runs it."""
+# mypy: disable-error-code="attr-defined, method-assign"
+
+import copy
+import io
+import pickle
+import sys
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from multiprocessing import context, reduction, resource_sharer, spawn
+from multiprocessing.process import BaseProcess
+from types import ModuleType, SimpleNamespace
+from typing import Any
+
+import numpy as np
+import torch
+from torch.multiprocessing.reductions import reduce_tensor
+
+from hardware.launcher.common.spawning import apply_changes
+from hardware.launcher.simulated.fake import values
+from hardware.launcher.simulated.timing.notes import note
+from harness.environment.torch_private import _disable_current_modes
+
+_FETCHES_FILES = SimpleNamespace(duplicate_for_child=lambda file: file, DupFd=resource_sharer.DupFd)
+
+
+@dataclass(frozen=True)
+class Child:
+    """A process that was started, and has not begun.
+
+    Args:
+        load: returns the process in the rank, and prepares the rank as its start method does.
+        variables: the environment variables that differ from those of a rank; None removes one.
+        is_forked: whether the rank must be a fork of the parent, since nothing was pickled.
+    """
+
+    load: Callable[[], BaseProcess]
+    variables: Mapping[str, str | None]
+    is_forked: bool
+
+    @staticmethod
+    def pickled(process: BaseProcess, variables: Mapping[str, str | None]) -> "Child":
+        """Pack a process as the start method `spawn` does. The rank fetches open files from this process."""
+        data, preparation = io.BytesIO(), spawn.get_preparation_data(process.name)
+        preparation.pop("twinclock", None)  # see `parent.py`
+        context.set_spawning_popen(_FETCHES_FILES)  # type: ignore[arg-type]
+        try:
+            reduction.dump(preparation, data)
+            reduction.dump(process, data)
+        finally:
+            context.set_spawning_popen(None)
+        return Child(partial(_unpickled, data.getvalue()), variables, is_forked=False)
+
+    @staticmethod
+    def forked(process: BaseProcess, variables: Mapping[str, str | None]) -> "Child":
+        """Keep a process for the start method `fork`, which passes the state of random generators on."""
+        kept, of_torch, of_numpy = copy.copy(process), torch.get_rng_state(), np.random.get_state()
+
+        def load() -> BaseProcess:
+            torch.set_rng_state(of_torch)
+            np.random.set_state(of_numpy)
+            return kept
+
+        return Child(load, variables, is_forked=True)
+
+    def run(self, before: Callable[[], None]) -> None:
+        """Run the process in this one, and raise what it raises.
+
+        Args:
+            before: is called just before the process's own code.
+        """
+        apply_changes(self.variables)
+        process, raised = self.load(), list[BaseException]()
+        run = process.run
+
+        def caught() -> None:
+            try:
+                before()
+                run()
+            except BaseException as error:
+                raised.append(error)
+
+        process.run = caught
+        process._bootstrap()
+        if raised:
+            raise raised[0]
+
+
+def _unpickled(data: bytes) -> BaseProcess:
+    sys.modules["__main__"], file = ModuleType("__main__"), io.BytesIO(data)
+    current = spawn.process.current_process()
+    current._inheriting = True  # Python then refuses a script that starts processes while it is imported
+    try:
+        spawn.prepare(pickle.load(file))
+        return pickle.load(file)
+    finally:
+        del current._inheriting
+
+
+def send_any_tensor() -> None:
+    """Let tensors of a simulated GPU, and those without values, pass to other processes, which get copies."""
+    for kind in (torch.Tensor, torch.nn.Parameter):
+        reduction.register(kind, _reduced)
+
+
+def _reduced(tensor: torch.Tensor) -> Any:
+    described = type(tensor), tensor.device, tensor.requires_grad
+    if values.state(tensor) != values.TRUE:
+        return _without_values, (tensor.shape, tensor.dtype, *described)
+    if not tensor.is_cuda:
+        return reduce_tensor(tensor)
+    note("a tensor on a GPU was copied to another process, where CUDA would share it: neither sees the other's writes")
+    with _disable_current_modes():
+        return _moved, (pickle.dumps(tensor.detach().cpu()), *described)
+
+
+def _without_values(shape: torch.Size, dtype: torch.dtype, kind: type, device: torch.device, learns: bool) -> Any:
+    tensor = torch.empty(shape, dtype=dtype, device=device)
+    with _disable_current_modes():
+        values.skipped(tensor)
+    return _as(kind, tensor, learns)
+
+
+def _moved(data: bytes, kind: type, device: torch.device, learns: bool) -> torch.Tensor:
+    return _as(kind, pickle.loads(data).to(device), learns)
+
+
+def _as(kind: type, tensor: torch.Tensor, learns: bool) -> torch.Tensor:
+    return torch.nn.Parameter(tensor, learns) if kind is torch.nn.Parameter else tensor.requires_grad_(learns)

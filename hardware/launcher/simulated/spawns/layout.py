@@ -1,0 +1,59 @@
+"""Put the ranks of a spawn on the simulated machine."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from hardware.launcher.common.options import Options
+from hardware.launcher.simulated.environment import environments
+from hardware.launcher.simulated.spawns.child import Child
+from hardware.launcher.simulated.spawns.server import Request
+from hardware.simulated.machine import Simulated
+from harness.errors import require
+
+MAX_RANKS = 4096  # each is a process of this machine
+
+
+class Layout(NamedTuple):
+    """A machine with as many workers as a spawn has ranks, the environment and the process of each, and notes."""
+
+    hardware: Simulated
+    environments: list[dict[str, str]]
+    children: list[Child]
+    notes: list[str]
+
+
+def laid_out(
+    hardware: Simulated, options: Options, requests: Sequence[Request], num_gpus: int, restarts: Sequence[int]
+) -> Layout:
+    """Return the layout of a spawn. The ranks of one parent are one node.
+
+    Args:
+        num_gpus: the GPUs that a parent sees. Its ranks see as many, or one for each if they are more.
+        restarts: see `environments`.
+
+    Raises:
+        UserError: if the machine cannot have this number of workers.
+    """
+    counts = [len(request.children) for request in requests]
+    nodes = np.repeat(np.arange(len(counts)), counts)
+    rule = f"must be at most {MAX_RANKS}, since each is a process of this machine"
+    require(len(nodes) <= MAX_RANKS, "the number of spawned ranks", rule, len(nodes))
+    network: Any = hardware.network
+    if counts[1:] and counts[0] < getattr(network, "devices_per_host", 0):
+        network = replace(network, devices_per_host=counts[0])
+    hardware, notes = replace(hardware, num_workers=len(nodes), network=network), []
+    network.check(len(nodes))
+    if max(counts) > getattr(network, "devices_per_host", len(nodes)):
+        notes.append(
+            f"a parent started {max(counts)} ranks, and a host of {options.hardware} has {network.devices_per_host} "
+            "devices: the ranks were timed on several hosts"
+        )
+    added, children = environments(nodes, options.agent, restarts), []
+    for environment, child in zip(added, (each for request in requests for each in request.children), strict=True):
+        size = environment["LOCAL_WORLD_SIZE"]
+        children.append(replace(child, variables={"LOCAL_WORLD_SIZE": size, **child.variables}))
+        environment["LOCAL_WORLD_SIZE"] = str(max(int(size), num_gpus))  # the rank counts its GPUs before it begins
+    return Layout(hardware, added, children, notes)

@@ -1,0 +1,203 @@
+"""Start a launcher for each spawn, as a fork of a process that has never run the script."""
+
+import io
+import os
+import pickle
+import signal
+import socket
+import sys
+import time
+import traceback
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, replace
+from multiprocessing.connection import Connection
+from typing import NamedTuple, NoReturn
+
+from hardware.launcher.common.attempt import Attempt
+from hardware.launcher.common.guard import children, fork, kill
+from hardware.launcher.common.output import open_standard_streams
+from hardware.launcher.common.script import Note, note_of
+from hardware.launcher.simulated.spawns.child import Child
+from hardware.memory_file import memory_file
+from harness.environment.torch_private import _disable_current_modes
+from harness.errors import TwinclockError, WorkerFailed
+
+STOP = signal.SIGRTMAX - 1  # tells a parent that its ranks have taken the steps of --steps
+_PATIENCE_S = 5.0  # host seconds in which an interrupted spawn must leave its record
+
+
+@dataclass(frozen=True)
+class Request:
+    """The ranks that one parent has started together.
+
+    Args:
+        number: counts the parent's spawns from 1.
+        node, num_nodes: if each node has a parent, their spawns with the same number are simulated together.
+        pid: the parent's process id.
+        start_s: the time of the spawns that have ended before.
+        began_s: what `time.time` said in the parent.
+    """
+
+    number: int
+    children: Sequence[Child]
+    node: int
+    num_nodes: int
+    pid: int
+    start_s: float
+    began_s: float
+
+
+class Ending(NamedTuple):
+    """How a spawn has ended.
+
+    Args:
+        exit_codes: that of each rank, as `multiprocessing` has them.
+        failed: the rank that has failed first; 0 if the failure is not that of one rank.
+        failure: what has failed, or None.
+        end_s: the virtual time that the spawn took.
+    """
+
+    exit_codes: list[int]
+    failed: int
+    failure: Note | None
+    end_s: float
+
+
+class Outcome(NamedTuple):
+    """The attempt of one simulation, the exit code of each rank, and the rank that has failed, if a single one has."""
+
+    attempt: Attempt
+    exit_codes: list[int]
+    failed: int | None
+
+
+Simulate = Callable[[Sequence[Request], Callable[[list[int]], None]], Outcome]
+
+
+class Server:
+    """Takes the requests of parents. A parent gets the process ids of the ranks, and then an `Ending`.
+
+    Args:
+        simulate: runs the ranks of requests, and calls its second argument with their process ids.
+        steps: see `Options`.
+    """
+
+    def __init__(self, simulate: Simulate, steps: int | None) -> None:
+        self._simulate, self._steps = simulate, steps
+        self._asks, self._listens = socket.socketpair()
+        self._records = memory_file("spawns")
+
+    def submit(self, request: Request, own: Connection, other: Connection) -> None:
+        """Begin a spawn, in the process of a parent, which keeps one end of a connection and gives up the other."""
+        with closing(other):
+            if not any(child.is_forked for child in request.children):
+                socket.send_fds(self._asks, [b"."], [other.fileno(), 1, 2])
+                own.send(request)
+            elif not fork():
+                self._launch([request], [other])
+
+    @contextmanager
+    def serving(self) -> Iterator[list[Attempt]]:
+        """Serve the parents that are forked in this block. The list gets the attempts of their spawns at its end."""
+        attempts: list[Attempt] = []
+        sys.stdout.flush()
+        sys.stderr.flush()
+        if not (pid := fork()):
+            try:
+                self._serve()
+            finally:
+                os._exit(0)
+        self._listens.close()
+        try:
+            yield attempts
+        finally:
+            with closing(self._asks), open(self._records, "rb") as records:
+                self._asks.shutdown(socket.SHUT_WR)
+                os.waitpid(pid, 0)
+                attempts += _read(records)
+
+    def _serve(self) -> None:
+        """Fork a launcher whenever all parents have sent a request. Interrupt them all when no more can come."""
+        self._asks.close()
+        for number in (signal.SIGINT, signal.SIGTERM):  # the first launcher decides when the run ends
+            signal.signal(number, lambda *_: None)
+        waiting = defaultdict[int, list[tuple[Request, Connection, list[int]]]](list)
+        with suppress(EOFError, OSError):
+            while files := socket.recv_fds(self._listens, 1, 3)[1]:
+                connection = Connection(files[0])
+                request: Request = connection.recv()
+                waiting[request.number].append((request, connection, files[1:]))
+                if len(waiting[request.number]) == request.num_nodes:
+                    self._fork(sorted(waiting.pop(request.number), key=lambda each: each[0].node))
+                _running()
+        for pid in _running():
+            os.kill(pid, signal.SIGTERM)
+        give_up_s = time.monotonic() + _PATIENCE_S
+        while _running() and time.monotonic() < give_up_s:
+            time.sleep(0.002)
+        for pid in _running():
+            kill(pid)
+
+    def _fork(self, parts: Sequence[tuple[Request, Connection, list[int]]]) -> None:
+        requests, connections, outputs = zip(*parts, strict=True)
+        if not fork():
+            for number, file in enumerate(outputs[0], 1):
+                os.dup2(file, number)
+            self._launch(requests, connections)
+        for _, connection, files in parts:
+            connection.close()
+            for file in files:
+                os.close(file)
+
+    def _launch(self, requests: Sequence[Request], connections: Sequence[Connection]) -> NoReturn:
+        """Simulate a spawn in this new process, whose standard streams are those of the first parent."""
+
+        def answer(message: object) -> None:
+            for connection in connections:
+                with suppress(OSError):  # the parent has ended
+                    connection.send(message)
+
+        try:
+            signal.signal(signal.SIGINT, lambda *_: None)
+            signal.signal(signal.SIGTERM, signal.default_int_handler)
+            open_standard_streams()
+            with _disable_current_modes():  # a fork of the parent has the parent's
+                attempt, ending = self._outcome(requests, answer)
+            with open(f"/proc/self/fd/{self._records}", "ab", buffering=0) as records:
+                records.write(pickle.dumps((requests[0].number, attempt)))
+            if ending.failure is None and len(attempt.steps_s) == self._steps:
+                for request in requests:
+                    os.kill(request.pid, STOP)
+            answer(ending)
+        except Exception:
+            traceback.print_exc()
+        finally:
+            os._exit(0)
+
+    def _outcome(self, requests: Sequence[Request], answer: Callable[[object], None]) -> tuple[Attempt, Ending]:
+        num_ranks = sum(len(request.children) for request in requests)
+        try:
+            attempt, exit_codes, failed = self._simulate(requests, answer)
+        except TwinclockError as error:
+            attempt, exit_codes, failed = Attempt(failure=error), [1] * num_ranks, None
+        note = attempt.failure and note_of(attempt.failure, failed or 0)
+        failure = attempt.failure and WorkerFailed(str(attempt.failure) or "interrupted")
+        ending = Ending(exit_codes, failed or 0, note or None, attempt.end_s)
+        return replace(attempt, failure=failure, num_spawned=num_ranks), ending
+
+
+def _running() -> set[int]:
+    """Return the children of this process that have not ended, and collect the others."""
+    return {pid for pid in children(os.getpid()) if not os.waitpid(pid, os.WNOHANG)[0]}
+
+
+def _read(records: io.BufferedReader) -> list[Attempt]:
+    """Return the attempts in a file, in the order in which their spawns began."""
+    found: dict[int, Attempt] = {}
+    with suppress(EOFError, pickle.UnpicklingError):  # at its end, where a launcher may have been killed
+        while True:
+            number, attempt = pickle.load(records)
+            found[number] = attempt
+    return [found[number] for number in sorted(found)]

@@ -1,0 +1,198 @@
+"""Scripts that start their own ranks: the parent runs once, and each spawn is simulated or measured."""
+
+from textwrap import dedent
+
+import pytest
+from commands import module
+
+HEAD = """
+    import os, sys, time
+    import torch, torch.distributed as dist, torch.multiprocessing as mp
+
+    def setup(rank, size):
+        dist.init_process_group("gloo", rank=rank, world_size=size)
+
+    def train(rank, size, steps):
+        setup(rank, size)
+        weight = torch.nn.Parameter(torch.ones(256))
+        optimizer = torch.optim.SGD([weight], lr=0.1)
+        for _ in range(steps):
+            time.sleep(0.001 * size)
+            weight.grad = torch.ones(256)
+            dist.all_reduce(weight.grad)
+            optimizer.step()
+        dist.destroy_process_group()
+"""
+SHARES = """
+    def work(rank, size, batch, results, queue, table):
+        setup(rank, size)
+        total = batch + rank
+        dist.all_reduce(total)
+        results[rank], table[rank] = total, torch.rand(()).item()
+        queue.put((rank, torch.cuda.device_count(), os.environ["MINE"], torch.full((), rank, device=rank).item()))
+        time.sleep(10)
+
+    if __name__ == "__main__":
+        print("parent", torch.cuda.device_count(), file=open("runs.txt", "a"), flush=True)
+        os.environ["MINE"] = "passed"
+        batch, results = torch.randn(2), torch.zeros(3, 2).share_memory_()
+        queue, began = mp.get_context("spawn").SimpleQueue(), time.perf_counter()
+        with mp.Manager() as manager:
+            table = manager.dict()
+            context = mp.spawn(work, (3, batch, results, queue, table), nprocs=3, join=False)
+            print(sorted(queue.get() for _ in range(3)))
+            while not context.join():
+                pass
+            print(len(set(table.values())), torch.allclose(results, 3 * batch + 3), round(time.perf_counter() - began))
+        mp.spawn(train, (1, 2), nprocs=1)
+        mp.spawn(train, (2, 4), nprocs=2)
+"""
+
+
+def test_the_parent_runs_once_and_gets_the_results_of_spawns_of_any_size(launch, tmp_path):
+    done = launch(HEAD + SHARES, "--hardware sim_dgx")
+    assert done.status == 0, done.words
+    assert (tmp_path / "runs.txt").read_text() == "parent 8\n"
+    assert done.lines == [f"[rank0] {[(rank, 8, 'passed', rank) for rank in range(3)]}", "[rank0] 3 True 10"]
+    summary, (record,) = done.summary, done.records
+    spawns = summary["run/spawns"]
+    assert [(each["ranks"], each["steps"]) for each in spawns] == [(3, 0), (1, 2), (2, 4)]
+    assert summary["run/num_workers"] == record.manifest()["num_workers"] == 2 and "-w2-" in summary["run/name"]
+    assert summary["progress/update"] == 6 and summary["comm/bytes_per_update"] == 2 * 1024
+    assert summary["perf/step_s"] == spawns[2]["step_s"] == pytest.approx(0.002, rel=0.2)  # a sleep, and operators
+    assert summary["time/run_s"] == pytest.approx(sum(each["run_s"] for each in spawns))
+    assert (record.directory / "timeline.pt.trace.json.gz").exists()
+
+
+FAILS = """
+    def work(rank, how):
+        setup(rank, 2)
+        if rank == 1:
+            eval(how)
+        dist.barrier()
+
+    if __name__ == "__main__":
+        for how in ("sys.exit(3)", "os.kill(os.getpid(), 9)", "dist.recv(torch.ones(1), 0)", "mp.spawn(print)"):
+            try:
+                mp.spawn(work, (how,), nprocs=2)
+            except mp.ProcessExitedException as error:
+                print(error.error_index, error.exit_code, error.signal_name)
+            except mp.ProcessRaisedException as error:
+                print(error.msg.splitlines()[3].partition(":")[0].partition(" at ")[0])
+        mp.spawn(work, ("1 / 0",), nprocs=2)
+"""
+
+
+def test_failures_come_back_as_torchs_exceptions(launch):
+    done = launch(HEAD + FAILS, "--num-workers 2")
+    refused = "torch.multiprocessing.spawn cannot be simulated in a process that is a rank already"
+    assert done.lines == [f"[rank0] {each}" for each in ("1 3 None", "1 -9 SIGKILL", "deadlock", refused)]
+    assert done.status == 1 and done.words.endswith("error: rank 1 failed: ZeroDivisionError: division by zero\n")
+    assert "in work\n    eval(how)" in done.words and "launcher" not in done.words
+
+
+ONE_BY_ONE = """
+    def work(rank, queue):
+        train(rank, 2, 3)
+        print(rank, globals().get("late"))
+        queue.put(rank)
+
+    if __name__ == "__main__":
+        late = "inherited"
+        for method in ("spawn", "fork"):
+            context = mp.get_context(method)
+            queue = context.Queue()
+            processes = [context.Process(target=work, args=(rank, queue)) for rank in range(2)]
+            for process in processes:
+                process.start()
+            got = queue.get() + queue.get()
+            for process in processes:
+                process.join()
+            print(got, [process.exitcode for process in processes], file=sys.stderr)
+"""
+
+
+@pytest.mark.parametrize("hardware", ["sim_ethernet", "sim_dgx", pytest.param("cpu", marks=pytest.mark.slow)])
+def test_a_process_for_each_rank_with_either_start_method(launch, hardware):
+    done = launch(HEAD + ONE_BY_ONE, f"--hardware {hardware} --num-workers 1 --log-rank all")
+    assert sorted(done.lines) == [f"[rank{rank}] {rank} {late}" for rank in (0, 1) for late in (None, "inherited")]
+    assert done.status == 0 and done.words.count("[rank0] 1 [0, 0]\n") == 2
+    assert [(each["ranks"], each["steps"]) for each in done.summary["run/spawns"]] == [(2, 3)] * 2
+    assert done.summary["comm/bytes_per_update"] == 2 * 1024
+
+
+ENDLESS = """
+    if __name__ == "__main__":
+        print("parent", file=open("runs.txt", "a"), flush=True)
+        mp.spawn(train, (2, 10**9), nprocs=2)
+        print("not reached")
+"""
+
+
+@pytest.mark.parametrize("hardware", ["sim_ethernet", pytest.param("cpu,sim_ethernet", marks=pytest.mark.slow)])
+def test_steps_stop_the_ranks_and_their_parent(launch, tmp_path, hardware):
+    done = launch(HEAD + ENDLESS, f"--hardware {hardware} --num-workers 2 --steps 3")
+    assert (done.status, done.lines) == (0, [])
+    assert (tmp_path / "runs.txt").read_text() == "parent\n" * len(hardware.split(","))
+    found = [record.summary() for record in done.records]
+    assert {(each["progress/update"], each["comm/bytes_per_update"]) for each in found} == {(3, 2 * 1024)}
+
+
+def test_each_node_has_a_parent_if_nodes_were_asked_for(launch):
+    script = """
+    def work(index, node):
+        train(2 * node + index, 4, 2)
+        print(node, os.environ["LOCAL_RANK"])
+
+    if __name__ == "__main__":
+        mp.spawn(work, (int(os.environ["NODE_RANK"]),), nprocs=2)
+    """
+    done = launch(HEAD + script, "--hardware sim_dgx --nnodes 2 --nproc-per-node 2 --log-rank all")
+    assert sorted(done.lines) == ["[rank0] 0 0", "[rank1] 0 1", "[rank2] 1 0", "[rank3] 1 1"]
+    assert done.summary["run/num_workers"] == 4 and done.summary["sim/busiest_link"].startswith("card")
+
+
+@pytest.mark.parametrize("hardware", ["sim_ethernet", pytest.param("cpu", marks=pytest.mark.slow)])
+def test_a_script_that_could_spawn_but_makes_a_group_runs_in_every_rank(launch, hardware):
+    script = """
+    if "RANK" not in os.environ:
+        mp.spawn(train, (2, 3), nprocs=2)
+    train(int(os.environ["RANK"]), 2, 3)
+    """
+    summary = launch(HEAD + script, f"--hardware {hardware} --num-workers 2").summary
+    assert summary["comm/bytes_per_update"] == 2 * 1024 and "run/spawns" not in summary
+
+
+def test_a_spawn_that_the_text_does_not_show_is_simulated_with_a_note(launch):
+    script = """
+    if __name__ == "__main__":
+        getattr(mp, "sp" + "awn")(train, (2, 3), nprocs=2)
+    """
+    done = launch(HEAD + script, "--num-workers 3")
+    assert "note: the script ran in every rank until it started its own" in done.words
+    assert [(each["ranks"], each["steps"]) for each in done.summary["run/spawns"]] == [(2, 3)]
+
+
+def test_a_suite_of_tests_runs_once_and_shows_the_assertion_that_fails(tmp_path):
+    tests = """
+    def check(rank, expected):
+        setup(rank, 2)
+        total = torch.ones(())
+        dist.all_reduce(total)
+        assert total == expected, f"the sum is {total}"
+
+    def test_alone():
+        setup(0, 1)
+        dist.destroy_process_group()
+
+    def test_right():
+        mp.spawn(check, (2,), nprocs=2)
+
+    def test_wrong():
+        mp.spawn(check, (3,), nprocs=2)
+    """
+    (tmp_path / "test_sums.py").write_text(dedent(HEAD + tests))
+    flags = "tracking=none --num-workers 2 -m pytest -q test_sums.py"
+    done = module("harness.commands.launch", *flags.split(), cwd=tmp_path, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    assert done.returncode == 1 and "1 failed, 2 passed" in done.stdout, done
+    assert "assert total == expected" in done.stdout and "AssertionError: the sum is 2.0" in done.stdout
