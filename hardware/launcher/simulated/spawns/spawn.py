@@ -4,7 +4,7 @@ import os
 import signal
 from collections.abc import Callable
 from contextlib import suppress
-from multiprocessing.connection import Pipe
+from multiprocessing.connection import Connection, Pipe
 from multiprocessing.process import BaseProcess
 
 from torch.multiprocessing import ProcessContext, ProcessExitedException, ProcessRaisedException
@@ -68,11 +68,8 @@ class Handle:
 
     def __init__(self, spawn: Spawn, index: int, is_starting: Callable[[], bool]) -> None:
         self._spawn, self._index, self._is_starting = spawn, index, is_starting
-        self._file = open(os.dup(spawn.connection.fileno()), "rb")  # noqa: SIM115 - readable when the spawn has ended
+        self._file = Connection(os.dup(spawn.connection.fileno()))  # readable when the spawn has ended
         self.sentinel = self._file.fileno()
-
-    def __del__(self) -> None:
-        self.close()
 
     @property
     def pid(self) -> int | None:
