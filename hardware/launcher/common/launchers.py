@@ -107,6 +107,7 @@ def translated(command: Sequence[str]) -> Translated | None:
     if (launcher := _LAUNCHERS.get(name)) is None:
         return None
     found = Translated(launcher, [], rest, [], [], [], launcher.rank_flag)
+    word = ""
     while rest and rest[0].startswith("-") and (word := rest.pop(0)) != "--":
         typed, has_value, value = word.partition("=")
         flag = typed.replace("_", "-")
@@ -121,9 +122,17 @@ def translated(command: Sequence[str]) -> Translated | None:
         elif ours:
             found.flags.extend([ours, *values])
             found.known.extend([typed, *values])
+    if word != "--":
+        drop_dashes(rest)
     if launcher is _DEEPSPEED and "--nnodes" in found.flags and "--nproc-per-node" not in found.flags:
         found.flags.extend(["--nproc-per-node", "gpu"])
     return found
+
+
+def drop_dashes(script: list[str]) -> None:
+    """Remove a `--` that follows the name of a script, as a launcher's argparse does if none stood before it."""
+    if script[1:2] == ["--"]:
+        del script[1]
 
 
 def refuse_in_script() -> None:

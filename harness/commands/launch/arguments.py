@@ -62,7 +62,7 @@ def launches(arguments: Sequence[str]) -> list[Options]:
             timeline=given.timeline,
             seed=seed,
             script=Path(rest[0]),
-            arguments=rest[2:] if rest[1:2] == ["--"] else rest[1:],  # as torchrun drops it
+            arguments=rest[1:],
             is_module=given.module and not given.run_path,
             num_nodes=num_nodes,
             ranks_per_node=ranks_per_node,
@@ -179,13 +179,14 @@ def _split(arguments: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
     while rest and (rest[0].startswith("-") or "=" in rest[0]):
         first = rest.pop(0)
         if first == "--":
-            break
+            return flags, overrides, rest
         if not first.startswith("-"):
             overrides.append(first)
             continue
         flags.append(first)
         if rest and "=" not in first and first not in _SWITCHES:
             flags.append(rest.pop(0))
+    launchers.drop_dashes(rest)
     return flags, overrides, rest
 
 
