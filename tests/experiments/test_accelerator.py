@@ -81,7 +81,7 @@ class Event:
         return (end.at_s - self.at_s) * 1e3
 
 
-def test_a_result_row_compares_the_measured_host_and_device_times_with_the_prediction(monkeypatch):
+def test_a_result_row_compares_each_measured_time_with_its_prediction(monkeypatch):
     for name, stand_in in {"Event": Event, "synchronize": lambda: None, "_sleep": lambda cycles: None}.items():
         monkeypatch.setattr(torch.cuda, name, stand_in)
     monkeypatch.setattr(torch.cuda, "empty_cache", lambda: None)

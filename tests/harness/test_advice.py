@@ -34,7 +34,7 @@ def settings(advised):
 
 
 @given(st.floats(0.05, 1.0), st.floats(0.1, 0.7), st.booleans())
-def test_a_loss_curve_that_follows_a_power_law_is_extrapolated_to_the_target(rate, part, is_power):
+def test_a_power_law_or_exponential_loss_curve_is_extrapolated(rate, part, is_power):
     """`part` is how far on its way to the target the run ended."""
     loss = (lambda epoch: epoch**-rate) if is_power else (lambda epoch: math.exp(-rate * epoch))
     needed, epochs = 10 / part, [5 + each / 4 for each in range(21)]

@@ -64,7 +64,7 @@ def test_tensors_keep_their_bits_and_layouts():
     torch.testing.assert_close(again(tensors), tensors, rtol=0, atol=0)
 
 
-def test_the_classes_of_a_dataclasss_fields_are_decoded_with_it():
+def test_allowing_a_dataclass_also_allows_the_classes_of_its_fields():
     box = Box({"low": [Corner((1, 2))]})
     assert repr(again(box, Box)) == repr(box)
     with pytest.raises(NoData, match="Box' is not allowed in a message"):

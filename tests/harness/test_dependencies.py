@@ -92,7 +92,7 @@ def test_a_baseline_is_reused_until_code_changes_and_a_missed_target_has_a_fix(r
     assert "scale.py changed: run it again" in run(*fast, f"baseline={first['speedup/baseline_id']}").stderr
 
 
-def test_a_file_that_changes_during_a_run_makes_the_dependencies_uncertain(tmp_path):
+def test_a_file_that_changes_during_a_run_counts_as_changed_afterwards(tmp_path):
     file, record = tmp_path / "rows.svm", Record(tmp_path)
     file.write_text("1 1:1\n-1 2:1\n" * 10)
     problem = setup("problem=svm", f"problem.path={file}", "hardware=sim_numa2").problem

@@ -56,7 +56,7 @@ def test_rows_whose_clocks_were_read_out_of_order_have_no_rate():
     assert "perf/samples_per_s" not in rows[2]
 
 
-def test_a_non_finite_loss_keeps_its_row():
+def test_a_non_finite_loss_is_left_out_of_its_row():
     observations = [observation(0, 0, 0), observation(1, 100, 1), observation(2, 200, 2)]
     values = [{"train/loss": 1.0}, {"train/loss": math.nan, "eval/accuracy": 0.1}, {"train/loss": math.inf}]
     rows = history(observations, values, 100, 0.0)

@@ -97,7 +97,7 @@ def test_real_workers_weight_their_batches_too(split):
     assert_equal(real(by_twinclock, problem_of(*named)), by_pytorch(tagger(), padded(), LOSSES["several"]))
 
 
-def test_a_mean_over_samples_needs_no_extra_work_for_weighting():
+def test_a_plain_mean_over_samples_is_not_weighted():
     def sent(data):
         execution = SPLITS["all_reduce"](executed, problem_of(tagger(), data, tokens))[0]
         return sum(worker.sent_bytes for worker in execution.workers)
