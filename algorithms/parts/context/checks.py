@@ -90,7 +90,7 @@ def _check_trace(problem: Problem) -> None:
     model, owner = shapes_of(problem), blocks[0].rpartition(".")[0]
     if isinstance(model.get_submodule(owner), nn.ModuleList):
         owner = owner.rpartition(".")[0]
-    # torch's own modules read only a mask's values, not its shape
+    # in torch's own modules, the only values that Python reads are those of masks
     is_torchs = type(model.get_submodule(owner)).__module__.startswith("torch.nn.")
     if not is_torchs and any(stack[-1:] == (owner,) for stack in trace.branches):
         faults[owner or "the model's `forward`"] = "reads values or random numbers in Python, and may skip a block"

@@ -1,4 +1,4 @@
-"""The input of float8 layers, which is cast and gathered once for all that take it, such as query, key and value."""
+"""The input of float8 layers, cast and gathered once for all layers that read it, such as query, key and value."""
 
 import weakref
 from collections.abc import Sequence

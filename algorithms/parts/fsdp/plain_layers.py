@@ -125,7 +125,7 @@ class ShardedModel(Generic[Kind]):
         """Yield a batch's micro-batches. The caller sets `gradient` for each, and `gradient` ends as their mean.
 
         Args:
-            loss_of: computes a loss, if labels can be counted in no other way.
+            loss_of: computes a loss; used only if there is no other way to count the labels.
 
         Yields:
             a micro-batch, and a wrapper that calls a loss function and weights the micro-batch's loss.

@@ -117,7 +117,7 @@ class ShardedParameters(LocalWeights):
 
 
 class _UsedParameters:
-    """Notes which gathered parameters get a gradient. FSDP reduces zeros for the others, which hides them."""
+    """Records which gathered parameters get a gradient. FSDP hides this by reducing zeros for unused ones."""
 
     def __init__(self, parameters: Sequence[LocalParameter], root: nn.Module) -> None:
         self._names, self._unhooked, self._used = [each.name for each in parameters], [*parameters], set[str]()

@@ -91,7 +91,7 @@ class BoundOptimizer:
 
     @contextmanager
     def evaluating(self) -> Iterator[None]:
-        """Return a context in eval mode. `train()` has rounding errors, so the weights are restored from copies."""
+        """Run a block in eval mode, then restore the weights from copies, since `train()` has rounding errors."""
         before = [(weight, weight.clone()) for weight in self._weights_to_restore()]
         try:
             for optimizer in self._with_modes:

@@ -1,4 +1,4 @@
-"""Any subclass of `torch.optim.Optimizer` by its name, and Muon with AdamW for the parameters that Muon leaves out."""
+"""Builds any `torch.optim.Optimizer` from its import path, and Muon with AdamW for the parameters that Muon skips."""
 
 import inspect
 from collections.abc import Mapping, Sequence
@@ -21,11 +21,11 @@ _ELEMENTWISE = ("ASGD", "Adadelta", "Adagrad", "Adam", "AdamW", "Adamax", "NAdam
 
 @dataclass(frozen=True)
 class TorchOptimizer(Optimizer):
-    """A subclass of `torch.optim.Optimizer`, of torch, of another package or of the user's.
+    """Any subclass of `torch.optim.Optimizer`, from torch, another package or the user's code.
 
     Args:
         name: the import path of the class, such as "torch.optim.RMSprop".
-        options: its keyword arguments, except `lr` and `weight_decay`.
+        options: the keyword arguments of the class, except `lr` and `weight_decay`.
         per_tensor: the user's promise that the update of a parameter depends on no other one; see coupling.py.
     """
 
@@ -67,12 +67,12 @@ class Muon(Optimizer):
     Args:
         momentum: the decay of Muon's average of gradients.
         nesterov: whether Muon uses Nesterov momentum.
-        ns_steps: the Newton-Schulz iterations that orthogonalise an update, in bfloat16.
+        ns_steps: the number of Newton-Schulz iterations that orthogonalise an update, in bfloat16.
         adjust_lr_fn: how the learning rate of a matrix depends on its shape; see `torch.optim.Muon`.
-        adamw_names: patterns of the names of matrices that AdamW updates, such as embeddings and the output layer.
+        adamw_names: name patterns of the matrices that AdamW updates, such as embeddings and the output layer.
         beta1: the decay of AdamW's first moment.
         beta2: the decay of AdamW's second moment.
-        epsilon: is added to the root of AdamW's second moment.
+        epsilon: a constant that is added to the square root of AdamW's second moment.
     """
 
     momentum: BelowOne
@@ -110,7 +110,7 @@ class Muon(Optimizer):
 
 
 def settings_of(target: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings of `TorchOptimizer` for YAML with a torch optimizer as `_target_`; else no settings."""
+    """Return `TorchOptimizer` settings for YAML whose `_target_` is a torch optimizer; otherwise an empty dict."""
     if (kind := optimizer_class(target)) is None:
         return {}
     default = getattr(inspect.signature(kind).parameters.get("weight_decay"), "default", 0.0)

@@ -1,8 +1,9 @@
-"""Any scheduler of `torch.optim.lr_scheduler` as a schedule, or any function that makes one from an optimizer.
+"""Uses any `torch.optim.lr_scheduler` class, or any function that builds a scheduler, as a learning rate schedule.
 
 A rank may hold a shard of the parameters, several optimizers or none. So the scheduler steps on a stand-in: the
-optimizer of the whole model, with its groups, over parameters that take no memory. What it sets there goes to the real
-optimizers (`scheduled_rate.py`). The number of its steps follows from the samples so far, so it needs no checkpoint.
+optimizer of the whole model, with its groups, over parameters that take no memory. The values that the scheduler sets
+there are passed on to the real optimizers (`scheduled_rate.py`). The scheduler's step count follows from the samples so
+far, so it needs no checkpoint.
 """
 
 import inspect
@@ -30,18 +31,20 @@ if TYPE_CHECKING:
     from harness.core.worker import Worker
     from harness.problems.base import Problem
 
-_LENGTHS = ("total_steps", "T_max", "num_training_steps")  # arguments that follow the budget if they are left out
+_LENGTHS = ("total_steps", "T_max", "num_training_steps")  # arguments that default to the length of the run
 _PERCENT = re.compile(r"\d+(\.\d+)?%")
 _of_workers: "WeakKeyDictionary[Worker, dict[tuple[int, int], Scheduler]]" = WeakKeyDictionary()
 
 
 @dataclass(frozen=True)
 class TorchSchedule(Schedule):
-    """A learning rate scheduler of torch, of another package or of the user's.
+    """A learning rate scheduler from torch, another package or the user's code.
 
     Args:
-        name: the import path of its class, or of a function that takes the optimizer and returns a scheduler.
-        options: the other arguments. A text such as "10%" is that part of the scheduler's steps in the run.
+        name: the import path of the scheduler's class, or of a function that takes the optimizer and returns a
+            scheduler.
+        options: the scheduler's other arguments. A string such as "10%" means that fraction of the scheduler's steps in
+            the run.
         interval: when `scheduler.step()` is called: after each "step", each "epoch", or this number of samples.
     """
 
@@ -63,7 +66,7 @@ class TorchSchedule(Schedule):
         return bool(self.lengths_left_out()) or bool(_PERCENT.search(str(self.options)))
 
     def lengths_left_out(self) -> list[str]:
-        """Return the arguments for the length of the run that the scheduler takes, and that `options` does not give."""
+        """Return the scheduler's arguments for the length of the run that `options` does not set."""
         given = {key for key, value in self.options.items() if value is not None}
         return [] if "epochs" in given else [key for key in _LENGTHS if key in _parameters(self.name).keys() - given]
 
@@ -77,7 +80,7 @@ class TorchSchedule(Schedule):
 
     @override
     def after(self, worker: "Worker", epochs: float, total_epochs: float) -> float:
-        if not worker.sees_values:  # a prediction takes a few steps, whose time depends on no learning rate
+        if not worker.sees_values:  # a prediction times a few steps, for which the learning rate does not matter
             return 1.0
         program = worker.program
         size, known = program.problem.num_samples, _of_workers.setdefault(worker, {})
@@ -93,21 +96,21 @@ class TorchSchedule(Schedule):
         return next(size for size in range(min(most, interval), 0, -1) if interval % size == 0)
 
     def interval_samples(self, step_samples: int, num_samples: int) -> int:
-        """Return the samples between two steps of the scheduler."""
+        """Return the number of samples between two steps of the scheduler."""
         if isinstance(self.interval, int):
             return self.interval
         return step_samples if self.interval == "step" else num_samples
 
 
 class Scheduler:
-    """The scheduler of a run, on a stand-in for the algorithm's optimizer.
+    """Runs a torch scheduler on a stand-in for the algorithm's optimizer.
 
     Args:
-        step_samples: the samples of a step of the algorithm.
-        budget: the samples of the run.
+        step_samples: the number of samples in one step of the algorithm.
+        budget: the number of samples in the run.
 
     Attributes:
-        interval: the samples between two steps of the scheduler.
+        interval: the number of samples between two steps of the scheduler.
         steps: the number of intervals in the run.
 
     Raises:
@@ -155,7 +158,7 @@ class Scheduler:
         self._count, self._rate = 0, self._read()
 
     def _over(self, optimizer: Any) -> Any:
-        """Return the scheduler for an optimizer, whose own `step` does nothing from now on."""
+        """Build the scheduler on an optimizer, and turn the optimizer's `step` into a no-op."""
         schedule = self._schedule
         optimizer.state.clear()
         optimizer.step = MethodType(lambda _: None, optimizer)
@@ -165,7 +168,7 @@ class Scheduler:
         with reported(f"{self._what} cannot be made", "correct its arguments"):
             scheduler = self._made({**options, "_target_": schedule.name}, optimizer)
             needs = [name for name, each in inspect.signature(scheduler.step).parameters.items() if _is_needed(each)]
-            optimizer.step()  # or torch warns that the scheduler steps first
+            optimizer.step()  # otherwise torch warns that `scheduler.step()` came before `optimizer.step()`
         if needs:
             why = "evaluation is off the clock and must not change the training"
             fix = "use a scheduler that counts steps or epochs, such as StepLR"
@@ -204,7 +207,7 @@ class Scheduler:
 
 
 def settings_of(target: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings of `TorchSchedule` for YAML with a scheduler as `_target_`; else no settings."""
+    """Return `TorchSchedule` settings for YAML whose `_target_` is a scheduler; otherwise an empty dict."""
     if not makes_scheduler(target):
         return {}
     usual: dict[str, Any] = {"warmup_epochs": 0.0, "warmup_start": 0.1, "interval": "step"}

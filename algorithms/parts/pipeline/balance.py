@@ -3,8 +3,9 @@
     c_1 .. c_n: what each layer costs
 
 A pipeline is as fast as its slowest stage: of all ways to cut the chain we take the one whose largest sum of costs is
-least, by dynamic programming. (torchgpipe, Kim et al., arXiv:2004.09910, has the partition of Barany and Grinberg,
-"Block partitions of sequences", 2015, whose sums differ by no more than the costliest layer.) What a layer costs is
+least, by dynamic programming. (torchgpipe, Kim et al., arXiv:2004.09910, uses the partition of Barany and Grinberg,
+"Block partitions of sequences", 2015, whose sums differ by no more than the costliest layer.) The cost of a layer
+depends on `balance`:
 
     layers       1
     blocks       1, and a quarter for the first and the last: an embedding and a head, as Megatron-LM cuts
@@ -30,7 +31,7 @@ def cut(costs: Sequence[float], num_parts: int) -> list[range]:
     Ties are broken by the sum of squared costs, among the partitions that extend a best partition of a prefix.
 
     Args:
-        costs: the cost of each layer, >= 0; at least as many as parts.
+        costs: the cost of each layer, >= 0. There must be at least `num_parts` layers.
 
     >>> cut([1, 1, 1, 3, 1], 3)
     [range(0, 3), range(3, 4), range(4, 5)]
@@ -38,10 +39,10 @@ def cut(costs: Sequence[float], num_parts: int) -> list[range]:
     return [*_cut(tuple(costs), num_parts)]
 
 
-@lru_cache(64)  # all ranks of a simulation ask for the same
+@lru_cache(64)  # all ranks of a simulation call this with the same arguments
 def _cut(costs: tuple[float, ...], num_parts: int) -> list[range]:
     sums = [0.0, *accumulate(costs)]
-    # by the number of layers before the last cut: the largest sum, the sum of squares and the ends of the best cuts
+    # Maps a number of leading layers to their best partition: (largest sum, sum of squares, boundaries).
     best: dict[int, tuple[float, float, tuple[int, ...]]] = {0: (0.0, 0.0, (0,))}
     for _ in range(num_parts):
         ends = range(min(best) + 1, len(sums))

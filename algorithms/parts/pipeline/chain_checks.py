@@ -68,7 +68,7 @@ def check_chain(problem: Layered, optimizer: Optimizer, num_workers: int, autoca
 
 
 def check_cuts(problem: Layered, balance: str, samples: int, num_stages: int, no_ties: str = "") -> None:
-    """Refuse a split in which several stages would update the same buffer, or share a parameter that they may not.
+    """Refuse a split in which several stages would update the same buffer, or share a parameter despite `no_ties`.
 
     Args:
         no_ties: why stages may not share a trainable parameter, and the fix; "" if they may.
@@ -124,7 +124,7 @@ def _why_not_separate(model: nn.Sequential, trace: Trace, has_own_code: bool) ->
 
 
 def _chain_has_the_graph(problem: Layered) -> bool:
-    """Return whether the chain and the model give autograd the same operators: fake tensors have no loss to compare."""
+    """Return whether the chain and the model record the same autograd operators. Fake losses cannot be compared."""
     with trial_model(problem) as model:
         inputs = problem.gather(first_samples(problem))[0]
         for block in [*decoder.blocks][1:] if (decoder := decoder_of(model)) else ():
@@ -143,7 +143,7 @@ def _operators(output: torch.Tensor) -> Counter[str]:
 
 
 def _chain_gives_the_loss(problem: Layered) -> bool:
-    """Return whether the chain has the model's outputs and loss. Both have the same rounding errors."""
+    """Return whether the chain gives the model's outputs and loss. Both should round in the same way."""
     of_model: list[Any] = []
     with trial_model(problem, needs_values=True) as model, forked_generators(0), torch.no_grad():
         model.register_forward_hook(lambda _, args, output: of_model.append(getattr(output, "logits", output)))

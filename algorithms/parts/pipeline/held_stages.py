@@ -36,11 +36,11 @@ class HeldStages:
 
     Args:
         stages: all stages of the model. Those that the worker does not hold are empty.
-        numbers: the numbers of the stages that it holds.
-        shapes: the shapes of what stages take and return.
+        numbers: the indices of the stages that the worker holds.
+        shapes: the shapes of the stages' inputs and outputs.
         part: where the held parameters lie in the unsplit model, for `worker.observe`.
         parameters: the trainable parameters that the worker holds.
-        stages_of: the numbers of all stages that have each of these, by its name.
+        stages_of: the indices of all stages that use each held parameter, by the parameter's name.
         plain_sgd: whether the optimizer is SGD without momentum and weight decay.
     """
 
@@ -92,15 +92,15 @@ def hold_stages(
     experts: ExpertSplit | None = None,
     context: ContextSplit | None = None,
 ) -> HeldStages:
-    """Build the model, cut it into stages, and keep only those of this worker.
+    """Build the model, cut it into stages, and keep only this worker's stages.
 
     Args:
         balance: the cost by which stages are balanced, see balance.py.
         samples: the number of samples that go through the model at once.
-        numbers: the numbers of the stages to keep.
+        numbers: the indices of the stages to keep.
         layers: how layers are split among workers; None if they are not.
         autocast: the dtype of `torch.autocast`; None without it.
-        wrapped: returns what replaces a stage that is kept, such as the stage under FSDP.
+        wrapped: a function that wraps each kept stage, for example in FSDP.
         experts: how experts are divided among workers; None if they are not.
         context: how sequences are split among workers; None if they are not.
     """

@@ -17,24 +17,26 @@ from algorithms.parts.pipeline.sends import Sends, without_values
 from algorithms.parts.pipeline.stage_shapes import sendable
 from harness.core.contract.repeats import StagePasses
 
-KEPT_BYTES = 1 << 13  # a message up to this size is kept and its buffer reused: freeing it would slow small models down
+KEPT_BYTES = 1 << 13  # buffers up to this size are kept and reused: freeing them would slow small models down
 
 
 class KnownStage(PipelineStage):
     """A stage whose shapes are known, so that workers need not exchange messages to agree on them.
 
-    Torch keeps a buffer for the input and one for the gradient of every micro-batch. Here large ones exist only from
-    their receive until their use, and what is sent only until it has arrived, so that memory does not grow with the
+    Torch keeps a buffer for the input and one for the gradient of every micro-batch. Here a large buffer exists only
+    from its receive until its use, and a sent tensor only until it has arrived, so that memory does not grow with the
     number of micro-batches.
 
     Attributes:
         autocast: the dtype of `torch.autocast` around forward passes; None without it.
-        splits_backward: whether a zero-bubble schedule may compute the gradients of inputs and of weights apart.
-        unreached: the stages whose inputs have got no gradient yet. This one removes itself.
+        splits_backward: whether a zero-bubble schedule may compute input gradients and weight gradients in separate
+            passes.
+        unreached: the stages whose inputs have no gradient yet. This stage removes itself from the set when its input
+            gets one.
         unpadded: if the module must not see padding, tensors like the unpadded input and output of each micro-batch.
-        passes: runs its forward and backward passes, or replays them in a simulation.
-        watching: returns the context of a micro-batch's forward pass, given its number.
-        expecting: returns a further one, in which the last stage knows the targets.
+        passes: runs the stage's forward and backward passes, or replays them in a simulation.
+        watching: returns the context of a micro-batch's forward pass, given the micro-batch's index.
+        expecting: returns a further context, in which the last stage knows the targets.
         sends: the worker's sends of activations and of gradients; None if the schedule frees them itself.
         frees_outputs: whether the backward pass is known not to read the values of the stage's output.
     """
@@ -133,7 +135,7 @@ class KnownStage(PipelineStage):
         return self.passes.run("forward", self._chunk, partial(self._sendable_output, inputs))
 
     def loss(self, compute: Callable[[], torch.Tensor]) -> torch.Tensor:
-        """Return the loss of the micro-batch that has just gone forward."""
+        """Return the loss of the micro-batch whose forward pass has just run."""
         return self.passes.run("loss", self._chunk, compute)
 
     def _sendable_output(self, inputs: torch.Tensor) -> torch.Tensor:
@@ -150,7 +152,8 @@ class KnownStage(PipelineStage):
         if not self.splits_backward and backward_type == "weight":
             return (), None
         kind = backward_type if self.splits_backward else "full"
-        if kind != backward_type and self.is_last:  # a full pass would skip the loss in the tuple of a split one
+        # A full backward pass would skip the loss in the tuple meant for a split pass.
+        if kind != backward_type and self.is_last:
             bwd_kwargs = bwd_kwargs | {"stage_output": bwd_kwargs["stage_output"][0]}
         compute = partial(super().backward_maybe_with_nosync, kind, bwd_kwargs, last_backward)
         if kind == "weight":
@@ -194,7 +197,7 @@ def _for_each(receives: Sequence[Any], micro_batches: int) -> dict[int, tuple]:
 
 
 def _free(receives: Sequence[Any], kept_bytes: int = 0) -> None:
-    """Free receive buffers, leaving expanded scalars of their shape. Autograd keeps those that it needs."""
+    """Replace receive buffers by expanded scalars, to free them. Autograd keeps the buffers that it needs."""
     for each in receives:
         if each.buffer is not None and each.buffer.nbytes > kept_bytes:
             each.buffer = each.buffer.new_empty(()).expand(each.buffer.shape)

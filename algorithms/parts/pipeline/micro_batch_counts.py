@@ -9,10 +9,10 @@ from harness.problems.base import Problem
 
 
 def check_micro_batches(order: PipelineSchedule, num_workers: int, micro_batches: int, batch_size: int) -> None:
-    """Refuse a number of micro-batches that a schedule cannot do, or of which some would be empty.
+    """Refuse a number of micro-batches that the schedule does not support, or that leaves some of them empty.
 
     Raises:
-        UserError: naming numbers that work.
+        UserError: if the number is unsuitable. The message names numbers that work.
 
     >>> from algorithms.parts.pipeline.schedules import Interleaved
     >>> check_micro_batches(Interleaved(2), num_workers=4, micro_batches=2, batch_size=3)

@@ -1,7 +1,7 @@
 """One worker's passes over the micro-batches of a batch, by torch.distributed.pipelining.
 
-Torch needs micro-batches of equal size. If a batch cannot be divided into equal ones, some are padded with its first
-sample, which costs time but does not count in the loss. A user's model, which may have BatchNorm, never sees the
+Torch needs micro-batches of equal size. If a batch cannot be divided into equal ones, some are padded with the batch's
+first sample, which costs time but does not count in the loss. A user's model, which may have BatchNorm, never sees the
 padding. Torch gets all shapes in advance, because inferring them would take time during the run.
 """
 
@@ -70,18 +70,18 @@ class Passes:
         self._is_first, self._is_last = 0 in held.numbers, len(held.stages) - 1 in held.numbers
         self._read = BatchReader(problem, worker, replica if worker.num_workers > 1 else None)
         self._hides_padding = problem.runs_user_code or bool(trace_of(problem).changed_buffers)
-        self._passes: dict[tuple[int, int], StagePasses] = {}  # the passes for each micro-batch size and stage
+        self._passes: dict[tuple[int, int], StagePasses] = {}  # keyed by micro-batch size and stage
         self._prepared: dict[int, tuple[Any, list[KnownStage]]] = {}  # the schedule for each micro-batch size
         self._shapes: dict[int, list[torch.Tensor]] = {}  # the stages' shapes for each micro-batch size
         self._sends = Sends(), Sends()
-        self._unreached: set[int] = set()  # the stages whose inputs this batch has given no gradient yet
-        self._counts: Iterator[tuple[int, int]] = iter(())  # numbers and samples of micro-batches that have no loss yet
+        self._unreached: set[int] = set()  # the stages whose inputs have no gradient from this batch yet
+        self._counts: Iterator[tuple[int, int]] = iter(())  # (index, samples) of the micro-batches without a loss yet
         with worker.clock.paused():
             self._weighing = weighing_of(problem, held.own, mesh)
         self._samples = self._size = 0  # the sizes of the batch and of a padded micro-batch
 
     def run(self, batch: Samples) -> None:
-        """Add the gradient of a batch's loss to those of this worker's stages."""
+        """Run a batch forward and backward, and accumulate the gradients in this worker's stages."""
         self._samples, at_once = len(batch), self._micro_batches
         counts = micro_batch_sizes(self._problem, self._samples, self._accumulate * at_once)
         rounds = [counts[first : first + at_once] for first in range(0, len(counts), at_once)]
@@ -98,7 +98,7 @@ class Passes:
                 self._held.no_input_gradient(number)
 
     def _count_labels(self, weighing: Weighing, rows: Sequence[torch.Tensor], counts: list[int]) -> None:
-        """Begin a batch. If no rule counts its labels, the last stage computes the loss of outputs that are zeros."""
+        """Count a batch's labels. Without a rule for that, the last stage computes the loss on all-zero outputs."""
 
         def loss(targets: torch.Tensor) -> torch.Tensor:
             zeros = torch.zeros_like(self._shapes_of(len(targets))[-1], device=targets.device)
@@ -110,7 +110,7 @@ class Passes:
             weighing.add_up([weighing.counts(part, partial(loss, part[1])) for part in parts], self._worker.device)
 
     def _run_schedule(self, rows: Sequence[torch.Tensor], counts: Sequence[int], first: int) -> None:
-        """Run the schedule once. `first` is the number of its first micro-batch in the batch."""
+        """Run the schedule once. `first` is the index in the batch of this run's first micro-batch."""
         self._counts, self._size, is_padded = enumerate(counts, first), counts[0], counts[-1] < counts[0]
         if self._size not in self._prepared:
             with self._worker.clock.paused():
@@ -128,7 +128,7 @@ class Passes:
             stages[-1].expecting = partial(self._expecting, stages[-1].submod, rows[1].split(self._size))
         try:
             schedule.step(*rows[: self._is_first], target=rows[1] if self._is_last else None, return_outputs=False)
-        except RuntimeError as error:  # torch wraps what a stage raises
+        except RuntimeError as error:  # torch wraps a stage's exception in a RuntimeError
             if isinstance(error.__cause__, UserError):
                 raise error.__cause__ from None
             raise
@@ -166,8 +166,8 @@ class Passes:
         held, device, trace, stages = self._held, self._worker.device, trace_of(self._problem), []
         shapes = self._shapes[self._size] = held.shapes(self._size)
         reuses = any(trace.uses[name] > len(numbers) for name, numbers in held.stages_of.items())
-        # Torch's split backward pass finds only weights on the way from the input, miscounts reused ones, and calls no
-        # hooks after accumulation.
+        # Torch's split backward pass finds only weights on the path from the input, miscounts reused weights, and calls
+        # no post-accumulate hooks.
         may_split = not (reuses or paths_differ(self._problem) or self._problem.traits.hooked)
         for number in held.numbers:
             inputs, outputs = shapes[number : number + 2]
@@ -184,18 +184,19 @@ class Passes:
         schedule = with_static_shapes(self._schedule.over(stages, self._micro_batches, self._loss))
         for stage in stages:
             stage.sends = None if isinstance(schedule, Schedule1F1B) else self._sends
-            stage.frees_outputs = isinstance(self._problem, NextToken)  # a transformer's block ends with a sum
+            # A transformer block ends with an addition, whose backward pass does not read the output.
+            stage.frees_outputs = isinstance(self._problem, NextToken)
         return schedule, stages
 
 
 def micro_batch_sizes(problem: Problem, samples: int, most: int) -> list[int]:
-    """Return the sizes of at most this many micro-batches; none for a single sample that BatchNorm refuses."""
+    """Return the sizes of up to `most` micro-batches; empty for a single sample, if BatchNorm would refuse it."""
     number = min(most, samples // problem.traits.min_batch_size)
     return sizes(samples, number) if number else []
 
 
 def cut_batch(problem: Problem, batch: Samples, most: int) -> Sequence[Samples]:
-    """Return at most this many micro-batches. Inputs and targets are read once for all of them."""
+    """Split a batch into up to `most` micro-batches. Inputs and targets are read once for the whole batch."""
     counts = micro_batch_sizes(problem, len(batch), most)
     if len(counts) < 2:
         return [batch] * len(counts)
@@ -216,13 +217,13 @@ def sizes(samples: int, micro_batches: int) -> list[int]:
 
 
 def filled(counts: Sequence[int]) -> torch.Tensor:
-    """Return the samples of all micro-batches after each has been padded to the size of the first one.
+    """Return the sample indices of all micro-batches, after padding each to the size of the first one.
 
     Args:
         counts: the number of samples of each micro-batch, the largest first.
 
     Returns:
-        positions in the batch, int64.
+        indices into the batch, int64.
 
     >>> filled([3, 2, 2]).tolist()
     [0, 1, 2, 3, 4, 0, 5, 6, 0]

@@ -1,8 +1,8 @@
 """The messages between a stage of `pipedream` and its neighbors, in the order that gloo or NCCL needs.
 
 gloo sends only to a rank that is already receiving, so on CPUs a receive begins as early as it can. Over NCCL an early
-receive would block later sends. So on GPUs it begins in one batch with the next send to the same neighbor, or else
-when it is waited for. An activation and a gradient that cross are then in one batch on both sides.
+receive would block later sends. So on GPUs a receive begins in one batch with the next send to the same neighbor, or
+else when it is waited for. An activation and a gradient that cross are then in one batch on both sides.
 """
 
 from collections.abc import Callable
@@ -18,7 +18,7 @@ class Message:
     """A tensor in flight from or to a neighbor.
 
     Args:
-        begin: begins the message and sets `work`, if that has not happened yet.
+        begin: a function that starts the send or receive and sets `work`, if it has not started yet.
     """
 
     tensor: torch.Tensor
@@ -29,7 +29,7 @@ class Message:
         """Wait until the tensor has been received or sent, and return it."""
         if self.begin is not None:
             self.begin()
-        if self.work is not None:  # gloo would wait for another message the second time
+        if self.work is not None:  # with gloo, a second `wait` would wait for another message
             self.work.wait()
             self.work = None
         return self.tensor
@@ -40,7 +40,7 @@ class Neighbors:
 
     def __init__(self, on_gpu: bool) -> None:
         self._on_gpu = on_gpu
-        self._deferred: dict[int, Message] = {}  # receives that have not begun, by their source
+        self._deferred: dict[int, Message] = {}  # receives that have not started, by source rank
 
     def receive(self, tensor: torch.Tensor, source: int) -> Message:
         """Announce that a tensor will arrive from a neighbor."""
@@ -57,7 +57,7 @@ class Neighbors:
         return Message(tensor, self._batch(target, dist.P2POp(dist.isend, tensor, target))[0])
 
     def _batch(self, peer: int, *sends: dist.P2POp) -> list[dist.Work]:
-        """Begin sends together with the deferred receive from the peer, if there is one."""
+        """Start sends in one batch with the deferred receive from the peer, if there is one."""
         if (expected := self._deferred.pop(peer, None)) is None:
             return dist.batch_isend_irecv([*sends])
         works = dist.batch_isend_irecv([*sends, dist.P2POp(dist.irecv, expected.tensor, peer)])

@@ -9,8 +9,9 @@
     zero_bubble    (p - 1) / (3 v m + p - 1)   order of ZB-H1: Qi et al., ICLR 2024, section 2.1, as in torch
     zero_bubble_v  0                           ZB-V: Qi et al., section 6
 
-The last two split the backward pass. They first compute the gradient of the inputs, which the previous stage waits for,
-and that of the weights when the worker would be idle. Their fractions hold if each takes as long as a forward pass.
+The two zero-bubble schedules split the backward pass. They first compute the gradient of the inputs, which the previous
+stage waits for, and compute the gradient of the weights when the worker would be idle. Their fractions hold if each
+half takes as long as a forward pass.
 
 In between, torch (torch/distributed/pipelining/_backward.py) retains the graph with its activations, and about as much
 memory in gradients. ZB-H1 therefore needs more memory here than 1F1B, unlike in the paper: of the p micro-batches that
@@ -61,7 +62,7 @@ class PipelineSchedule(Component, ABC):
         return 1
 
     def held(self, rank: int, num_workers: int) -> list[int]:
-        """Return the stages of a worker, in order."""
+        """Return the indices of the stages that a worker holds, in order."""
         return [rank + turn * num_workers for turn in range(self.stages_per_worker)]
 
     def rule(self, num_workers: int) -> str:
@@ -100,7 +101,7 @@ class GPipe(PipelineSchedule):
 
 @dataclass(frozen=True)
 class OneFOneB(PipelineSchedule):
-    """A backward pass after each forward pass, once the pipeline is full: p - rank micro-batches are held at most."""
+    """Alternates forward and backward passes once the pipeline is full, and holds at most p - rank micro-batches."""
 
     @override
     def bubble_frac(self, num_workers: int, micro_batches: int) -> float:
@@ -123,7 +124,7 @@ class _AnyNumber1F1B(Schedule1F1B):
 
 @dataclass(frozen=True)
 class InRounds(PipelineSchedule, ABC):
-    """Micro-batches go through workers in rounds of p. Each worker has stages that are spread over the chain.
+    """Micro-batches go through the workers in rounds of p. Each worker has several stages, spread over the model.
 
     Args:
         stages: the number of stages of a worker, at least `least_stages`.
@@ -214,7 +215,7 @@ class ZeroBubbleV(PipelineSchedule):
 
     @override
     def bubble_frac(self, num_workers: int, micro_batches: int) -> float:
-        """Return 0: a worker goes on to the next step as soon as it is done with this one."""
+        """Return 0, because a worker starts the next step as soon as it has finished this one."""
         return 0.0
 
     @override

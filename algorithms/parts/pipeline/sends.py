@@ -1,7 +1,7 @@
-"""Frees what a pipeline's stages have sent, as Megatron-LM does.
+"""Frees the tensors that a pipeline's stages have sent, as Megatron-LM does.
 
 Except for 1F1B, torch's schedules wait for their sends at the end of a step, and a send keeps its tensor until then.
-All of them also keep a stage's output until its backward pass, which needs only the output's place in the graph.
+All schedules also keep a stage's output until its backward pass, which needs only the output's autograd node.
 """
 
 from collections import deque
@@ -27,7 +27,7 @@ class Sends:
         self._works: deque[list[dist.Work]] = deque()
 
     def begin(self, operations: list[dist.P2POp]) -> None:
-        """Begin a send as torch's schedule would, and then wait for the oldest if there are too many."""
+        """Start a send as torch's schedule would, then wait for the oldest send if too many are in flight."""
         self._works.append(_batch_p2p(operations))
         self.finish(IN_FLIGHT)
 
@@ -40,13 +40,13 @@ class Sends:
 
 def without_values(output: torch.Tensor) -> torch.Tensor:
     """Return a stand-in for an output that takes no memory, and from which the backward pass can start."""
-    if output.grad_fn is None:  # it is frozen, or a simulation has replayed its pass
+    if output.grad_fn is None:  # the stage is frozen, or a simulation has replayed its forward pass
         return _hollow(output).requires_grad_(output.requires_grad)
     return _Hollow.apply(output)
 
 
 def _hollow(like: torch.Tensor) -> torch.Tensor:
-    return like.new_empty_strided(like.shape, (0,) * like.dim())  # no view, since torch detaches outputs in place
+    return like.new_empty_strided(like.shape, (0,) * like.dim())  # not a view, since torch detaches outputs in place
 
 
 class _Hollow(torch.autograd.Function):

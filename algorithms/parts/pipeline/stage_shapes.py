@@ -20,7 +20,8 @@ class StageShapes:
         layers: how layers are split; None if they are not.
         frozen: the number of stages before the first one with a trainable parameter. Their outputs need no gradient.
         autocast: the dtype of `torch.autocast`; None without it.
-        cut: returns a rank's positions of a layer's output, or with -1 of the inputs; see `ContextSplit.local_output`.
+        cut: returns a rank's positions of a layer's output, where layer -1 stands for the inputs; see
+            `ContextSplit.local_output`.
     """
 
     def __init__(
@@ -56,7 +57,7 @@ def sendable(outputs: torch.Tensor, expected: torch.Tensor) -> torch.Tensor:
     """Return a stage's outputs as the next stage expects them. Autocast's dtypes may differ between devices.
 
     Raises:
-        UserError: if they have another shape.
+        UserError: if the outputs do not have the expected shape.
     """
     if outputs.shape != expected.shape:
         shapes = f"a pipeline stage returned shape {tuple(outputs.shape)}, and the next expects {tuple(expected.shape)}"

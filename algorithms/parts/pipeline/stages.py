@@ -1,7 +1,7 @@
 """The stages of a pipeline: consecutive layers of a chain, each stage on one worker.
 
 A chain is cut between units. A unit is a layer with parameters and the layers without any that follow it, such as an
-activation. So every stage has parameters, and may change in place only what it has computed itself.
+activation. So every stage has parameters, and its in-place operators change only tensors that it has computed itself.
 """
 
 from collections.abc import Iterable, Sequence
@@ -25,7 +25,7 @@ def check_layered(problem: Problem) -> Layered:
     """Return the problem, and refuse it if its model is not a chain of layers.
 
     Raises:
-        Unfit: if it is not.
+        Unfit: if the model is not a chain of layers.
     """
     if not isinstance(problem, Layered) or not most_stages(problem):
         kinds = "an nn.Sequential, or a Hugging Face decoder of the Llama or GPT-2 kind"
@@ -37,7 +37,7 @@ def check_costs(problem: Problem, balance: str) -> None:
     """Refuse to balance stages by measured times if the model has fake tensors.
 
     Raises:
-        UserError: naming the other ways to balance them.
+        UserError: if `balance` is "measured" with fake tensors. The message names the alternatives.
     """
     rule = "must be layers, blocks, parameters or flops for a problem with fake tensors"
     require(balance != "measured" or not problem.is_fake, "algorithm.balance", rule, balance)
@@ -50,7 +50,7 @@ def check_stages(problem: Problem, num_workers: int, stages_per_worker: int, fie
         field: the setting that says how many workers have stages.
 
     Raises:
-        UserError: naming the largest number of workers, and a deeper model.
+        UserError: if there are too many stages. The message names the most workers that fit, and a deeper model.
     """
     problem = check_layered(problem)
     layers = most_stages(problem)
@@ -75,7 +75,7 @@ def most_stages(problem: Problem) -> int:
 
 
 def units(model: nn.Sequential) -> list[nn.Sequential]:
-    """Return the units that no stage boundary splits: a layer with parameters, and the layers after it that have none.
+    """Return the units between which a model can be cut: each is a layer with parameters and the next ones without.
 
     `nn.Flatten` begins the next unit: torch does not allow a stage to return a view, which could be overwritten.
 
@@ -92,7 +92,7 @@ def units(model: nn.Sequential) -> list[nn.Sequential]:
 
 
 def split(model: nn.Sequential, num_stages: int, costs: Sequence[float]) -> list[nn.Sequential]:
-    """Return the stages of a model, whose parameters are those of the model.
+    """Split a model into stages, which share the model's parameters.
 
     Args:
         costs: the cost of each unit of the model.
@@ -134,7 +134,7 @@ def counted(parts: Sequence[nn.Sequential], balance: str, problem: Layered, samp
 
 
 def _measured(parts: Sequence[nn.Module], inputs: torch.Tensor, worker: Worker) -> list[float]:
-    """Return the seconds of each unit of layers, which rank 0 measures and sends to the other ranks."""
+    """Return the measured compute time of each unit in seconds. Rank 0 measures, and sends the result to the others."""
 
     def read_clock() -> float:
         worker.timing.synchronize()
@@ -154,7 +154,7 @@ def inputs_like(problem: Layered, samples: int, device: torch.device) -> torch.T
 
 
 def holders(stages: Sequence[nn.Module]) -> dict[torch.Tensor, list[int]]:
-    """Return the numbers of the stages that have each parameter and buffer."""
+    """Return for each parameter and buffer the indices of the stages that hold it."""
     found: dict[torch.Tensor, list[int]] = {}
     for number, stage in enumerate(stages):
         for tensor in (*stage.parameters(), *stage.buffers()):
@@ -163,9 +163,9 @@ def holders(stages: Sequence[nn.Module]) -> dict[torch.Tensor, list[int]]:
 
 
 def overwrite_inputs(problem: Layered, parts: Sequence[nn.Sequential]) -> list[bool]:
-    """Return for each sequence of layers whether it needs a copy of its input, a leaf that must not be overwritten."""
+    """Return for each part whether it may overwrite its input. That input is a leaf, so the part needs a copy."""
     if problem.is_fake:
         return [False] * len(parts)
     layers, ends = outlines(problem, 2), [0, *accumulate(map(len, parts))]
-    # Any layer counts: those before it may return their input, or a view of it.
+    # Any in-place layer counts, since the layers before it may return their input or a view of it.
     return [any(layer.in_place for layer in layers[begin:end]) for begin, end in pairwise(ends)]

@@ -1,7 +1,7 @@
 """A stage whose weights change while batches are in flight, and its messages (`pipedream.py`).
 
-Each batch keeps a copy of the weights that it went forward with, for its backward pass. The stage receives the inputs
-of a batch while it works on the one before. It begins to receive a gradient only when it has to wait for it.
+Each batch keeps a copy of the weights of its forward pass, for use in its backward pass. The stage receives the inputs
+of a batch while it works on the previous batch. It begins to receive a gradient only when it has to wait for it.
 """
 
 from collections import deque
@@ -26,10 +26,10 @@ from harness.state.watched_parameters import watched_parameters
 
 
 class Stashed:
-    """A copy of a stage's trainable weights, with which a batch goes forward. Buffers and frozen weights are shared.
+    """A copy of a stage's trainable weights, for the passes of one batch. Buffers and frozen weights are shared.
 
     Args:
-        gradient: the gradient of the stage. All copies add to it, since only one goes backward at a time.
+        gradient: the gradient of the stage. All copies add to it, since only one backward pass runs at a time.
     """
 
     def __init__(self, stage: nn.Module, gradient: torch.Tensor) -> None:
@@ -38,7 +38,7 @@ class Stashed:
         self.weights, _ = flatten_(nn.ParameterList(copies.values()), gradient=gradient, guard=False)
         for original, copy in copies.items():
             if original.grad is not None:
-                copy.grad = original.grad  # its version counter shows whether the parameter was used
+                copy.grad = original.grad  # the gradient's version counter shows whether the parameter was used
         slots = [(module._parameters, *item) for module in stage.modules() for item in module._parameters.items()]
         self._stage, self._slots = (
             stage,
@@ -63,16 +63,16 @@ class InFlight:
     """A batch whose forward pass has run on this stage, and whose backward pass has not.
 
     Args:
-        learning_rate: the learning rate of the step along its gradient.
-        arrival: the message with its inputs from the stage before; None at the first stage.
+        learning_rate: the learning rate for this batch's update.
+        arrival: the message with the batch's inputs from the previous stage; None at the first stage.
     """
 
     samples: Samples
     learning_rate: float
     arrival: Message | None
-    version: int = 0  # the number of steps that led to the weights it goes through
+    version: int = 0  # the number of updates behind the weights that this batch uses
     stashed: Stashed | None = None
-    outputs: torch.Tensor | None = None  # the loss, at the last stage
+    outputs: torch.Tensor | None = None  # at the last stage, this is the loss
     answer: Message | None = None  # the receive of the outputs' gradient, once it has started
 
 
@@ -80,7 +80,7 @@ class StashingStage:
     """A worker's stage of `pipedream`, which stashes the weights of each batch in flight.
 
     Args:
-        held: what the worker holds of the model, which is one stage.
+        held: the worker's part of the model, which is one stage.
         gradient: the gradient of the stage's weights. Backward passes add to it.
         autocasting: returns the context in which forward passes run.
 
@@ -101,7 +101,7 @@ class StashingStage:
         self._is_first, self._is_last = worker.rank == 0, worker.rank == worker.num_workers - 1
         self.depth = worker.num_workers - worker.rank
         self._free = deque(Stashed(held.stages[worker.rank], gradient) for _ in range(self.depth))
-        self._shapes: dict[int, list[torch.Tensor]] = {}  # by samples of a batch: the last one may be smaller
+        self._shapes: dict[int, list[torch.Tensor]] = {}  # keyed by batch size, since the last batch may be smaller
         self._in_flight: deque[InFlight] = deque()
         self._neighbors = Neighbors(worker.memory.on_gpu)
         self._sent: deque[Message] = deque()
@@ -126,15 +126,15 @@ class StashingStage:
             self._arrival.wait()
 
     def forward(self, batch: InFlight, weights: torch.Tensor, steps: int) -> None:
-        """Let a batch go forward through the newest weights.
+        """Run a batch's forward pass with the newest weights.
 
         Args:
             weights: the newest weights, shape (parameters,).
-            steps: the number of steps that led to them.
+            steps: the number of updates behind these weights.
         """
         stashed = batch.stashed = self._free.popleft()
         self._in_flight.append(batch)
-        if not self._free:  # the oldest batch goes backward next
+        if not self._free:  # the oldest batch's backward pass comes next
             self._expect_gradient(self._in_flight[0])
         stashed.weights.copy_(weights)
         batch.version, rank = steps, self._worker.rank
@@ -145,7 +145,8 @@ class StashingStage:
         with self._autocasting(), expecting:
             outputs = stashed.stage(inputs)
             if self._is_last:
-                # Under `watching`, the mean over no labels is 0. A batch that is not split needs no weighting.
+                # Under `watching`, the mean loss of a batch without labels is 0. A batch that is not split needs no
+                # weighting.
                 with Reductions().watching() if self._problem.loss_terms.counted else nullcontext():
                     batch.outputs = self._problem.objective(outputs, rows[1])
                 return
@@ -159,7 +160,7 @@ class StashingStage:
             batch.answer = self._receive(len(batch.samples), self._worker.rank + 1, self._worker.rank + 1)
 
     def backward(self, batch: InFlight) -> None:
-        """Let the oldest batch go backward through the weights that it went forward with."""
+        """Run the oldest batch's backward pass, with the weights of its forward pass."""
         assert batch.outputs is not None and batch.stashed is not None
         rank = self._worker.rank
         self._expect_gradient(self._in_flight.popleft())

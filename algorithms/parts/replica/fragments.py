@@ -14,7 +14,7 @@ def fragments_of(names: Sequence[str], count: int, strided: bool) -> list[list[s
 
     Args:
         names: the names of all parameters, in the model's order.
-        strided: whether a fragment has every `count`-th block, and not successive ones.
+        strided: whether a fragment takes every `count`-th block instead of consecutive blocks.
 
     >>> names = ["embedding.weight", "layers.0.a.weight", "layers.0.b.weight", "layers.1.a.weight", "head.weight"]
     >>> fragments_of(names, 2, strided=True)

@@ -20,7 +20,7 @@ class Inner(Component, ABC):
 
     @abstractmethod
     def size(self, num_workers: int) -> int:
-        """Return the workers of one replica, in a run with this many. A run may always have a single worker.
+        """Return the number of workers per replica. A run with a single worker is always accepted.
 
         Raises:
             UserError: if the workers cannot be divided into replicas.
@@ -32,7 +32,7 @@ class Inner(Component, ABC):
 
     @abstractmethod
     def preflight(self, algorithm: GradientAlgorithm, problem: Problem, size: int, epochs: float) -> Preflight:
-        """Refuse what one replica cannot train, and describe it; see `Algorithm.preflight`."""
+        """Check that one replica can train the problem, and return its `Preflight`; see `Algorithm.preflight`."""
 
     @abstractmethod
     def replica(

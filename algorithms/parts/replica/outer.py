@@ -1,6 +1,7 @@
 """The base class of algorithms that define how replicas communicate, and leave the step to `algorithm/inner`.
 
-This is all of local SGD. It runs over single workers, FSDP or 3D parallelism, with any optimizer, and is predicted:
+This example is a complete local SGD. It runs over single workers, FSDP or 3D parallelism, with any optimizer, and with
+fake tensors:
 
     @dataclass(frozen=True)
     class Averaged(OuterAlgorithm):
@@ -19,7 +20,7 @@ This is all of local SGD. It runs over single workers, FSDP or 3D parallelism, w
                     replica.weights.write(weights / replica.count)
                 replica.observe(batch)
 
-Fields named `optimizer` and `schedule` are those of the inner step. Without them it is SGD at a constant learning rate.
+Fields named `optimizer` and `schedule` configure the inner step. The default is SGD at a constant learning rate.
 """
 
 from abc import ABC
@@ -94,12 +95,12 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
         return range(0, num_workers, self.inner.size(num_workers))
 
     def step_samples(self, num_workers: int) -> int:
-        """Return the samples of one step of one replica."""
+        """Return the number of samples in one step of one replica."""
         size = self.inner.size(num_workers)
         return self.batch_size * Preflight(self.inner.axes(self, size)).batch_of(0, size)[1]
 
     def steps_of_replica(self, problem: Problem, num_workers: int, epochs: float) -> int:
-        """Return the steps that each replica takes in these epochs, if all are equally fast."""
+        """Return the number of steps that each replica takes in `epochs` epochs, if all are equally fast."""
         of_all = self.step_samples(num_workers) * self.num_replicas(num_workers)
         return -(-round(epochs * problem.num_samples) // of_all)
 
@@ -110,8 +111,8 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
     def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         """Check the outer algorithm's own settings, and describe it as if each replica were one worker.
 
-        Its `axes` and `direct_pairs` are those of replicas. `Axis(replicas, alike=True)` lets a prediction simulate one
-        replica for all, if they communicate only by collectives.
+        The result's `axes` and `direct_pairs` refer to replicas, not workers. `Axis(replicas, alike=True)` lets a
+        prediction simulate one replica for all, if they communicate only by collectives.
         """
         return Preflight()
 
@@ -146,6 +147,6 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
 def _pairs_of_workers(
     outer: Preflight, inner: Preflight, size: int, leaders: Sequence[int]
 ) -> frozenset[tuple[int, int]]:
-    """Return the workers that hold the same shard in a pair of replicas, and the pairs inside each replica."""
+    """Return the pairs of workers that communicate: peers in two paired replicas, and pairs inside each replica."""
     across = {(one * size + at, other * size + at) for one, other in outer.direct_pairs for at in range(size)}
     return frozenset(across | {(first + one, first + other) for one, other in inner.direct_pairs for first in leaders})

@@ -35,8 +35,9 @@ class Replica(ABC):
         count: the number of replicas.
         size: the number of workers of a replica.
         is_leader: whether this is the replica's first worker, which exchanges messages with servers.
-        group: the workers that hold the same shard as this one, one of each replica; None if these are all workers.
-        weights: this worker's shard of the weights. With a single worker it is all of them.
+        group: the process group of the workers that hold this worker's shard, one per replica; None if that is all
+            workers.
+        weights: this worker's shard of the weights. A replica of one worker has all weights here.
         module: the model, for its buffers.
         whole_layout: where each parameter lies in the vector of the unsplit model.
     """
@@ -87,7 +88,8 @@ class Replica(ABC):
         """Report a step, as `worker.observe` does. The mean of all replicas is evaluated.
 
         Args:
-            weights: a vector like `weights.read()` to evaluate in their place, such as the outer weights.
+            weights: a vector shaped like `weights.read()` to evaluate instead of the replica's weights, such as the
+                outer weights.
         """
 
     def averaging(self, compression: Compression) -> Averaging:
@@ -97,7 +99,7 @@ class Replica(ABC):
         return compression.averaging_of(self.weights.shapes, self._worker, self.group)
 
     def gather(self, vector: torch.Tensor) -> torch.Tensor:
-        """Gather each worker's vector like `weights.read()` into the whole model's. Only the leader gets the result."""
+        """Gather the workers' shard vectors into one vector of the whole model. Only the leader gets the result."""
         return vector
 
     def scatter(self, whole: torch.Tensor) -> torch.Tensor:
@@ -109,7 +111,7 @@ class Replica(ABC):
         return index * self.size + self._worker.rank % self.size
 
     def samples(self, batch: Samples) -> int:
-        """Return the samples of a step over all workers of the replica."""
+        """Return the number of samples in a step, summed over all workers of the replica."""
         return len(batch)
 
     def _learning_rate(self) -> float:

@@ -46,7 +46,8 @@ class SplitReplica(Replica):
             self.weights = Weights(pieces, torch.empty(0, device=worker.device), step.local.reload)
             self._part = observed_part([each.with_cuts() for each in pieces], worker)
         self._stream = None
-        if len(same := mesh.ranks("context", "tensor")) > 1:  # one random stream keeps their copies equal
+        # These ranks share one random stream, which keeps their copies equal.
+        if len(same := mesh.ranks("context", "tensor")) > 1:
             self._stream = RandomStream.of_rank(worker.seed, same[0])
             worker.state.track(tensor_stream=self._stream)
         worker.sampler.claim_together(mesh.ranks(*(axis.name for axis in inside)), self._batches)
@@ -88,7 +89,7 @@ class SplitReplica(Replica):
     @override
     @inner_work
     def gather(self, vector: torch.Tensor) -> torch.Tensor:
-        """Gather one parameter after the other within each stage. The first worker of a stage passes it on."""
+        """Gather the parameters one by one within each stage. A stage's first worker passes them on to the leader."""
         stages = self.mesh.ranks("pipeline")
         passes_on = stages[0] == self.index * self.size
         length = self.whole_layout[-1].stop if passes_on else 0

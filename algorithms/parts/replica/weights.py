@@ -1,8 +1,9 @@
 """A worker's shard of its replica's weights, which an outer algorithm reads and writes as one vector.
 
-Workers of one replica may hold the same parameter: data parallel ones hold all, and tensor-parallel ones the norms.
-Each of them then gets other rows of it, and a write all-gathers the rows. So a replica sends each weight once over the
-slow links between replicas, and lossy compression cannot make its copies differ.
+Workers of one replica may hold the same parameter: data parallel workers share all parameters, and tensor-parallel
+workers share the norms. Each of these workers is then responsible for different rows of the parameter, and a write
+all-gathers the rows. So a replica sends each weight once over the slow links between replicas, and lossy compression
+cannot make its copies differ.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -22,7 +23,7 @@ class Piece:
     """The elements of one parameter that a worker is responsible for.
 
     Args:
-        parameter: the place of `held` in the unsplit model.
+        parameter: where `held` lies in the unsplit model.
         held: the tensor that the worker's optimizer updates.
         cuts: how that tensor is divided among the workers that also hold it.
     """
@@ -53,7 +54,7 @@ class Piece:
     def with_cuts(self) -> LocalParameter:
         """Return where this worker's rows lie in the unsplit model, as a `LocalParameter`."""
         cuts: Sequence[DimShard | FlatShard] = self.cuts
-        if cuts and not self.held.dim():  # a scalar goes to one of the workers
+        if cuts and not self.held.dim():  # a scalar is assigned to one of the workers
             cuts = [FlatShard(cuts[0].group, self.held.shape, slice(len(self.take(self.held))))]
         return replace(self.parameter, shards=[*self.parameter.shards, *cuts])
 
@@ -65,15 +66,15 @@ class Piece:
 
 
 class Weights:
-    """Some or all of a worker's weights. Workers at the same mesh coordinates in other replicas have the same elements.
+    """Some or all of a worker's weights. The worker's peers in other replicas hold the same elements.
 
     Args:
-        reload: is called with the names of the parameters that a write has changed.
-        flat: the vector whose views the pieces are, if there is one.
+        reload: a callback that gets the names of the parameters that a write has changed.
+        flat: the flat vector of which the pieces are views, if there is one.
 
     Attributes:
         layout: where each parameter, or its shard, lies in the vector.
-        shapes: the shape of each of them.
+        shapes: the shape of each parameter or shard.
     """
 
     def __init__(
@@ -92,12 +93,12 @@ class Weights:
         ]
 
     def read(self) -> torch.Tensor:
-        """Return the weights, shape (elements,). It may be the model's own vector: clone it to keep it."""
+        """Return the weights, shape (elements,). The result may be the model's own vector: clone it to keep it."""
         return self.join([piece.held for piece in self.pieces]) if self._flat is None else self._flat
 
     @inner_work
     def write(self, vector: torch.Tensor) -> None:
-        """Give the model these weights. All workers of the replica call it, also after changing what `read` gave."""
+        """Write weights into the model. All workers of the replica call this, also after editing `read()` in place."""
         if self._flat is not None:
             if vector is not self._flat:
                 self._flat.copy_(vector)
@@ -107,11 +108,11 @@ class Weights:
             self._reload({slot.name for slot in self.layout})
 
     def select(self, names: Collection[str]) -> "Weights":
-        """Return the worker's weights of these parameters, as far as it holds them."""
+        """Return the subset of this worker's weights that belongs to the named parameters."""
         return Weights([piece for piece in self.pieces if piece.parameter.name in names], self._empty, self._reload)
 
     def join(self, tensors: Sequence[torch.Tensor]) -> torch.Tensor:
-        """Return a new vector of this worker's rows of tensors like the held ones, such as their gradients."""
+        """Concatenate this worker's rows of tensors that are shaped like the held ones, such as their gradients."""
         rows = [piece.take(tensor).flatten() for piece, tensor in zip(self.pieces, tensors, strict=True)]
         return torch.cat(rows) if rows else self._empty
 

@@ -12,15 +12,15 @@ from harness.core.worker import Worker
 from harness.state.stateful import Stateful
 
 STOP = (-1, 0, 0)
-WEIGHTS = 1  # tag of a trained model, which is received concurrently with other workers' results
+WEIGHTS = 1  # the message tag of a trained model, which is received concurrently with other workers' results
 
 
 class SearchServer(Stateful):
-    """Gives trials to workers, and keeps their results and the best model.
+    """Assigns trials to workers, and keeps their results and the best model.
 
     Args:
         initial: the state of a new trial, as a message.
-        load: gives this rank's model the buffers of a state, and returns its flat weights.
+        load: loads a state's buffers into this rank's model, and returns the state's flat weights.
     """
 
     stateful = ("_jobs", "_best", "_score", "_best_s", "_weights", "_samples", "_losses")
@@ -34,10 +34,11 @@ class SearchServer(Stateful):
     ) -> None:
         self._worker, self._jobs, self._load = worker, jobs, load
         self._workers = Correspondence(worker, torch.zeros(2, dtype=torch.float64))
-        self._running: dict[int, tuple[Job, torch.Tensor, dist.Work | None]] = {}  # by worker, with its receive buffer
+        # Each worker's job and receive buffer.
+        self._running: dict[int, tuple[Job, torch.Tensor, dist.Work | None]] = {}
         self._waiting: list[int] = []
         self._best, self._score, self._best_s = initial, (math.inf, 0), 0.0
-        self._weights: dict[int, torch.Tensor] = {}  # by trial
+        self._weights: dict[int, torch.Tensor] = {}  # the weights of each trial
         self._samples: dict[int, int] = {}
         self._losses: dict[int, float] = {}
 
@@ -45,7 +46,7 @@ class SearchServer(Stateful):
         """Serve until all workers have left, then record the results.
 
         Args:
-            settings: returns the searched settings of a trial, by name, given its number.
+            settings: returns the searched settings of a trial, by name, given the trial's index.
         """
         self._worker.state.track(search=self)
         for _ in self._worker.state.intervals():
@@ -77,9 +78,9 @@ class SearchServer(Stateful):
         self._worker.observe(self._load(self._best), job.end - job.begin, int(steps))
 
     def _give_out(self) -> None:
-        """Send jobs to waiting workers as long as there are any, and tell them to stop when the search is over.
+        """Send the available jobs to waiting workers, and tell the workers to stop when the search is over.
 
-        Before a checkpoint they stop too.
+        Workers are also told to stop before a checkpoint.
         """
         while self._waiting:
             stops = self._jobs.over or self._worker.state.is_due()

@@ -37,7 +37,7 @@ class Range:
         Range(kind='one_of', numbers=(16, 32))
 
         Raises:
-            UserError: naming the field.
+            UserError: if the text is not a valid range.
         """
         rule = "must be uniform(low, high), log_uniform(low, high) or one_of(value, value, ...)"
         form = re.fullmatch(FORM, text.strip())
@@ -61,7 +61,7 @@ class Range:
         return self._value(random.uniform(*self._ends()))
 
     def grid(self, points: int) -> list[float]:
-        """Return the values of a grid: all of `one_of`, or evenly spaced ones from end to end.
+        """Return the grid's values: all values of `one_of`, or `points` evenly spaced values including both ends.
 
         >>> Range("log_uniform", (0.01, 1.0)).grid(3)
         [0.01, 0.1, 1.0]
@@ -72,7 +72,7 @@ class Range:
         return [float(self.numbers[0]), *(float(f"{self._value(each):.12g}") for each in inner), float(self.numbers[1])]
 
     def extremes(self, drawn: bool) -> tuple[float, ...]:
-        """Return the values that a trial must be able to have: all of `one_of`, or the lowest and the highest one.
+        """Return the values to validate: all values of `one_of`, or the lowest and the highest value of a range.
 
         Args:
             drawn: whether values are drawn at random, in which case the upper end itself does not occur.

@@ -27,8 +27,8 @@ class Job:
 
     Args:
         trial: the number of the trial, from 0.
-        begin: the number of samples that the trial has been trained with before.
-        end: the number of samples that it will have been trained with.
+        begin: the number of samples that the trial has trained on before this job.
+        end: the number of samples that the trial will have trained on after this job.
     """
 
     trial: int
@@ -42,7 +42,7 @@ class Jobs(Stateful, ABC):
     @property
     @abstractmethod
     def over(self) -> bool:
-        """Whether there will be no more jobs, whatever is reported."""
+        """Whether there will be no more jobs, whatever the running jobs report."""
 
     @abstractmethod
     def next(self) -> Job | None:
@@ -59,7 +59,7 @@ class Rungs(Jobs):
     Args:
         trials: n, the number of trials.
         reduction: eta, >= 2; None for a single rung.
-        budget: the samples of all trials together.
+        budget: the number of samples of all trials together.
 
     Attributes:
         sizes: the number of trials in each rung.
@@ -73,7 +73,7 @@ class Rungs(Jobs):
             self.sizes.append(-(-self.sizes[-1] // reduction))
         self._budgets = _shares(budget, len(self.sizes))
         self._reached = dict.fromkeys(range(trials), 0)
-        self._queue: list[tuple[int, int, int]] = []  # the fields of the jobs that wait, the next one last
+        self._queue: list[tuple[int, int, int]] = []  # the fields of the waiting jobs; the next job is last
         self._losses: dict[int, float] = {}  # the losses in the current rung, by trial
         self._awaited = 0
         self._begin(range(trials))
@@ -95,7 +95,7 @@ class Rungs(Jobs):
 
     def _begin(self, trials: Sequence[int]) -> None:
         budget, self._awaited, self._losses = self._budgets.pop(0), len(trials), {}
-        if not trials:  # all have diverged
+        if not trials:  # all trials have diverged
             self._budgets.clear()
         for trial, share in zip(trials, _shares(budget, len(trials)), strict=True):
             self._queue.append((trial, self._reached[trial], self._reached[trial] + share))
@@ -107,10 +107,10 @@ class Asha(Jobs):
     """Asynchronous successive halving.
 
     Args:
-        least: r, the samples of a new trial, >= 1. The samples of every rung are rounded to an integer.
-        most: R, the samples of the longest trial, >= least.
-        reduction: eta, >= 2.
-        budget: the samples of all trials together. The last job may exceed it.
+        least: r, the number of samples of a new trial, >= 1. The samples of every rung are rounded to an integer.
+        most: R, the number of samples of the longest trial, >= least.
+        reduction: eta, >= 2: the best 1 / eta of a rung's trials are promoted.
+        budget: the number of samples of all trials together. The last job may exceed it.
     """
 
     stateful = ("_losses", "_promoted", "_left", "_begun")

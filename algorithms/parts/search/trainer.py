@@ -19,12 +19,12 @@ from harness.state.random_streams import RandomStream
 if TYPE_CHECKING:
     from algorithms.hyperparameter_search import HyperparameterSearch
 
-VALIDATED_AT_ONCE = 4096  # samples
+VALIDATED_AT_ONCE = 4096  # the batch size of validation
 _ORDER, _HELD_OUT = 2_750_159, 6_291_469  # salts that separate these random streams from others of the same seed
 
 
 class Trainer:
-    """One worker's model, and the samples of all trials."""
+    """Trains and validates trials on one worker, which has one model for all of them."""
 
     def __init__(self, search: "HyperparameterSearch", worker: Worker, problem: Problem) -> None:
         self._search, self._worker, self._problem = search, worker, problem
@@ -36,7 +36,7 @@ class Trainer:
         self._validation, self._training = torch.from_numpy(samples[:held_out]), samples[held_out:]
 
     def state(self) -> torch.Tensor:
-        """Return the weights and buffers as one message. Without buffers it is `weights` itself."""
+        """Return the weights and buffers as one message. For a model without buffers this is `weights` itself."""
         return self._buffers.attach(self.weights)
 
     def load(self, state: torch.Tensor) -> None:

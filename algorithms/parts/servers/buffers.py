@@ -1,7 +1,7 @@
 """Sends a model's buffers with its parameters, for algorithms whose server holds the model that is evaluated.
 
 A server runs no forward pass, so its BatchNorm statistics have to come from the workers. All buffers of the
-`state_dict` travel, uncompressed and in their own dtypes. So do frozen parameters that the forward pass updates.
+`state_dict` are sent, uncompressed and in their own dtypes. So are frozen parameters that the forward pass updates.
 Messages of a model without buffers are left as they are.
 """
 
@@ -21,7 +21,7 @@ class SentBuffers(Stateful):
     """Appends a model's buffers to messages, and loads or averages the buffers of received messages.
 
     Attributes:
-        nbytes: the bytes that they add to a message.
+        nbytes: the number of bytes that the buffers add to a message.
     """
 
     stateful = ("_blended",)
@@ -41,13 +41,13 @@ class SentBuffers(Stateful):
         self._dtypes = [buffer.dtype for buffer in sent.values()]
 
     def attach(self, message: torch.Tensor) -> torch.Tensor:
-        """Return the bytes of a vector followed by those of the model's buffers."""
+        """Return a message with the bytes of a vector, followed by the bytes of the model's buffers."""
         if not self._sizes:
             return message
         return torch.cat([each.reshape(-1).view(torch.uint8) for each in (message, *self._buffers())])
 
     def load(self, message: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
-        """Give the model the buffers of a message, and return the vector before them, which has this dtype."""
+        """Load a message's buffers into the model, and return the rest of the message as a vector of `dtype`."""
         if not self._sizes:
             return message
         vector = self.blend(message, 1.0)
@@ -55,7 +55,7 @@ class SentBuffers(Stateful):
         return vector.view(dtype)
 
     def blend(self, message: torch.Tensor, weight: float) -> torch.Tensor:
-        """Move a running mean towards the buffers of a message by `weight`, and return the bytes before them.
+        """Move a running mean towards a message's buffers by `weight`, and return the message without the buffers.
 
         Buffers of integers, such as counters, take the values of the message.
         """

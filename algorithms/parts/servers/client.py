@@ -16,7 +16,7 @@ Works = list[dist.Work | None]
 
 
 class Client:
-    """Begins the messages of one worker. A push also tells the servers which parameters its batch has not used.
+    """Starts one worker's pushes and pulls. A push also tells the servers which parameters got no gradient.
 
     Args:
         weights: the vector into which the servers' answers are written.
@@ -35,12 +35,12 @@ class Client:
         self._weights = {server: weights[shard] for server, shard in self._shards.items()}
         self._senders = {server: compressor.sender(worker.generator) for server in self._shards}
         self._headers = {code: weights.new_full((1,), code) for code in (LEAVES, GOES_ON, LISTS_UNUSED)}
-        self._sent: dict[str, list[str]] = {}  # from the first step on, "unused": the parameters last listed
+        self._sent: dict[str, list[str]] = {}  # after the first push, "unused" has the last list of unused parameters
         self._gradient, self._parts = weights, self._weights  # the last gradient, and each server's view of it
         worker.state.track(sent=self._sent, **{f"sender{server}": each for server, each in self._senders.items()})
 
     def pull(self) -> Works:
-        """Begin to receive each server's shard of the weights. Call it first: gloo only sends to waiting ranks."""
+        """Start receiving each server's shard. Call this before `push`: gloo sends only once a receive is posted."""
         return [dist.irecv(part, server) for server, part in self._weights.items()]
 
     def push(self, gradient: torch.Tensor, unused: Collection[str]) -> Works:
@@ -55,9 +55,9 @@ class Client:
         return works if unused == listed else works + self._list(unused)
 
     def leave(self) -> Works:
-        """Begin the last push, which has the usual size.
+        """Start the final push, which tells the servers that this worker is done. It has the size of any other push.
 
-        It bypasses the senders, so that error feedback is unchanged.
+        This push bypasses the `Sender`s, so that error feedback is unchanged.
         """
         return [self._send(LEAVES, self._filler(part), server) for server, part in self._weights.items()]
 
@@ -70,7 +70,7 @@ class Client:
         )
 
     def _list(self, unused: Collection[str]) -> Works:
-        """Begin to send each server a flag for each parameter of its shard: whether this worker has not used it."""
+        """Start sending each server one flag per parameter of its shard, which is set if the parameter was unused."""
         works = []
         for server, shard in self._shards.items():
             flags = [slot.name in unused for slot in layout_of_shard(self._layout, shard.start, shard.stop)]

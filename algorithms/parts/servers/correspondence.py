@@ -13,7 +13,7 @@ from harness.core.worker import Worker
 def read(worker: Worker, part: torch.Tensor, message: torch.Tensor) -> list[float]:
     """Return the values of a small part of a received message, shape (n,). The host waits for its device.
 
-    With fake tensors they are the values that the sender has given to `announce`.
+    With fake tensors, the result is the values that the sender has passed to `announce`.
     """
     if worker.sees_values:
         return [part.item()] if len(part) == 1 else part.tolist()
@@ -25,15 +25,15 @@ class Correspondence:
     """A server's non-blocking sends and receives, which are in flight to and from all workers at once.
 
     Args:
-        like: a tensor like the messages of workers, which are all of one shape and dtype.
+        like: a tensor with the shape and dtype that all workers' messages have.
     """
 
     def __init__(self, worker: Worker, like: torch.Tensor) -> None:
         self._worker, self._like = worker, like
-        self._spare: list[torch.Tensor] = []  # inboxes to be used again
-        self._last_inbox: torch.Tensor | None = None  # the inbox of the last message
+        self._spare: list[torch.Tensor] = []  # receive buffers that can be reused
+        self._last_inbox: torch.Tensor | None = None  # the receive buffer of the last message
         self._coming: deque[tuple[torch.Tensor, Callable[[], int]]] = deque()
-        self._sent: dict[int, list[tuple[torch.Tensor, dist.Work | None]]] = {}  # perhaps in flight, by rank
+        self._sent: dict[int, list[tuple[torch.Tensor, dist.Work | None]]] = {}  # sends that may be in flight, by rank
         self._arrived: list[tuple[torch.Tensor, dist.Work | None]] = []  # complete sends that still need `wait`
 
     def expect(self) -> None:
@@ -64,7 +64,7 @@ class Correspondence:
         """Return the values of a small part of a message, such as its header; see the function `read`.
 
         Args:
-            message: the tensor that received it; None for the message that `receive` returned last.
+            message: the tensor that holds the message; None for the message that `receive` returned last.
         """
         message = self._last_inbox if message is None else message
         assert message is not None
@@ -82,7 +82,7 @@ class Correspondence:
         self._settle()
 
     def _settle(self) -> None:
-        """Free the messages that have arrived. It is called when no worker waits for an answer."""
+        """Free the sent messages that have arrived. This is called when no worker waits for an answer."""
         for _, work in self._arrived:
             assert work is not None  # None only for a rank outside the group
             work.wait()

@@ -21,7 +21,8 @@ from harness.state.stateful import Stateful
 if TYPE_CHECKING:
     from algorithms.parameter_server import ParameterServer
 
-LEAVES, GOES_ON, LISTS_UNUSED = 0, 1, 2  # the header of a push; the last announces a new list of unused parameters
+# The header values of a push; LISTS_UNUSED announces a new list of unused parameters.
+LEAVES, GOES_ON, LISTS_UNUSED = 0, 1, 2
 UNUSED_TAG, NORM_TAG = 1, 2
 
 
@@ -30,9 +31,9 @@ class Server(Stateful):
 
     Args:
         weights: the initial weights of this shard, shape (parameters,). They are written in place.
-        layout: where each parameter lies in them.
+        layout: where each parameter lies in `weights`.
         num_shards: the number of servers that have a shard.
-        push_epochs: the fraction of an epoch that is behind one push, for the learning rate schedule.
+        push_epochs: the fraction of an epoch that one push covers, for the learning rate schedule.
     """
 
     stateful = ("_weights", "_flat_optimizer", "_unused_by", "_version", "_pulled", "_pushes")
@@ -61,13 +62,14 @@ class Server(Stateful):
         self._unused = set[str]()  # the parameters that no push of the next step has used
         size = weights.element_size() + self._compressor.num_bytes(weights)
         self._workers = Correspondence(worker, weights.new_empty(size, dtype=torch.uint8))
-        self._parts: dict[torch.Tensor, tuple[torch.Tensor, torch.Tensor]] = {}  # views of each inbox, see `_read`
+        # Cached views of each receive buffer; see `_read`.
+        self._parts: dict[torch.Tensor, tuple[torch.Tensor, torch.Tensor]] = {}
         self._present = set(self._ranks)
-        self._version = 0  # steps taken
+        self._version = 0  # the number of updates so far
         self._pulled = dict.fromkeys(self._present, 0)  # version of the weights that each worker has
         self._pushes = dict.fromkeys(self._present, 0)
         self._waiting: dict[int, None] = {}  # workers that wait for an answer, in order of arrival
-        self._round = 0  # pushes that count in this round
+        self._round = 0  # the number of pushes collected in this round
         self._counts = worker.rank == worker.num_workers  # only the first server counts updates
 
     def run(self) -> None:
@@ -90,14 +92,14 @@ class Server(Stateful):
                 self._end_round()
             if ranks := list(self._answerable(by_rounds)):
                 self._answer(ranks)
-            if self._counts and self._version > version:  # after the answers, so that no worker waits for it
+            if self._counts and self._version > version:  # done after the answers, so that no worker has to wait for it
                 self._worker.observe(self._weights, samples=0)
             if not leaves:
                 self._workers.expect()
         self._workers.close()
 
     def _read(self, push: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        """Return views of a push's header and of its compressed gradient, made once for every inbox."""
+        """Return views of a push's header and of its compressed gradient, cached for each receive buffer."""
         if push not in self._parts:
             size = self._weights.element_size()
             self._parts[push] = push[:size].view(self._weights.dtype), push[size:]
@@ -155,14 +157,14 @@ class Server(Stateful):
         return torch.cat([*squares.values()]).sum().sqrt()
 
     def _step(self, learning_rate: float, pushes: int) -> None:
-        """Take a step along the gradient of the last pushes, at the scheduled learning rate before them."""
+        """Take a step along the gradient of the last `pushes` pushes, with the schedule's rate from before them."""
         epochs = (sum(self._pushes.values()) - pushes) * self._push_epochs
         factor = self._algorithm.schedule.after(self._worker, epochs, self._worker.sampler.total_epochs)
         self._flat_optimizer.step(learning_rate * factor, self._unused)
         self._version += 1
 
     def _answerable(self, by_rounds: bool) -> Iterator[int]:
-        """Yield the waiting workers that may go on."""
+        """Yield the waiting workers that the consistency policy allows to continue."""
         slowest = min((self._pushes[rank] for rank in self._present), default=0)
         bounded = self._algorithm.consistency == "bounded_staleness"
         for rank in self._waiting:

@@ -20,8 +20,8 @@ class Gradients(Stateful, ABC):
     """The gradients of one worker, and the snapshot that all workers share.
 
     Attributes:
-        common: mu, shape (parameters,), shared.
-        mean: the same for the worker's device.
+        common: the full gradient mu, shape (parameters,), in shared memory.
+        mean: the full gradient, as the worker's device sees it.
     """
 
     def __init__(self, worker: Worker, problem: Problem, replica: Replica, start: torch.Tensor) -> None:

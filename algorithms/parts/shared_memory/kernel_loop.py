@@ -8,7 +8,7 @@ from harness.kernels.base import Kernel
 
 
 def chunk_of(worker: Worker, replica: Replica) -> int:
-    """Return the number of samples in one call of a kernel: what the replica allows, with at most 1 s of delays."""
+    """Return the number of samples per kernel call, limited by the replica and to 1 s of artificial delays."""
     chunk = min(worker.kernels.chunk_size, replica.max_chunk or worker.kernels.chunk_size)
     delay_s = replica.access.delay_s
     return max(1, min(chunk, int(1 / delay_s))) if delay_s else chunk

@@ -1,4 +1,4 @@
-"""Lays the coordinates of a shared model out in memory: those on one cache line are contended together.
+"""Arranges a shared model's coordinates in memory. Coordinates on one cache line are contended together.
 
     as_given   in the problem's order
     scattered  in a random order, so that the hottest coordinates are not neighbours
@@ -6,8 +6,8 @@
     padded     each on a cache line of its own: no line is contended but for its coordinate, and the model grows
 
 With `hot_replica`, as_given moves the replicated coordinates to the front, where kernels find them without a table.
-Kernels run on the model as it lies, by renumbered rows. Observed models are in the problem's order.
-Quantized models (`algorithm.precision`) and SGLD draw other random bits, which depend on where a coordinate
+Kernels run on the rearranged model, with renumbered feature indices. Observed models are in the problem's order.
+Quantized models (`algorithm.precision`) and SGLD get different random bits, since these depend on where a coordinate
 lies.
 """
 
@@ -34,7 +34,7 @@ class Layout:
     """The memory layout of a shared model, with the kernel that updates a model in this layout.
 
     Args:
-        kernel: updates the model as it lies in memory.
+        kernel: the kernel that updates the rearranged model.
         places: the offset of each parameter in memory, int64, shape (parameters,); None for the problem's order.
     """
 
@@ -59,7 +59,7 @@ def laid_out(kernel: Kernel, layout: str, number_bytes: int, seed: int, num_hot:
 
     Args:
         kernel: a kernel that can be renumbered (`Kernel.row_data`).
-        number_bytes: the size of one parameter as it is stored.
+        number_bytes: the size in bytes of one stored parameter.
         seed: the seed of the random order.
         num_hot: the number of hottest coordinates that as_given moves to the front.
     """
@@ -70,7 +70,7 @@ def laid_out(kernel: Kernel, layout: str, number_bytes: int, seed: int, num_hot:
 
 
 def parameters_of(kernel: Kernel, coordinates: torch.Tensor) -> torch.Tensor:
-    """Return the parameters of coordinates, int64, shape (coordinates * block,)."""
+    """Return the indices of the parameters that belong to these coordinates, int64, shape (coordinates * block,)."""
     return (coordinates.unsqueeze(1) * kernel.block + torch.arange(kernel.block)).view(-1)
 
 

@@ -6,14 +6,15 @@
                         (DimmWitted, Zhang and Re, VLDB 2014, section 3.3: PerMachine, PerCore and PerNode)
     hot_replica         every worker has its own replica of the hottest coordinates, the rest is shared
 
-A merge gives what the replica has learnt since its last one, its *delta*, to the common model, and takes the model:
+A merge adds the replica's change since its last merge, its *delta*, to the common model, and then copies the common
+model back:
 
     delta_sum   w <- w + delta
     average     w <- w + delta / replicas
     ring        as delta_sum, but in turn: a token goes round the replicas, and a replica without it continues without
                 merging (HogWild++, Zhang, Hsieh, Akella, ICDM 2016, without its decay of old deltas)
 
-Samples count as processed once the common model has learnt of them, which is also the model that is observed.
+Samples count as processed once their updates are merged into the common model, which is the model that is evaluated.
 """
 
 from abc import ABC, abstractmethod
@@ -48,8 +49,8 @@ class Replica(Stateful, ABC):
 
     Attributes:
         model: the weights to which updates are applied.
-        access: how kernels apply them.
-        max_chunk: the most samples between two calls of `processed`; None for any number.
+        access: how kernels apply updates.
+        max_chunk: the largest number of samples between two calls of `processed`; None for any number.
         is_private: whether only this worker uses `model`, which is then on its device.
     """
 
@@ -60,11 +61,11 @@ class Replica(Stateful, ABC):
 
     @abstractmethod
     def processed(self, samples: int, updates: int = 1) -> None:
-        """Note that samples have been processed, and merge or observe the model if it is time."""
+        """Record that samples have been processed, and merge or observe the model if that is due."""
 
     @abstractmethod
     def whole(self) -> torch.Tensor:
-        """Return the common model, which is observed, shape (parameters,). It may share the model's memory."""
+        """Return the common model, which is evaluated, shape (parameters,). It may share memory with `model`."""
 
     def merge(self) -> None:
         """Merge now, whether or not it is this replica's turn."""
@@ -111,8 +112,8 @@ class Shared(Replica):
 
     Args:
         weights: the initial weights in their memory layout, shape (parameters,).
-        precision: the dtype in which it is stored, one of `PRECISIONS`.
-        restore: gives the weights in the problem's order.
+        precision: the dtype in which the model is stored, one of `PRECISIONS`.
+        restore: converts the weights back to the problem's order.
     """
 
     def __init__(
@@ -142,9 +143,9 @@ class Merged(Replica):
 
     Args:
         weights: the initial weights in their memory layout, shape (parameters,).
-        member: the replica's number, 0 .. members - 1; the worker's own, or its node's.
+        member: the replica's index, 0 .. members - 1, which is the index of the worker or of its node.
         rule: how replicas are merged, one of `MERGES`.
-        every: the samples of this worker between two merges.
+        every: the number of samples that this worker processes between two merges.
         part: the name of the part of the model that is replicated.
         whole: returns the whole model; None if all of it is replicated.
         restore: returns the whole model in the problem's order.
@@ -178,7 +179,7 @@ class Merged(Replica):
         self.stateful = ("model", "_known", "_samples", "_updates", *(("common", "_turn") if worker.rank == 0 else ()))
         with worker.clock.paused():
             none = self.common[:0]
-            merge(none, none, none, 1.0)  # compile it now, because compiling is not timed
+            merge(none, none, none, 1.0)  # compile the kernel now, before the clock starts
 
     @override
     def processed(self, samples: int, updates: int = 1) -> None:
@@ -236,7 +237,7 @@ class HotReplica(Replica):
     Args:
         weights: the initial weights in their memory layout, shape (parameters,).
         hot: the offsets in memory of the parameters to replicate, int64, shape (K,).
-        restore: gives the weights in the problem's order.
+        restore: converts the weights back to the problem's order.
     """
 
     def __init__(
@@ -280,7 +281,7 @@ class HotReplica(Replica):
 
 
 def _of_member(worker: Worker, name: str, weights: torch.Tensor, member: int, members: int) -> torch.Tensor:
-    """Return a tensor for one replica: private to its worker, or shared by the workers of a node, in its memory."""
+    """Allocate a replica's tensor: private to a worker, or in a node's memory and shared by that node's workers."""
     if members == worker.num_workers:
         return weights.clone()
     return [worker.memory.shared(f"{name} {node}", weights, node) for node in range(members)][member]

@@ -1,6 +1,6 @@
 """The settings of all algorithms on a shared model: how it is shared, updated and stored.
 
-They can be combined with every method: SGD, SVRG, coordinate descent and Langevin dynamics.
+These settings can be combined with every method: SGD, SVRG, coordinate descent and Langevin dynamics.
 """
 
 from dataclasses import dataclass
@@ -31,7 +31,7 @@ class SharedModelAlgorithm(Algorithm):
         schedule: the learning rate schedule.
         sharing: whether workers share one model or have replicas (algorithms/parts/shared_memory/replicas.py).
         merge: how replicas are merged.
-        merge_every: the samples of a worker between two merges.
+        merge_every: the number of samples that a worker processes between two merges.
         hot_coordinates: the number of coordinates that `hot_replica` replicates.
         locking: how updates are protected from each other (harness/kernels/access.py).
         layout: the order of the model in memory (algorithms/parts/shared_memory/layout.py).
@@ -109,7 +109,7 @@ class SharedModelAlgorithm(Algorithm):
         return found if self.sharing == "hot_replica" else found | {"hot_coordinates": sharing}
 
     def laid_out(self, worker: Worker, problem: Problem) -> Layout | None:
-        """Return the problem's kernel for a model in the order of `layout`, or None. This is not timed."""
+        """Return the problem's kernel with the memory layout that `layout` selects, or None. This is not timed."""
         if not self.releases_gil(problem):
             return None
         assert problem.kernel is not None
@@ -119,14 +119,14 @@ class SharedModelAlgorithm(Algorithm):
             return laid_out(problem.kernel, self.layout, number_bytes, worker.seed, self.hot_coordinates * moves_hot)
 
     def replica(self, worker: Worker, problem: Problem, weights: torch.Tensor, layout: Layout | None = None) -> Replica:
-        """Return the model that this worker works on. Every worker calls it.
+        """Return the model that this worker updates. Every worker must call this.
 
         Args:
             weights: the initial weights in the problem's order, shape (parameters,).
             layout: the result of `laid_out`, if the caller's kernel can work on a model in any order.
 
         Raises:
-            UserError: if it cannot, and the settings ask for another order.
+            UserError: if the kernel cannot, and the settings ask for another order.
         """
         if layout is None and self.releases_gil(problem):
             rule = f"must be as_given: {type(self).__name__} runs a kernel of its own"
@@ -153,11 +153,11 @@ class SharedModelAlgorithm(Algorithm):
         return Merged(worker, weights, access, member, members, self.merge, self.merge_every, restore=restore)
 
     def step(self, worker: Worker) -> float:
-        """Return the learning rate of the worker's last batch."""
+        """Return the learning rate for the worker's latest batch."""
         return self.learning_rate * self.schedule.at(worker)
 
     def example(self, problem: Problem) -> tuple[Model, Access]:
-        """Return a model and an access like those that workers will use, to compile kernels for."""
+        """Return an example model and `Access` of the types that workers will use, for compiling kernels."""
         weights = flat_parameters(problem.build_model(torch.device("cpu"), seed=0))
         model: Model = encode(weights, self.precision, self.quantum)
         if self.sharing == "hot_replica":

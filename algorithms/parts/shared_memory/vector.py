@@ -1,4 +1,4 @@
-"""A shared vector as torch computes with it: the vector itself on a CPU, and a copy of it on a GPU."""
+"""Lets torch compute with a shared vector: directly on a CPU, and through a copy on a GPU."""
 
 import torch
 
@@ -12,7 +12,7 @@ class SharedVector:
         host: `worker.memory.host`; None if the device works on the vector itself.
 
     Attributes:
-        local: the vector on the worker's device. It has the updates up to the last `pull`, at least.
+        local: the vector on the worker's device. It includes at least the updates up to the last `pull`.
     """
 
     def __init__(self, shared: torch.Tensor, device: torch.device, host: HostMemory | None) -> None:

@@ -1,7 +1,7 @@
-"""An optimizer that needs all parameters, on the stages of a pipeline (`optimizers/coupling.py`).
+"""Runs an optimizer that needs all parameters on the stages of a pipeline (see `optimizers/coupling.py`).
 
-In each step one all-reduce gives every stage the weights and gradients of the others. Each takes the step of the whole
-model, and keeps its own weights.
+In each step one all-reduce gives every stage the weights and gradients of the others. Each stage then updates the whole
+model, and keeps only its own weights.
 """
 
 from collections.abc import Mapping, Sequence
@@ -23,7 +23,7 @@ class AcrossStages(BoundOptimizer):
 
     Args:
         own: the unsharded parameters of the stage, by name. Their `grad` is read at each step.
-        sent: the names of those that this stage sends. Of the stages that hold a tied parameter only one does.
+        sent: the names of the parameters that this stage sends. Only one stage sends a tied parameter.
         dtype: the dtype of the parameters of all stages.
     """
 

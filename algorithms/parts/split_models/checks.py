@@ -23,7 +23,7 @@ def check_no_hooks(problem: Problem) -> None:
 
 
 def check_param_dtype(problem: Problem, param_dtype: str | None) -> None:
-    """Refuse to gather the weights of a BatchNorm layer in another dtype than its statistics have."""
+    """Refuse to gather a BatchNorm layer's weights in a dtype that differs from its running statistics."""
     for name in trace_of(problem).changed_buffers:
         if param_dtype not in (None, problem.dtype) and name.endswith("running_mean"):
             fix = "set algorithm.param_dtype=null algorithm.autocast=bfloat16"

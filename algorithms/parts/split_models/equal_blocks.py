@@ -1,4 +1,4 @@
-"""Traces only one of each kind of a fake decoder's blocks, and copies its record to the others, to save time."""
+"""Saves time by tracing only one block of each kind in a fake decoder, and copying its record to the equal blocks."""
 
 from dataclasses import fields
 from functools import partial
@@ -11,7 +11,7 @@ from harness.problems.outline import kind_of
 
 
 def skip_equal_blocks_(model: nn.Module) -> dict[str, str]:
-    """Let each block that equals an earlier one return that one's result. Return the earlier block of each, by name."""
+    """Make each block that equals an earlier one reuse that block's result. Map skipped names to earlier names."""
     names, first, results, skipped = decoder_names(model), dict[str, str](), dict[str, Any](), {}
     for name in names.blocks if names else ():
         block = model.get_submodule(name)
@@ -24,7 +24,7 @@ def skip_equal_blocks_(model: nn.Module) -> dict[str, str]:
 
 
 def fill_in_(trace: Any, skipped: dict[str, str]) -> None:
-    """Add to a trace what the skipped blocks would have done."""
+    """Add the records of the skipped blocks to a trace."""
     of_block = {earlier: _within(trace, earlier) for earlier in {*skipped.values()}}
     for name, earlier in skipped.items():
         for key, entries in of_block[earlier].items():
@@ -47,7 +47,7 @@ def _kept(results: dict[str, Any], name: str, /, *_: Any, **__: Any) -> Any:
 
 
 def _within(trace: Any, block: str) -> dict[str, Any]:
-    """Return the entries of each of the trace's collections that name a block, or something in it."""
+    """Return the trace's entries that name this block or something inside it, for each field of the trace."""
     found = {}
     for each in fields(trace):
         if isinstance(recorded := getattr(trace, each.name), list | set | dict):

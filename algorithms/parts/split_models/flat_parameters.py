@@ -24,8 +24,8 @@ class FlatParameters(LocalWeights):
         replicas: the data parallel ranks that hold the same parameters; None if there are no others.
 
     Attributes:
-        weights: the vector, shape (elements,).
-        gradient: its gradient, to which backward passes add.
+        weights: the flat vector of parameters, shape (elements,).
+        gradient: the flat gradient, to which backward passes add.
     """
 
     stateful = ("_optimizer",)
@@ -43,7 +43,7 @@ class FlatParameters(LocalWeights):
         vector = None if parameters else torch.empty(0, device=worker.device)
         self.weights, self.gradient = flatten_(listed, vector, guard=False)
         with worker.clock.paused():
-            # Plain SGD changes nothing with a gradient of zeros, so it need not know what is unused.
+            # Plain SGD changes nothing for a zero gradient, so it need not know which parameters are unused.
             self._unused = UnusedParameters(listed) if worker.sees_values and not settings.optimizer.is_plain else None
             self._gradients, weights = [each.grad for each in listed], [each.data for each in listed]
         flat = self.weights, self.gradient, layout
@@ -71,6 +71,6 @@ class FlatParameters(LocalWeights):
 
 
 def slots_of(parameters: Sequence[LocalParameter]) -> list[Slot]:
-    """Return the layout of the local tensors, one after the other."""
+    """Return the layout of the local tensors when they are concatenated."""
     ends = zip(parameters, accumulate(each.tensor.numel() for each in parameters), strict=True)
     return [Slot(each.name, each.shape, end - each.tensor.numel(), end) for each, end in ends]

@@ -17,11 +17,11 @@ from harness.state.pieces import Piece, pieces_of
 
 @dataclass(frozen=True)
 class DimShard:
-    """A rank's shard along one dimension, as `torch.chunk` cuts it: the last ranks may have less, or nothing.
+    """A rank's shard along one dimension, as `torch.chunk` cuts it: the last shards may be smaller or empty.
 
     Args:
         length: the size of the unsharded dimension.
-        fused: the number of matrices that are concatenated along it, each of which is sharded by itself.
+        fused: the number of matrices that are concatenated along that dimension, each of which is sharded separately.
     """
 
     group: dist.ProcessGroup
@@ -58,7 +58,7 @@ class DimShard:
 
 @dataclass(frozen=True)
 class FlatShard:
-    """A rank's range of the elements of a tensor with this shape."""
+    """A rank's contiguous range of a flattened tensor."""
 
     group: dist.ProcessGroup
     shape: torch.Size
@@ -70,7 +70,7 @@ class FlatShard:
 
     def gather(self, shard: torch.Tensor) -> torch.Tensor:
         """Return the unsharded tensor. This uses an all-reduce, because the shards differ in length."""
-        full = shard.new_full(self.shape, -0.0)  # keeps the mark of an unused parameter
+        full = shard.new_full(self.shape, -0.0)  # adding -0.0 preserves the mark of an unused parameter
         self.take(full).copy_(shard)
         dist.all_reduce(full, group=self.group)
         return full
@@ -81,13 +81,14 @@ class LocalParameter:
     """A trainable parameter, or a shard of it.
 
     Args:
-        name: its name in the unsplit model.
-        shape: its shape there.
-        offset: the index of its first element in the unsplit flat model.
-        module: a module of this rank that has it as `attribute`. Sharding replaces the parameter, never the module.
-        shards: how it was sharded, in order.
-        tied_ranks: the global ranks of all pipeline stages that hold it, if there are several.
-        expert_replicas: if it has experts that workers divide, the workers that hold the same ones.
+        name: the parameter's name in the unsplit model.
+        shape: the parameter's shape in the unsplit model.
+        offset: the index of the parameter's first element in the unsplit flat model.
+        module: a module of this rank that has the parameter as `attribute`. Sharding replaces the parameter, never the
+            module.
+        shards: the shardings that were applied to the parameter, in order.
+        tied_ranks: the global ranks of all pipeline stages that hold the parameter, if there are several.
+        expert_replicas: for a parameter of experts under expert parallelism, the workers that hold the same experts.
     """
 
     name: str
@@ -101,17 +102,17 @@ class LocalParameter:
 
     @property
     def tensor(self) -> nn.Parameter:
-        """The parameter that the module has now."""
+        """The module's current parameter."""
         return getattr(self.module, self.attribute)
 
     def take(self, full: torch.Tensor) -> torch.Tensor:
-        """Return this rank's shard of a tensor in the parameter's unsplit shape."""
+        """Return this rank's shard of a tensor that has the parameter's unsplit shape."""
         for shard in self.shards:
             full = shard.take(full)
         return full
 
     def pieces(self, local: torch.Tensor) -> list[Piece]:
-        """Return views of a tensor such as `take` returns, with their offsets in the unsplit shape."""
+        """Split a local shard into views, each with its offset in the unsplit shape."""
         indices, elements = [[range(size)] for size in self.shape], None
         for shard in self.shards:
             if isinstance(shard, FlatShard):
@@ -128,7 +129,7 @@ class LocalParameter:
 
 
 def local_parameters(model: nn.Module, held: nn.Module | None = None) -> list[LocalParameter]:
-    """Return the trainable parameters of an unsplit model, or those in the modules of it that a rank holds."""
+    """Return the trainable parameters of an unsplit model, or only the ones in the modules `held`."""
     known, offset = {}, 0
     for name, parameter in trainable(model).items():
         known[parameter] = name, parameter.shape, offset
@@ -142,7 +143,7 @@ def local_parameters(model: nn.Module, held: nn.Module | None = None) -> list[Lo
 
 
 def shards_of_dtensor(tensor: Any) -> list[DimShard]:
-    """Return how FSDP has sharded a parameter, along the last dimension of its mesh; nothing if it is not sharded."""
+    """Return how FSDP has sharded a parameter along its mesh's last dimension; empty if it is not sharded."""
     if not hasattr(tensor, "device_mesh") or tensor.device_mesh.size(-1) == 1:
         return []
     dim = tensor.placements[-1].dim
@@ -158,7 +159,8 @@ def flat_indices(parameters: Sequence[LocalParameter]) -> torch.Tensor:
 def observed_part(parameters: Sequence[LocalParameter], worker: Worker) -> Part | None:
     """Return where a rank's shard lies in the model, for `worker.observe`; None with fake tensors. This is not timed.
 
-    If the workers evaluate the model, that is no tensor of indices, which would take more memory than the shard.
+    If the workers evaluate the model themselves, the result is not a tensor of indices, which would take more memory
+    than the shard.
     """
     if worker.program.evaluates_on_workers:
         return partial(_pieces_in, parameters)

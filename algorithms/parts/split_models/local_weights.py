@@ -1,4 +1,4 @@
-"""The step of a rank that holds a stage or shards of a model, whichever way it stores them."""
+"""The optimizer step of a rank that holds a stage or shards of a model, independent of how the rank stores them."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence
@@ -32,7 +32,7 @@ class LocalWeights(Stateful, ABC):
         """Update the weights after a batch's backward passes, and clear the gradients.
 
         Args:
-            sum_partial: sums the gradients of which each tensor-parallel rank has one term.
+            sum_partial: all-reduces the gradients that are partial sums on each tensor-parallel rank.
         """
         self._optimizer.update(learning_rate, *self.reduce(sum_partial))
         self.zero_grad()
@@ -40,7 +40,7 @@ class LocalWeights(Stateful, ABC):
 
     @abstractmethod
     def reduce(self, sum_partial: Callable[[], None]) -> Gradients:
-        """Return this rank's shards of the gradient of the mean loss over the batches of all data parallel ranks."""
+        """Average the gradients over all data parallel ranks, and return this rank's shards of the result."""
 
     @abstractmethod
     def zero_grad(self) -> None:
@@ -48,7 +48,7 @@ class LocalWeights(Stateful, ABC):
 
     @abstractmethod
     def flat(self) -> torch.Tensor:
-        """Return the weights with which this rank computes, one tensor after the other, shape (elements,)."""
+        """Return the weights with which this rank computes, concatenated, shape (elements,)."""
 
     def held(self) -> list[tuple[LocalParameter, torch.Tensor]]:
         """Return the tensors that the optimizer updates, each with its location in the unsplit model."""
@@ -59,7 +59,7 @@ class LocalWeights(Stateful, ABC):
         return self._optimizer.named()
 
     def reload(self, names: Collection[str]) -> None:
-        """Let the model and the optimizer use what was written into these tensors of `held`. All ranks call it."""
+        """Propagate writes to the named tensors of `held` to the model and the optimizer. All ranks must call this."""
         self._optimizer.reload(names)
         self._publish()
 

@@ -44,12 +44,12 @@ class Precision(NamedTuple):
 class MasterParameters(LocalWeights):
     """Makes a rank's trainable parameters views into one vector, of which the optimizer has a copy or a shard.
 
-    Experts that workers divide come first in it, and are reduced and sharded among their own replicas.
+    Under expert parallelism the experts come first in the vector, and are reduced and sharded among their own replicas.
 
     Args:
-        parameters: at least one.
+        parameters: the rank's trainable parameters, at least one.
         replicas: the data parallel ranks that hold the same parameters; None if there are no others.
-        distributed: whether each of them updates only a shard.
+        distributed: whether each replica updates only a shard.
     """
 
     stateful = ("_weights", "_optimizer")
@@ -98,7 +98,7 @@ class MasterParameters(LocalWeights):
         self._optimizer.sum_tied_(self._gradients)
         for bucket in self._buckets:
             bucket.sum_gradients_()
-            for group in self.data_groups:  # experts too have seen the batches of all these ranks
+            for group in self.data_groups:  # the experts' gradients also cover the batches of all these ranks
                 bucket.master_gradient /= group.size()
         return self._master_gradients, marked
 
@@ -125,11 +125,11 @@ class MasterParameters(LocalWeights):
 
 
 class _Bucket:
-    """The parameters that have the same replicas, in a range of the flat vectors.
+    """A range of the flat vectors with the parameters that have the same replicas.
 
     Attributes:
-        length: the elements of that range, which is padded so that all shards are equal.
-        master, master_gradient: the vectors of the optimizer.
+        length: the number of elements in the range, which is padded so that all shards are equal.
+        master, master_gradient: the optimizer's flat weights and flat gradient.
         layout, master_layout: where each parameter lies in the range, and in the optimizer's vectors.
     """
 
@@ -170,7 +170,7 @@ class _Bucket:
             yield replace(each, shards=[*each.shards, shard]), views[0], views[1]
 
     def sum_gradients_(self) -> None:
-        """Give the optimizer the sum of the gradients of all replicas."""
+        """Sum the gradients over all replicas, into the optimizer's gradient."""
         gradient = self._gradient[self._own]
         if self.shards is not None:
             dist.reduce_scatter_single(gradient, self._gradient, group=self.shards)
@@ -180,7 +180,7 @@ class _Bucket:
             self.master_gradient.copy_(gradient)
 
     def publish_(self) -> None:
-        """Give the model the weights of the optimizers of all replicas."""
+        """Copy the updated weights from all replicas' optimizers into the model."""
         weights = self._weights[self._own]
         if weights.dtype != self.master.dtype:
             weights.copy_(self.master)

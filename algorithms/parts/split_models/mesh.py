@@ -2,8 +2,8 @@
 
     rank = ((pipeline * D + data) * C + context) * T + tensor
 
-T workers split layers, C split sequences, and D split batches. Layers of experts number the T * C * D workers of a
-stage anew: E neighbouring ranks divide the experts (`WorkerMesh.of_experts`).
+T workers split layers, C split sequences, and D split batches. Expert layers regroup the T * C * D workers of a stage:
+E neighbouring ranks divide the experts (`WorkerMesh.of_experts`).
 
 Neighbours communicate most (Narayanan et al., SC 2021, section 3). Workers that split layers exchange activations
 several times a layer, and should be on one machine. Workers that split a batch exchange gradients once a step. Stages
@@ -37,7 +37,8 @@ class _Sizes(NamedTuple):
 class Shape(_Sizes):
     """The number of workers along each axis of the mesh. `expert` divides a stage's workers, and adds no workers.
 
-    As a tuple it is (tensor, data, pipeline), which users' algorithms unpack. The other two are attributes only.
+    As a tuple, a shape is (tensor, data, pipeline), which users' algorithms unpack. `context` and `expert` are only
+    attributes.
 
     >>> tensor, data, pipeline = Shape(2, 3, 4, context=2)
     """
@@ -94,7 +95,7 @@ class Shape(_Sizes):
         return Shape(*(self._mesh(axis, rank).index(axis) for axis in AXES))
 
     def along(self, axis: str, rank: int) -> list[int]:
-        """Return the workers that differ from one only in their coordinate along an axis, in order.
+        """Return the ranks that differ from `rank` only in their coordinate along `axis`, in order.
 
         >>> Shape(tensor=2, data=3, pipeline=2).along("data", 7)
         [7, 9, 11]
@@ -102,7 +103,7 @@ class Shape(_Sizes):
         return self._mesh(axis, rank).ranks(axis)
 
     def group(self, axis: str, rank: int) -> dist.ProcessGroup | None:
-        """Return the process group of a worker along an axis; None if it is alone. Only its members make it."""
+        """Return a worker's process group along an axis; None if the axis has size 1. Only members create it."""
         return self._mesh(axis, rank).group_or_none(axis)
 
     def axes(self) -> list[Axis]:
@@ -122,7 +123,7 @@ class Shape(_Sizes):
 
 @dataclass(frozen=True)
 class Mesh(Component):
-    """The number of workers along each axis. One of the first three may be null, and is then inferred.
+    """The number of workers along each axis. One of `data`, `tensor` and `pipeline` may be null, and is inferred.
 
     Args:
         data: the number of workers that train on batches of their own.
@@ -154,7 +155,7 @@ class Mesh(Component):
         """Return the shape of the mesh with these workers. A single worker is always accepted.
 
         Raises:
-            UserError: if they do not fill the mesh.
+            UserError: if the number of workers does not fit the mesh.
         """
         if num_workers == 1:
             return Shape(1, 1, 1)
@@ -188,6 +189,6 @@ def _shown(sizes: Mapping[str, int | None]) -> str:
 
 
 def mesh_of(group: dist.ProcessGroup, device: torch.device) -> DeviceMesh:
-    """Return torch's mesh of the workers of a group."""
+    """Return a `DeviceMesh` of the workers of a process group."""
     with _disable_current_modes():  # a mesh reads the values of its ranks, which fake tensors lack
         return DeviceMesh.from_group(group, device.type)

@@ -13,11 +13,11 @@ from harness.state.attributes import Counters, set_counters_
 
 
 def as_after_run(problem: Problem, buffers: Sequence[str], counters: Counters) -> Problem | None:
-    """Return a copy of a problem whose trial passes begin where a run has ended; None if they would show nothing new.
+    """Return a copy of the problem whose trial passes start from a run's final state; None if nothing would differ.
 
     Args:
         buffers: the buffers that the run has changed.
-        counters: the counters that it has changed.
+        counters: the counters that the run has changed.
     """
     if not counters and set(buffers) <= set(trace_of(problem).changed_buffers):
         return None
