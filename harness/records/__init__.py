@@ -1,1 +1,1 @@
-"""What is stored: the files of a run, the index of all runs, runs on W&B, and this machine's calibration."""
+"""Stores results: the files of a run, the index of all runs, runs on W&B, and this machine's calibration."""

@@ -1,4 +1,4 @@
-"""How far off the simulator was in the cases that `twinclock fidelity` has measured on this machine."""
+"""Stores the simulator's errors in the cases that `twinclock fidelity` has measured on this machine."""
 
 import json
 import math
@@ -18,7 +18,7 @@ class Case:
     """A real run and its simulated twin.
 
     Args:
-        algorithm: as `algorithm=...` names it; `problem` likewise.
+        algorithm: the name of the option, as in `algorithm=...`. The same holds for `problem`.
         error: the relative error of the simulated time per epoch; negative if it is too short.
     """
 
@@ -29,20 +29,20 @@ class Case:
 
 
 def path() -> Path:
-    """Return the file of measured cases, which lies beside the calibration that they were measured with."""
+    """Return the file of measured cases, which is next to the calibration that they were measured with."""
     return stored_calibration.path().with_suffix(".errors.json")
 
 
 def keep(cases: Sequence[Case]) -> None:
-    """Write the cases, in place of those that were measured before."""
+    """Write the cases, replacing the earlier ones."""
     path().write_text(json.dumps([asdict(case) for case in cases], indent=1) + "\n")
 
 
 def sentence(hardware: str, algorithm: str, problem: str, num_workers: int) -> str:
-    """Return a sentence on how far off the nearest measured case was, or that none is near.
+    """Return a sentence with the simulator's error in the most similar measured case, or that it is unknown.
 
     Args:
-        hardware: the name of its option, as for the algorithm and the problem.
+        hardware: the name of the option, as in `hardware=...`. The same holds for `algorithm` and `problem`.
     """
     if hardware != TWIN:
         return UNKNOWN

@@ -52,7 +52,7 @@ def first_difference(then: Mapping[str, Any], now: Mapping[str, Any]) -> str:
 
 
 def differences(then: Mapping[str, Any], now: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, Any, Any]]:
-    """Yield each setting in which two plain configurations differ, with its two values; None if it is missing.
+    """Yield (key, old value, new value) for each setting that differs. A missing value is None.
 
     Classes of components are compared only if both configurations name them, and by the names that they have today.
     """

@@ -1,6 +1,7 @@
 """What a run depends on outside the project: the user's code, data files and environment variables.
 
-A run's folder lists them with their stamps, as "kind:name". The run can be a baseline only while none has changed.
+A run's folder lists each dependency as "kind:name", with a stamp. The run can serve as a baseline only while no stamp
+has changed.
 
 | kind | name | stamp |
 |---|---|---|
@@ -32,7 +33,7 @@ from harness.records.record import Record
 
 FILE = "dependencies.json.gz"
 _PROJECT = tuple(f"{Path(__file__).parents[2] / name}/" for name in (*reads.OWN, "hydra_plugins", "twinclock_imports"))
-_loaded_stamp = cache(file_stamp)  # a process keeps the code that it has loaded
+_loaded_stamp = cache(file_stamp)  # cached, since a process keeps the code that it has loaded
 
 
 class Dependencies:
@@ -40,7 +41,7 @@ class Dependencies:
 
     Args:
         components: the run's problem, and its other components.
-        runs_dir: the folder of results, on which nothing depends.
+        runs_dir: the folder of results, which never counts as a dependency.
     """
 
     def __init__(self, components: Sequence[Any], runs_dir: Path) -> None:
@@ -53,7 +54,7 @@ class Dependencies:
         self._collect()
 
     def write(self, record: Record) -> None:
-        """Add the dependencies to the record of the run. Those that have changed since their first use are unknown."""
+        """Write the dependencies into a run's record. One that has changed since its first use is marked unknown."""
         self._collect()
         stamps = {entry: first if first == self._stamp(entry) else UNKNOWN for entry, first in self._first.items()}
         stamps = {scrubbed(entry): scrubbed(stamp) for entry, stamp in stamps.items()}
@@ -64,7 +65,7 @@ class Dependencies:
         """Return the names of the dependencies that have changed since a recorded run.
 
         Args:
-            in_doubt: whether a dependency counts as changed if the record does not tell.
+            in_doubt: whether a dependency with an unknown stamp counts as changed.
         """
         try:
             stamps = dict(json.loads(gzip.decompress((record.directory / FILE).read_bytes())))
@@ -152,7 +153,7 @@ def _loaded_code() -> Iterator[tuple[str, str]]:
 
 
 def _mentioned(components: Sequence[Any], sources: list[str]) -> Iterator[str]:
-    """Yield the entries of the paths and environment variables that the components and the user's code mention."""
+    """Yield an entry for each path and environment variable that the components or the user's code mention."""
     named = {module for each in components for module in _modules_of(each) if reads.is_users(module)}
     settings = texts_in([*map(asdict, components)]) - {".", ".."}
     paths = {*existing(texts_in(components) - {".", ".."}, [Path()])}

@@ -21,7 +21,7 @@ from harness.records.record import Record
 
 logger = logging.getLogger(__name__)
 
-BASELINES = "baselines"  # the folder of the runs that the harness starts itself, beside the index
+BASELINES = "baselines"  # the folder, next to the index, of the runs that the harness starts itself
 
 
 @dataclass(frozen=True)
@@ -30,8 +30,8 @@ class Entry:
 
     Args:
         key: identifies everything that decides the run's result, see `key`.
-        directory: the folder of its record, relative to the index's.
-        created: ISO 8601, UTC.
+        directory: the folder of the run's record, relative to the folder of the index.
+        created: the time of the run's creation, in ISO 8601 and UTC.
     """
 
     id: str
@@ -74,12 +74,13 @@ class RunIndex:
     def find(self, key: str) -> Record | None:
         """Return the newest finished run with this key whose record can still be read."""
         entries = self.entries()
-        # A run that was made longer has only its last key. No baseline is made longer, and a tuned one has two keys.
+        # An extended run is valid only under its last key. Baselines are exempt: they are never extended, and a tuned
+        # one has two keys.
         last = {entry.id: entry for entry in entries if not entry.directory.startswith(f"{BASELINES}/")}
         for entry in reversed(entries):
             if entry.key == key and entry.status == "finished" and last.get(entry.id, entry).key == key:
                 record = self._record(entry)
-                with suppress(UserError):  # deleted meanwhile: try an older one
+                with suppress(UserError):  # the record was deleted: try an older one
                     if record.summary().get("run/status") == "finished":
                         return record
         return None
@@ -92,7 +93,7 @@ class RunIndex:
         return None
 
     def entries(self) -> list[Entry]:
-        """Return all runs, oldest first, without damaged lines, of which a warning is logged once."""
+        """Return all runs, oldest first. Damaged lines are skipped, with one warning."""
         lines = self._lines()
         entries = [entry for entry in map(_parsed, lines) if entry]
         damaged = len(lines) - len(entries)

@@ -1,4 +1,4 @@
-"""Remembers which folder a command had in a job of a launcher, so that it continues there when the job restarts.
+"""Remembers the folder that a command used in a launcher's job, so that it continues there after a restart.
 
 `<runs_dir>/jobs/<hash of job and command>.json` lists the folders. This module imports nothing heavy.
 """
@@ -23,8 +23,8 @@ class Job:
     """A job of a launcher, such as Slurm or torchrun, that may restart and repeat its command.
 
     Args:
-        name: what stays the same when it restarts.
-        restarts: how often it has restarted; infinite if the name alone tells that a second start is a restart.
+        name: an identifier that stays the same when the job restarts.
+        restarts: how often the job has restarted; infinite if any second start under this name is a restart.
         is_script: whether one start may run the same command several times, for several runs.
     """
 
@@ -56,7 +56,7 @@ class Command:
     """A command line, together with the launchers' jobs that may repeat it.
 
     Args:
-        identity: all that tells it from other commands, in plain types.
+        identity: everything that distinguishes this command from others, in plain types.
     """
 
     runs_dir: Path
@@ -77,10 +77,10 @@ class Command:
         return None
 
     def remember(self, folder: Path) -> None:
-        """Note that the command works in a folder.
+        """Record that the command uses this folder.
 
         Raises:
-            UserError: if that cannot be written.
+            UserError: if the file in `jobs/` cannot be written.
         """
         name = os.path.relpath(folder, self.runs_dir)
         for job in self.jobs:
@@ -95,7 +95,7 @@ class Command:
                 raise UserError(unwritable(path, error)) from error
 
     def _folders(self, job: Job) -> dict[str, int]:
-        """Return the command's folders, oldest first, with the job's restarts when each was last used."""
+        """Return the command's folders, oldest first, each with the job's restart count at its last use."""
         try:
             return {name: int(count) for name, count in json.loads(self._path(job).read_text("utf-8")).items()}
         except (OSError, AttributeError, TypeError, ValueError):

@@ -1,4 +1,4 @@
-"""Evaluates the snapshots of a run while it goes on, and turns them into the rows of its history."""
+"""Evaluates the snapshots of a run during training, and turns them into the rows of its history."""
 
 import math
 import threading
@@ -24,20 +24,20 @@ from harness.runner.probes import Probes
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
 
-EVERY_S = 2.0  # host seconds of training between two pauses for evaluation, at least; a shorter run has none
-GRACE_S = 10.0  # for the evaluations that wait when a run is asked to stop; launchers kill it after 30 s
+EVERY_S = 2.0  # the fewest host seconds of training between two evaluation pauses; a shorter run has none
+GRACE_S = 10.0  # the time for pending evaluations when a run is asked to stop; launchers kill it after 30 s
 
 _NOTHING = torch.empty(0)
 _Key = tuple[int, int, int]
 
 
 class Live(Monitor):
-    """The snapshots of one run, from their arrival to their rows.
+    """Receives the snapshots of one run, evaluates them, and builds the rows of its history.
 
     Args:
-        budget_samples: the samples of the whole run.
-        curves: takes new rows during the run. Their wall times are those of single workers, and corrected later.
-        update: takes the samples processed so far.
+        budget_samples: the number of samples in the whole run.
+        curves: receives new rows during the run. Their wall times come from single workers, and are corrected later.
+        update: a callback for the number of samples processed so far.
         grid: the sample counts of the run's probes.
 
     Attributes:
@@ -45,7 +45,7 @@ class Live(Monitor):
         probes: the evaluations that locate the target.
         last: the snapshots of the last complete evaluation point.
         diverged: the first snapshot with a metric that is not finite, or None.
-        began_host_s: the host time at which the wall clock of the last execution started; None for a virtual one.
+        began_host_s: the host time at which the wall clock of the last execution started; None if it is virtual.
     """
 
     def __init__(
@@ -100,7 +100,7 @@ class Live(Monitor):
         self._cancelling.cancel()
 
     def begin(self, attempt: Attempt) -> None:
-        """Get ready for an execution. That of a resumed run goes on after the rows up to its checkpoint."""
+        """Prepare for an execution. A resumed run continues after the rows up to its checkpoint."""
         self._attempt, self.began_host_s, self.last = attempt, None, []
         self._first_samples = attempt.start.samples if attempt.start else 0
         if not self.rows and (recorded := self._curves.recorded()):
@@ -109,7 +109,7 @@ class Live(Monitor):
             self._start_host_s -= self.rows[-1]["time/wall_s"] if self.rows else 0.0
         if self.rows and not self.knows_initial_metrics and self.trains:
             self._initial_metrics = _metrics_in(self.rows[0])
-        self._open: dict[int, Point] = {}  # by milestone, the points that some worker has not reached
+        self._open: dict[int, Point] = {}  # the points that some worker has not reached yet, by milestone
         self._waiting: list[Point] = [] if self.rows else [self._initial]
         self._metrics: dict[_Key, dict[str, float]] = {}
         self._last_row, self._rates = self.rows[-1] if self.rows else None, self._new_rates()
@@ -129,9 +129,10 @@ class Live(Monitor):
         return replace(observation, parameters=_NOTHING, part=None, buffers={})
 
     def _keep_probe(self, observation: Observation) -> None:
-        """Take a probe. A simulation evaluates it at once, so that its course does not depend on the host's speed.
+        """Receive a probe. A simulation evaluates it at once, so that the run does not depend on the host's speed.
 
-        That needs another thread, since the rank's own has the simulator's modes and the algorithm's autocast.
+        The evaluation needs another thread, since the rank's thread has the simulator's dispatch modes and the
+        algorithm's autocast enabled.
         """
         with self._lock:
             self.probes.keep(observation)
@@ -202,7 +203,7 @@ class Live(Monitor):
         self._console.say(f"note: further losses are evaluated after the run, since {reason}")
 
     def rewind(self, observations: Sequence[Observation], samples: int) -> BaseException | None:
-        """Conclude an execution up to the checkpoint that its run goes back to; return the error, or None."""
+        """Finish an execution's rows up to the checkpoint that the run restarts from. Return any error, or None."""
         kept = [seen for seen in observations if seen.samples <= samples]
         self._waiting = [point for point in self._waiting if _key(point)[0] <= samples]
         failure = self.conclude(kept, None)[1]
@@ -210,14 +211,14 @@ class Live(Monitor):
         return failure
 
     def take(self, observations: Sequence[Observation]) -> list[Observation]:
-        """Take the snapshots that the hardware has not handed over, and return all without their tensors."""
+        """Receive the snapshots that the hardware has not passed on yet, and return all without their tensors."""
         return [seen if seen.parameters is _NOTHING else self.keep(seen) for seen in observations]
 
     def conclude(self, observations: Sequence[Observation], label: str | None) -> tuple[int, BaseException | None]:
-        """Evaluate what is left of an execution, and add all its rows to `rows`.
+        """Evaluate the remaining snapshots of an execution, and add all its rows to `rows`.
 
         Args:
-            observations: those of the execution, with their final times.
+            observations: the execution's observations, with their final times.
             label: the text of the progress bar; None for no bar.
 
         Returns:
@@ -233,7 +234,7 @@ class Live(Monitor):
         self.probes.conclude([seen for seen in observations if seen.is_probe])
         observations, self._rates = [seen for seen in observations if not seen.is_probe], self._new_rates()
         found = [*([] if self.rows else [self._initial]), *points(observations, self._setup.num_workers)]
-        with deferred() as heard:  # defer interrupts until there is something to keep
+        with deferred() as heard:  # defer Ctrl-C until the rows are built
             for point in found:
                 self.rows.append(self._row(self.rows[-1] if self.rows else None, stamp_of(point)))
         failure = failure or (KeyboardInterrupt() if heard else None)
@@ -241,7 +242,7 @@ class Live(Monitor):
         return sum(_key(point) not in self._metrics for point in found) if self.trains else 0, failure
 
     def _keep_rows(self, rows: Sequence[Row], samples: int) -> None:
-        """Keep the rows up to a checkpoint."""
+        """Discard the rows and probes after a checkpoint's sample count."""
         self.rows = [row for row in rows if row["progress/sample"] <= samples]
         self._curves.rewind(self.rows)
         self.probes.restart([row for row in self.probes.rows if row["progress/sample"] <= samples])
@@ -262,7 +263,7 @@ class Live(Monitor):
         return None
 
     def _evaluate_next(self) -> Observation:
-        """Evaluate the first point that waits, and free it. Return its counts and times."""
+        """Evaluate and free the first waiting point. Return a snapshot with its counts and times."""
         point = self._waiting[0]
         if not self._setup.evaluates_on_workers:
             self._cancelling.check()
@@ -304,7 +305,7 @@ def _with_in_flight(stamp: Observation) -> Observation:
 
 
 def _metrics_in(row: Row) -> dict[str, float]:
-    """Return what `Problem.evaluate` has put into a row; nothing if the run was stopped before."""
+    """Return the metrics that `Problem.evaluate` has put into a row; {} if the row was never evaluated."""
     return {key: value for key, value in row.items() if not key.startswith(("progress/", "time/", "perf/"))}
 
 

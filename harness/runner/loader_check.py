@@ -4,11 +4,11 @@ from harness.core.contract.loading import Loader
 from harness.records.metrics import Summary
 from harness.runner.setup import Setup
 
-STARVED = 0.2  # the fraction of time spent waiting for data from which a run gets advice
+STARVED = 0.2  # a run gets advice if it waits for data for at least this fraction of its time
 
 
 def check_loader(setup: Setup) -> list[str]:
-    """Return warnings of one line each."""
+    """Return a one-line warning if a `loader.*` setting has no effect."""
     loader = setup.settings.loader
     if not loader.num_workers:
         unused = f"loader.prefetch_factor={loader.prefetch_factor} has no effect: set loader.num_workers too"
@@ -30,7 +30,7 @@ def data_advice(setup: Setup, summary: Summary) -> Summary:
 
 
 def more_loaders(setup: Setup) -> str:
-    """Return the override for twice as many loader processes, or two."""
+    """Return the override that doubles the loader processes, to at least two."""
     return f"loader.num_workers={max(2, 2 * setup.settings.loader.num_workers)}"
 
 

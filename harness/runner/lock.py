@@ -1,7 +1,8 @@
 """Keeps two processes from working in the folder of one run, sweep or tuning.
 
-On one host a lock of the folder decides. Network file systems may have no locks, locks that other hosts do not see, or
-locks that outlive a dead host. So the holder also names itself in a file, and touches it as long as it lives.
+On one host, locking the folder is enough. Network file systems may have no locks, locks that other hosts do not see, or
+locks that outlive a dead host. So the holder also writes its host and pid into a file, and touches that file as a
+heartbeat.
 """
 
 import fcntl
@@ -18,8 +19,8 @@ from harness.errors import UserError
 from harness.settings.folders import shown
 
 FILE = ".running"
-BEAT_S = 5.0  # between two touches of the file
-SILENCE_S = 45.0  # a holder that has not touched it for this long is dead
+BEAT_S = 5.0  # the interval between heartbeats
+SILENCE_S = 45.0  # a holder without a heartbeat for this long is dead
 SKEW_S = 120.0  # the most by which the clocks of two hosts are assumed to differ
 
 
@@ -31,10 +32,10 @@ class _Holder(NamedTuple):
 
 @contextmanager
 def alone_in(directory: Path, what: str = "run") -> Iterator[None]:
-    """Keep others from resuming what is in a folder during this block.
+    """Lock a folder for this block, so that no other process resumes the run, sweep or tuning in it.
 
     Raises:
-        UserError: if it is still running.
+        UserError: if another process is still working in the folder.
     """
     descriptor = os.open(directory, os.O_RDONLY)
     try:
@@ -49,7 +50,7 @@ def alone_in(directory: Path, what: str = "run") -> Iterator[None]:
 
 
 def _is_locked(descriptor: int) -> bool | None:
-    """Take the lock, and return whether another process has it; None on a file system without locks."""
+    """Try to take the lock, and return whether another process has it; None on a file system without locks."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
@@ -59,7 +60,7 @@ def _is_locked(descriptor: int) -> bool | None:
 
 def _holder(directory: Path) -> _Holder | None:
     try:
-        with (directory / FILE).open(encoding="utf-8") as file:  # NFS reads a file's times anew when it is opened
+        with (directory / FILE).open(encoding="utf-8") as file:  # NFS refreshes a file's times on open
             host, pid = file.read().split()
             return _Holder(host, int(pid), os.fstat(file.fileno()).st_mtime)
     except (OSError, ValueError):
@@ -93,7 +94,7 @@ def _named_in(path: Path) -> Iterator[None]:
             with suppress(OSError):
                 os.utime(path)
 
-    with suppress(OSError):  # the record says what cannot be written
+    with suppress(OSError):  # the record reports an unwritable folder later
         path.write_text(f"{platform.node()} {os.getpid()}\n", encoding="utf-8")
     thread = threading.Thread(target=beat, name="sign of life", daemon=True)
     thread.start()

@@ -1,4 +1,4 @@
-"""Says before a run how its ranks and micro-batches differ from one batch, if the loss cannot be split."""
+"""Warns before a run if splitting a batch over ranks and micro-batches changes the loss or its gradient."""
 
 from math import prod
 
@@ -11,7 +11,7 @@ def check_loss(setup: Setup) -> list[str]:
     """Return warnings of one line each about a loss that is computed on parts of a batch.
 
     Raises:
-        UserError: if the parts are single samples, on which the loss has no gradient.
+        UserError: if the loss compares samples with each other, and each micro-batch has only one.
     """
     algorithm, terms, known = setup.algorithm, setup.problem.loss_terms, setup.algorithm.known_settings
     batch_size, ranks = algorithm.batch_size or setup.problem.num_samples, _averaging_ranks(setup)
@@ -48,7 +48,7 @@ def check_loss(setup: Setup) -> list[str]:
 
 
 def _averaging_ranks(setup: Setup) -> int:
-    """Return the number of ranks whose gradients of different batches make one step."""
+    """Return the number of ranks whose gradients, from different batches, are averaged in one step."""
     has_one_model = setup.algorithm.synchronous and not setup.algorithm.decentralised
     if not (axes := setup.preflight.axes):
         return setup.num_workers if has_one_model else 1

@@ -1,4 +1,4 @@
-"""Refuses a model that the algorithm's settings cannot train, before the run and by the name of the parameter."""
+"""Refuses, before the run, a model that the algorithm's settings cannot train. Errors name the parameter."""
 
 import inspect
 from collections.abc import Mapping
@@ -24,7 +24,7 @@ from twinclock_imports.users_modules import is_ours
 
 
 def with_embeddings_named(algorithm: Algorithm, problem: Problem) -> Algorithm:
-    """Return the algorithm with the model's embeddings in the `adamw_names` of Muon, which sees no modules."""
+    """Return the algorithm with the model's embeddings added to Muon's `adamw_names`. Muon sees no modules."""
     changed: dict[str, Any] = {}
     for field, muon in vars(algorithm).items():
         if isinstance(muon, Muon):
@@ -64,7 +64,7 @@ def check_model(setup: Setup) -> list[str]:
 
 
 def _check_modes(setup: Setup, name: str, optimizer: Optimizer) -> None:
-    """Refuse a schedule-free optimizer if its evaluation point would not be what the run evaluates."""
+    """Refuse a schedule-free optimizer if the run would evaluate other weights than its `eval()` gives."""
     algorithm = setup.algorithm
     is_observed = algorithm.observes_optimizer and optimizer is algorithm.known_settings.optimizer
     if not is_observed and optimizer.bind(stand_ins(setup.problem.traits.shapes), 1e-3).has_modes:
@@ -99,7 +99,7 @@ def _notes_of_generators(problem: Problem) -> list[str]:
 
 
 def _check_parameters(traits: Traits) -> list[str]:
-    """Refuse a model that takes a parameter out of the flat vectors, and warn if one loses its memory format there."""
+    """Refuse a model that replaces a parameter or a gradient, and warn if a parameter loses its memory format."""
     for name in traits.replaced:
         fix = "create it with the model, and write `weight.data.copy_(new)` in place of `weight.data = new`"
         raise UserError(f"the forward pass replaces the parameter {name}, so the optimizer would miss it: {fix}")
@@ -130,7 +130,7 @@ def _check_optimizer(field: str, optimizer: Optimizer, shapes: Mapping[str, torc
 
 
 def _tried(field: str, optimizer: Optimizer, shapes: Mapping[str, torch.Size]) -> list[torch.optim.Optimizer]:
-    """Return torch's optimizers of parameters with these shapes, which take no memory."""
+    """Build torch's optimizers over placeholder parameters of these shapes, which take no memory."""
     parameters = stand_ins(shapes)
 
     def takes(name: str) -> bool:

@@ -40,5 +40,5 @@ def objective(summary: Summary, key: str) -> float:
 
 
 def worst() -> float:
-    """Return infinity, or minus infinity for a sweeper that maximises."""
+    """Return the worst objective: infinity, or minus infinity for a sweeper that maximises."""
     return -math.inf if "maximize" in str(Invocation.current().direction) else math.inf

@@ -12,11 +12,11 @@ if TYPE_CHECKING:
 FAKE_STEPS = 3  # steps to simulate with fake tensors; the first is not measured, and DDP rebuilds buckets in the second
 FAKE_STEPS_IF_SPLIT = 2  # the steps to simulate for a sharded or split model, whose later steps all equal the second
 ASYNCHRONOUS_STEPS = 4  # the fewest steps of an asynchronous worker to measure, since they differ by their waits
-FEDERATED_PERIODS = 6  # periods of a server's rounds, of which the first and the last are left out
+FEDERATED_PERIODS = 6  # periods of a server's rounds to simulate; the first and the last are not measured
 
 
 def most_samples(setup: "Setup", budget_samples: int) -> int:
-    """Return the samples that a prediction may take. The default budget is no limit: it knows nothing of periods."""
+    """Return the most samples that a prediction may use. The default budget is ignored, since periods may be longer."""
     budget = setup.settings.budget
     return (
         MOST_SAMPLES if (budget.epochs, budget.steps, budget.tokens) == (USUAL_EPOCHS, None, None) else budget_samples
@@ -24,7 +24,7 @@ def most_samples(setup: "Setup", budget_samples: int) -> int:
 
 
 def first_samples(setup: "Setup") -> int:
-    """Return the samples that should be enough for a prediction. The simulator takes more if they are not."""
+    """Return the number of samples that should suffice for a prediction. The simulator uses more if needed."""
     algorithm, preflight = setup.algorithm, setup.preflight
     period, startup = preflight.period, preflight.startup_steps
     if preflight.rounds is not None:
@@ -33,7 +33,7 @@ def first_samples(setup: "Setup") -> int:
         steps = startup - 1 + (FAKE_STEPS_IF_SPLIT if algorithm.splits_model and algorithm.synchronous else FAKE_STEPS)
     elif algorithm.synchronous:
         steps = startup + period + 1  # a period ends when the step after it begins
-    else:  # a worker may claim the batches of its next period before the others have ended theirs
+    else:  # a worker may claim batches of its next period before the others have finished this one
         steps = startup + period * (math.ceil(ASYNCHRONOUS_STEPS / period) + 1) + 1
     return steps * algorithm.batch_size * preflight.batch_of(0, setup.num_workers)[1]
 
@@ -42,7 +42,7 @@ def with_predicted_rates(summary: Summary, num_samples: int) -> Summary:
     """Return the summary of a prediction with the rates of whole periods, or without any if there is no prediction.
 
     Args:
-        num_samples: the samples of an epoch.
+        num_samples: the number of samples in an epoch.
     """
     if reason := summary.get("predicted/unknown"):
         misleading = ("perf/", "comm/bytes_per_update")

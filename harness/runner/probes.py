@@ -1,8 +1,8 @@
-"""Finds the step at which a run reaches its target, by evaluations that are no rows of its history.
+"""Finds the step at which a run reaches its target, using extra evaluations that are not rows of its history.
 
 Workers take a snapshot whenever their samples have grown by `target.resolution`. These probes depend on neither the
-budget nor `budget.observations`, so the crossing does not either. While the metric is far from the target most of them
-are skipped, and all of them once it is met.
+budget nor `budget.observations`, so the crossing does not either. Most probes are skipped while the metric is far from
+the target, and all once the target is met.
 """
 
 import math
@@ -14,25 +14,26 @@ from harness.records.metrics import Row
 from harness.runner.evaluation import Point, joined, stamp_of
 from harness.target import Target
 
-# After n samples, a convex curve with the fraction f of its way left needs at least f * n more. An eighth of that is
-# skipped, which leaves room for noise and for curves that begin flat. The best probe so far decides, not a spike.
+# After n samples, a convex curve that has the fraction f of its gap to the target left needs at least f * n more.
+# Probes in the first eighth of those samples are skipped, which leaves room for noise and for curves that begin flat.
+# The gap is that of the best probe so far, so that a spike has no effect.
 SKIPPED = 0.125
 
 Metrics = Mapping[str, float]
 
 
 class Probes:
-    """The probes of one run, from their arrival to their rows.
+    """Receives the probes of one run, evaluates them, and builds their rows.
 
     Args:
-        grid: the sample counts at which workers take them.
+        grid: the sample counts at which workers take probes.
         evaluate: returns the metrics of a model.
         initial: returns the metrics of the initial model.
-        row_of: returns the row of a snapshot and its metrics.
+        row_of: builds a row from a snapshot and its metrics.
 
     Attributes:
-        rows: the probes that were evaluated, with the keys of a history.
-        wanted_from: the fewest samples at which another probe is needed; infinite once the target is met.
+        rows: the evaluated probes, with the same keys as the rows of a history.
+        wanted_from: the sample count from which probes are still needed; infinite once the target is met.
     """
 
     def __init__(
@@ -49,10 +50,10 @@ class Probes:
         self.restart([])
 
     def restart(self, rows: Sequence[Row]) -> None:
-        """Go on after these probes of earlier executions."""
+        """Start a new execution, keeping these probe rows of earlier executions."""
         self.rows, self._earlier = [*rows], len(rows)
         self.wanted_from = math.inf if any(self._target.gap(row) <= 0 for row in rows) else 0.0
-        self._open: dict[int, Point] = {}  # by number, the probes that some worker has not reached
+        self._open: dict[int, Point] = {}  # the probes that some worker has not reached yet, by index
         self._waiting: dict[int, Point] = {}
         self._evaluated: dict[int, Metrics] = {}
 
@@ -62,7 +63,7 @@ class Probes:
         return bool(self._waiting)
 
     def keep(self, snapshot: Observation) -> None:
-        """Take a snapshot, unless its probe is no longer needed."""
+        """Store a snapshot, unless its probe is no longer needed."""
         number = snapshot.milestone
         if self._grid[number] < self.wanted_from:
             return
@@ -75,7 +76,7 @@ class Probes:
         for number in sorted(self._waiting):
             point = self._waiting[number]
             if self._grid[number] >= self.wanted_from:
-                self._initial()  # first, so that a cancelled evaluation leaves nothing half done
+                self._initial()  # first, so that cancelling leaves nothing half done
                 values = self._evaluated[number] = self._evaluate(joined(point)[0])
                 self.rows.append(self._row_of(stamp_of(point), values))
                 self.wanted_from = self._next_after(self._grid[number])
@@ -84,7 +85,7 @@ class Probes:
             self._open.pop(number, None)
 
     def conclude(self, snapshots: Sequence[Observation]) -> None:
-        """Give the rows of this execution the final times of its snapshots, and leave out those that are not there."""
+        """Update this execution's probe rows with the snapshots' final times, and drop rows without a snapshot."""
         points: dict[int, Point] = {}
         for each in snapshots:
             points.setdefault(each.milestone, []).append(replace(each, part=None))

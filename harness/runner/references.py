@@ -10,7 +10,7 @@ from harness.runner.advice import baseline_advice
 from harness.target import Target
 
 ROLES = {"baseline": "the sequential baseline", "alone": "the run with one worker"}  # the fields of `References`
-_UNKNOWN = {  # by role and extent
+_UNKNOWN = {  # what cannot be computed, by the baseline's role and extent
     ("baseline", "none"): "no speedup and no statistical efficiency are known",
     ("baseline", "partial"): "the statistical efficiency and the speedup to the target are not known",
     ("alone", "none"): "the throughput against it is not known",
@@ -19,11 +19,11 @@ _UNKNOWN = {  # by role and extent
 
 @dataclass(frozen=True)
 class Reference:
-    """A run to compare with. One without rows supports no comparison.
+    """A run to compare with. Without rows it supports no comparison.
 
     Args:
-        limit: why it supports only a comparison of throughput, or none, such as "was left out, since ..."; "" if it
-            is the whole run that was wanted.
+        limit: why the run supports only a comparison of throughput, or none, such as "was left out, since ..."; "" if
+            it ran in full.
     """
 
     rows: Sequence[Row]
@@ -33,17 +33,17 @@ class Reference:
 
     @classmethod
     def left_out(cls, reason: str) -> "Reference":
-        """Return a run that did not take place."""
+        """Return an empty reference for a run that was left out."""
         return cls([], {}, limit=f"was left out, since {scrubbed(reason)}")
 
     @classmethod
     def without_room(cls, reason: str) -> "Reference":
-        """Return a run that did not take place, for a reason such as "does not fit: ..."."""
+        """Return an empty reference for a run that lacks memory, with a reason such as "does not fit: ..."."""
         return cls([], {}, limit=f"{reason}, so it was left out")
 
     @property
     def extent(self) -> str:
-        """The comparisons that it supports: "full", "partial" for throughput only, or "none"."""
+        """The comparisons that this run supports: "full", "partial" for throughput only, or "none"."""
         return "none" if not self.rows else "partial" if self.limit else "full"
 
 
@@ -53,7 +53,7 @@ class References:
 
     Args:
         baseline: the sequential run; None if it is the run itself.
-        alone: the same algorithm with one worker; None if it is the run itself. One that has diverged has no rows.
+        alone: the same algorithm with one worker; None if it is the run itself. It has no rows if it diverged.
     """
 
     baseline: Reference | None
@@ -61,11 +61,11 @@ class References:
 
     @property
     def are_whole(self) -> bool:
-        """Whether neither was shortened or left out."""
+        """Whether both baselines ran in full: neither was shortened or left out."""
         return not any(each and each.limit for each in (self.baseline, self.alone))
 
     def compare(self, outcome: Outcome, target_loss: Target | float | None) -> Summary:
-        """Return speedups and statistical efficiency against both, at the run's target, as far as they are known."""
+        """Return the known speedups and statistical efficiency against both baselines, at the run's target."""
         own = Reference(outcome.rows, outcome.summary)
         baseline, alone = self.baseline or own, self.alone or own
         found = _against(own, baseline, target_loss)

@@ -1,7 +1,7 @@
 """The command to try after a parallel run was slower than its baseline.
 
-It changes the settings behind the largest cause. Where no such setting is known, it trains sequentially, which was
-measured to be faster.
+The command changes the settings behind the largest cause. If no such setting is known, it trains sequentially, which
+was measured to be faster.
 """
 
 import json
@@ -28,18 +28,18 @@ Kind = Literal[
     "contention", "communication", "waiting", "data", "epochs", "overhead", "disturbance", "oversubscription"
 ]
 
-REPLICAS = 2  # the summed changes of more replicas can overshoot
-MERGED = 6  # parameters that a replica may merge for each sample, at little cost
+REPLICAS = 2  # the most replicas to suggest, since the summed changes of more can overshoot
+MERGED = 6  # how many parameters a replica can merge per sample at little cost
 FAULTS = ("stragglers", "slowdowns", "deaths")  # the settings of simulated hardware that name ranks
 REPLICATED = ("algorithms.all_reduce.AllReduce", "algorithms.ddp.DDP")
 SHARDED = ("algorithms.fsdp", "algorithms.zero1")
 
 
 def remedy(kind: Kind, setup: Setup, reached: bool, is_faster_alone: bool) -> list[str]:
-    """Return the overrides against a cause; none if nothing is known to be faster.
+    """Return the overrides that address a cause of slowness; [] if nothing is known to be faster.
 
     Args:
-        reached: False if the run missed a target that its baseline reached, which more throughput does not mend.
+        reached: False if the run missed a target that its baseline reached, which more throughput cannot fix.
         is_faster_alone: whether the same algorithm was faster with one worker.
     """
     if kind == "disturbance":
@@ -75,7 +75,7 @@ def _sequentially(setup: Setup, is_faster_alone: bool) -> list[str]:
 
 
 def _one_worker(setup: Setup) -> list[str]:
-    """Return the overrides for one worker, without the faults of other ranks; none if the hardware refuses that."""
+    """Return the overrides for one worker, without the faults of other ranks; [] if the hardware refuses them."""
     faults: dict[str, Any] = {
         name: {} for name in FAULTS if min(getattr(setup.hardware.known_settings, name), default=0) > 0
     }
@@ -91,7 +91,8 @@ def _one_worker(setup: Setup) -> list[str]:
 def _in_parallel(kind: Kind, setup: Setup) -> list[str]:
     """Return overrides that raise the throughput of several workers.
 
-    None are known against more epochs: linear scaling mends `digits_mlp`, but `cnn` misses its target with it.
+    No override is known for a run that needs more epochs: linear scaling helps `digits_mlp`, but makes `cnn` miss its
+    target.
     """
     algorithm, path = setup.algorithm, class_path(setup.algorithm)
     if kind == "data":
@@ -112,7 +113,7 @@ def _in_parallel(kind: Kind, setup: Setup) -> list[str]:
 
 
 def _replicas(setup: Setup, algorithm: Hogwild) -> list[str]:
-    """Return overrides for replicas. Those of a small model converge between two merges, so their sum overshoots."""
+    """Return overrides for replicas; [] for a small model, whose replicas converge between merges and overshoot."""
     kernel = setup.problem.kernel
     parameters = kernel.num_coordinates * kernel.block if kernel and algorithm.releases_gil(setup.problem) else 0
     if parameters < algorithm.merge_every:
@@ -123,7 +124,7 @@ def _replicas(setup: Setup, algorithm: Hogwild) -> list[str]:
 
 
 def _with(setup: Setup, **settings: Any) -> list[str]:
-    """Return the overrides for settings of the algorithm; none if it lacks them, has them already or refuses them."""
+    """Return overrides for these algorithm settings; [] if it lacks them, has them already or refuses them."""
     if not settings.keys() <= {field.name for field in fields(setup.algorithm)}:
         return []
     try:
@@ -135,7 +136,7 @@ def _with(setup: Setup, **settings: Any) -> list[str]:
 
 def _switched(setup: Setup, option: str) -> list[str]:
     """Return the overrides for another algorithm with the same learning rate, optimizer and so on."""
-    if setup.invocation.choices.get("experiment"):  # it may set fields that the other algorithm lacks
+    if setup.invocation.choices.get("experiment"):  # an experiment may set fields that the other algorithm lacks
         return []
     (file,) = (each for each in option_files(setup.invocation.sources, "algorithm") if each.stem == option)
     known, found = with_parts(file, "algorithm").keys(), [f"algorithm={option}"]

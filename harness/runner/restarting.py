@@ -1,4 +1,4 @@
-"""Finds the run that a command continues, and says what has changed around it (docs/guides/checkpoints.md)."""
+"""Finds the run that a command continues, and reports what has changed since (docs/guides/checkpoints.md)."""
 
 import os
 import shlex
@@ -31,11 +31,12 @@ from harness.settings.from_environment import Key, dotted, is_hidden, stands_for
 from harness.settings.invocation import Invocation
 from harness.terminal.commands import typed
 
-NAMING = ("algorithm", "hardware", "problem", "data")  # the groups whose options may come from the environment too
+# Groups whose option identifies a command, even if the environment chose it.
+NAMING = ("algorithm", "hardware", "problem", "data")
 
 
 def command_of(config: DictConfig, setup: Setup) -> Command:
-    """Return the command of a run, in the jobs that may repeat it. It has none if its folder is always the same.
+    """Return a run's command with the launcher jobs that may repeat it. It has no jobs if its folder is fixed.
 
     Raises:
         UserError: for `resume=auto` without checkpoints.
@@ -57,7 +58,7 @@ def command_of(config: DictConfig, setup: Setup) -> Command:
 
 
 def go_back(command: Command) -> bool:
-    """Make the folder of the command's earlier start the current run's, if there is one; return whether there is."""
+    """Switch the current run to the folder of the command's earlier start. Return whether there is such a folder."""
     if (earlier := command.earlier_folder()) is None:
         return False
     if Invocation.current().hydra.job.chdir:
@@ -78,9 +79,10 @@ def has_run(directory: Path) -> bool:
 
 @dataclass(frozen=True)
 class Earlier(Record):
-    """The record of a run that may go on. Its manifest has the present values of the settings that may differ.
+    """The record of a run that may be resumed. In its manifest, settings that may differ have their current values.
 
-    These are paths into a project that has moved, and the values from the environment, which the record lacks.
+    Such settings are paths into a project that has moved, and values from the environment, which the record does not
+    store.
 
     Args:
         config: the present configuration, resolved.
@@ -94,7 +96,7 @@ class Earlier(Record):
         return self._compared()[0]
 
     def has_same_settings(self) -> bool:
-        """Return whether the settings that both versions know are equal, except those of the tracking."""
+        """Return whether the stored and current settings are equal, ignoring `tracking` and fields added since."""
         manifest, others = self._compared()
         derived = derived_settings(self.setup, manifest)
         if self.setup.settings.checkpoint.resume_from is None:
@@ -104,7 +106,7 @@ class Earlier(Record):
         return not others and all(key.startswith("tracking") for key in known)
 
     def notes(self) -> list[str]:
-        """Return what has changed besides the settings, in lines."""
+        """Return one line for each change to the environment or the user's code since the run last started."""
         manifest, others = self._compared()
         notes = [f"{key} comes from the environment, and has another value than before" for key in others]
         if files := users_code.changed_files(manifest.get("code", {})):
@@ -112,7 +114,7 @@ class Earlier(Record):
         return notes
 
     def _compared(self) -> tuple[dict[str, Any], list[str]]:
-        """Return the manifest, and the hidden settings that have other values now."""
+        """Return the updated manifest, and the settings from the environment whose values have changed."""
         manifest, others = super().manifest(), list[str]()
         read = {dotted(each.key): each for each in self.setup.from_environment}
 
@@ -133,7 +135,7 @@ class Earlier(Record):
 
 
 def what_to_do(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["start", "resume", "done"]:
-    """Return what a command does in its folder. A job of a sweep that must start again clears it.
+    """Return whether a command starts, resumes or skips the run in its folder. A restarted sweep job clears it.
 
     Args:
         is_asked: whether `resume=` names the folder.
@@ -146,12 +148,12 @@ def what_to_do(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["s
         if is_asked or (saves and CheckpointFolder(directory).latest()):
             return "resume"  # the resume reports what is wrong with the record
         with suppress(UserError):
-            if (saves or is_job) and "config" in Record(directory).manifest():  # it was refused, or killed at once
+            if (saves or is_job) and "config" in Record(directory).manifest():  # the run was refused, or killed at once
                 (directory / "manifest.json").unlink()
         return "start"
     status, is_same = earlier.summary()["run/status"], earlier.has_same_settings()
     if is_job and (is_same or in_resumed_sweep):
-        if status == "finished" and (is_same or saves):  # a resume of the job alone may have changed and finished it
+        if status == "finished" and (is_same or saves):  # the job may have been resumed alone, with changes
             return "done"
         if status not in ("finished", "diverged") and CheckpointFolder(directory).latest():
             return "resume"
@@ -165,7 +167,7 @@ def what_to_do(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["s
 
 
 def resumable_entries(setup: Setup, config: Mapping[str, Any], directory: Path, earlier: Any = None) -> dict[str, Any]:
-    """Return the entries of a manifest that `resume=` needs.
+    """Return the manifest entries that `resume=` needs.
 
     Args:
         config: the configuration as it is recorded.
@@ -199,7 +201,7 @@ def _without_resume(arguments: Sequence[str]) -> list[str]:
 
 
 def _is_argument(setup: Setup, key: str) -> bool:
-    """Return whether a setting is no field that a version may have added, but an argument such as that of a model."""
+    """Return whether a setting is a free-form argument, such as a model's, and not a field of a component."""
     group, *path = key.split(".")
     holder = getattr(setup, group) if group in NAMING else None
     for name in path if holder is not None else ():
@@ -210,6 +212,6 @@ def _is_argument(setup: Setup, key: str) -> bool:
 
 
 def _has(config: Any, key: str) -> bool:
-    """Return whether a stored configuration has a setting, of which `differences` gives the name."""
+    """Return whether a stored configuration has a setting, given its dotted name from `differences`."""
     name, _, rest = key.partition(".")
     return key in config or (bool(rest) and isinstance(config.get(name), dict) and _has(config[name], rest))

@@ -1,4 +1,4 @@
-"""What a resumed run may change, and from which checkpoint it goes on (docs/guides/checkpoints.md)."""
+"""Decides what a resumed run may change, and from which checkpoint it continues (docs/guides/checkpoints.md)."""
 
 import math
 import shlex
@@ -26,7 +26,7 @@ Change = tuple[str, Any, Any]  # a setting, its earlier value and its present on
 
 @dataclass(frozen=True)
 class Resume:
-    """A run in a folder, and the setup that is to continue it. Its members raise a UserError for what cannot work.
+    """A stored run and the setup that is to continue it. The members raise a UserError if that cannot work.
 
     Args:
         info: the identity that the setup would have as a new run.
@@ -45,7 +45,7 @@ class Resume:
 
     @cached_property
     def changes(self) -> list[Change]:
-        """All settings that differ. One that only one version knows counts if it was typed."""
+        """All settings that differ from the stored run's. A setting that only one side has counts if it was typed."""
         manifest, info, setup = self.manifest, self.info, self.setup
         then = {key: manifest[key] for key in ("num_workers", "kind")} | {"hardware": manifest["tags"][1]}
         now = {"num_workers": info.num_workers, "kind": info.kind, "hardware": setup.choices["hardware"]}
@@ -57,7 +57,7 @@ class Resume:
         def counts(key: str, old: Any, new: Any) -> bool:
             if _has(manifest["config"], key) and _has(config, key):
                 return True
-            if is_other and key.startswith("algorithm."):  # only one of the two algorithms has it
+            if is_other and key.startswith("algorithm."):  # only one of the two algorithms has this setting
                 return key.split(".")[1] not in LAYOUT and not (_is_off(old) and _is_off(new))
             return typed.covers(key) and not _is_default(setup, key)
 
@@ -74,7 +74,7 @@ class Resume:
     def steering(self) -> list[Change]:
         """The changed settings that alter the remaining steps.
 
-        A learning rate that makes up for `linear_scaling` is left out.
+        A new learning rate that only compensates for `linear_scaling` does not count.
         """
         found = [each for each in self.changes if _of_algorithm(each[0]) in STEERING[1:]]
         if not has_other_rate(self.setup, self.manifest):
@@ -89,19 +89,19 @@ class Resume:
 
     @cached_property
     def budget_samples(self) -> int:
-        """The samples of the whole run, as the setup has it."""
+        """The number of samples in the whole run, under the new setup."""
         return max(1, round(self.setup.epochs * self.setup.problem.num_samples))
 
     @cached_property
     def asked(self) -> int | None:
-        """The checkpoint to go back to. A command that has gone back and is repeated, as after a requeue, goes on."""
+        """The checkpoint that `resume_from` asks for; None if a repeated command has gone back to it already."""
         has_ended = self.status in ("finished", "diverged")
         number, then = self.setup.settings.checkpoint.resume_from, self.manifest["config"].get("checkpoint", {})
         return None if number == then.get("resume_from") and not (has_ended or self.steering) else number
 
     @cached_property
     def start(self) -> Checkpoint | None:
-        """The checkpoint to go on from; None for the beginning."""
+        """The checkpoint to resume from; None to start from the beginning."""
         kept, budget, size = self.folder.kept(), self.setup.settings.budget, self.setup.problem.num_samples
         usable = [each for each in kept if not each.follows_last_step]
         left = [
@@ -124,11 +124,11 @@ class Resume:
 
     @property
     def samples(self) -> int:
-        """The samples before `start`."""
+        """The number of samples processed before the checkpoint `start`."""
         return self.start.samples if self.start else 0
 
     def check(self) -> None:
-        """Refuse what the run cannot change, and a run that has ended and would do the same again."""
+        """Refuse settings that a resume cannot change, and a run that has ended and would only repeat itself."""
         free = [*self.moving, *self.limits]
         for key, old, new in self.changes:
             is_fixed = key.partition(".")[0] in KEPT or key == "weights.load"
@@ -198,10 +198,11 @@ class Resume:
 
 
 def how_to_go_back(setup: Setup, folder: CheckpointFolder, diverged_at: float = math.inf) -> str:
-    """Return how a diverged run goes on from a finite checkpoint; "" if it has none.
+    """Return advice on resuming a diverged run from an earlier checkpoint; "" if it has none.
 
     Args:
-        diverged_at: the samples at the first loss that is not finite. Later weights may be finite, but are of no use.
+        diverged_at: the sample count at the first loss that is not finite. Later weights may be finite, but are
+            useless.
     """
     kept = [each for each in folder.kept() if not each.is_last]
     before = [each for each in kept if each.samples < diverged_at]
@@ -224,7 +225,7 @@ def said(changes: Sequence[Change]) -> str:
 
 
 def _of_algorithm(key: str) -> str:
-    """Return the algorithm's field that a setting belongs to; "" if it is none of the algorithm's."""
+    """Return the algorithm's field that a setting belongs to; "" for a setting outside `algorithm`."""
     return key.split(".")[1] if key.startswith("algorithm.") else ""
 
 
@@ -234,7 +235,7 @@ def _has(config: Any, key: str) -> bool:
 
 
 def _is_off(value: Any) -> bool:
-    """Return whether a setting does what an algorithm without it does."""
+    """Return whether a setting is turned off, so that it equals an algorithm without that setting."""
     if value and isinstance(value, Mapping):
         return current_name(value.get("_target_", "")) == f"{Uncompressed.__module__}.{Uncompressed.__name__}"
     return not value

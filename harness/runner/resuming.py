@@ -11,7 +11,7 @@ from harness.records.record import Record
 from harness.runner.resume_rules import Resume, said
 from harness.runner.setup import Setup
 
-CHANGED = "changed"  # the tag of a run whose parts had different settings
+CHANGED = "changed"  # the tag of a run whose settings changed at a resume
 
 
 def check_lasting(setup: Setup) -> list[str]:
@@ -60,13 +60,13 @@ def _why_no_checkpoints(setup: Setup) -> str:
 
 
 def resumed(setup: Setup, info: RunInfo, record: Record) -> tuple[RunInfo, list[str]]:
-    """Make the checkpoint from which the run in a folder goes on its latest. Return the run's identity, and notes.
+    """Make the checkpoint to resume from the latest in the run's folder. Return the run's identity, and notes.
 
     Args:
         info: the identity that `setup` would have as a new run.
 
     Raises:
-        UserError: if the run saves no checkpoints, has nothing left to do, or had settings that must stay.
+        UserError: if the run saves no checkpoints, has nothing left to do, or a fixed setting has changed.
     """
     manifest, folder, size = record.manifest(), CheckpointFolder(record.directory), setup.problem.num_samples
     resume = Resume(setup, info, folder, manifest, record.summary().get("run/status"))
@@ -85,7 +85,8 @@ def resumed(setup: Setup, info: RunInfo, record: Record) -> tuple[RunInfo, list[
         notes.append(f"the checkpoints after it are deleted: {', '.join(later)}")
     notes += _notes_of_change(resume)
     folder.go_back(start)
-    if resume.status == "diverged" or resume.steering or resume.asked:  # a tracker gets the new rows after these too
+    # Drop later rows, so that the tracker gets new ones.
+    if resume.status == "diverged" or resume.steering or resume.asked:
         Record(record.directory).rewrite([row for row in record.rows() if row["progress/sample"] <= resume.samples])
     identity = _identity(resume)
     if identity.changes and setup.settings.baseline != "none":
@@ -113,7 +114,7 @@ def _bends_schedule(resume: Resume) -> bool:
 
 
 def _identity(resume: Resume) -> RunInfo:
-    """Return the run's identity. After a change in mid-run it describes the last part, and pairs with no other run."""
+    """Return the run's identity. After a change of settings it describes the last part, and the run has no twin."""
     manifest, info = resume.manifest, resume.info
     new = [*resume.moving, *resume.steering, *(resume.limits if _bends_schedule(resume) else ())]
     epoch = resume.samples / resume.setup.problem.num_samples

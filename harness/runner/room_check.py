@@ -3,8 +3,8 @@
 from harness.errors import UserError
 from harness.runner.setup import Setup
 
-_EVALUATED = 3  # copies of a small model that snapshots and their evaluation take at most
-LARGE_BYTES = 2e9  # from this size of a run's models on there is a warning
+_EVALUATED = 3  # the most copies of a small model that snapshots and their evaluation need
+LARGE_BYTES = 2e9  # a run gets a warning if its models take more memory than this
 
 
 def check_room(setup: Setup, free_bytes: float) -> list[str]:
@@ -37,7 +37,7 @@ def notices_of_building(setup: Setup) -> list[str]:
 
 
 def _of_large_model(setup: Setup) -> tuple[float, str]:
-    """Return the bytes of weights and gradients, as if all workers split the model evenly, and a subject for them."""
+    """Return the bytes of weights and gradients on this host, assuming even shards, and a phrase for messages."""
     facts, here = setup.problem.model_facts, _copies(setup)
     model = f"a model of {facts.total_bytes / 1e9:.3g} GB"
     workers = f"{here} worker{'s' if here > 1 else ''} on this host"

@@ -1,4 +1,4 @@
-"""One run: build and check its components, find or run its baselines, execute it, record it, print the summary."""
+"""Carries out one run: builds and checks it, gets its baselines, executes and records it, and prints the summary."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -66,7 +66,7 @@ def run(config: DictConfig, screen: Console | None = None, resumes: bool = False
         the run's summary.
 
     Raises:
-        TwinclockError: if the run fails; the record has the error too, and what was observed until then.
+        TwinclockError: if the run fails; the record then has the error and the results up to it.
     """
     with as_hydra_run(config), ExitStack() as lock:
         is_asked = resumes or config.get("resume") not in (None, False, AUTO)
@@ -87,7 +87,7 @@ def run(config: DictConfig, screen: Console | None = None, resumes: bool = False
 
 @contextmanager
 def _refusals(config: DictConfig, setup: Setup | None = None) -> Iterator[None]:
-    """Record why the block has refused a run, or delete its folder. A folder that has a run already keeps it."""
+    """If the block refuses the run, record the reason or delete the folder. An existing run is left untouched."""
     try:
         yield
     except Exception as error:
@@ -103,7 +103,7 @@ def _refusals(config: DictConfig, setup: Setup | None = None) -> Iterator[None]:
 
 
 def _shown_again(earlier: Earlier) -> Summary:
-    """Print and return the summary of a run that has ended, or raise its divergence."""
+    """Print and return the summary of a run that has ended, or raise `Diverged` if it diverged."""
     console, summary, place = Terminal(), earlier.summary(), shown(earlier.directory)
     if summary["run/status"] == "diverged":
         raise Diverged(f"the run in {place} has diverged with these settings: {summary.get('run/error')}")
@@ -203,7 +203,7 @@ def recorded(
     curves: Curves | None = None,
     resumes: bool = False,
 ) -> Outcome:
-    """Execute a checked setup with its baselines, and record it in a directory. The outcome has any failure."""
+    """Execute a checked setup with its baselines, and record it. A failure is returned in the outcome."""
     if not setup.tracking.writes_files:
         return _compared(setup, info, progress, curves or Curves())
     record, origin = Record(directory), Origin(setup)
@@ -219,7 +219,7 @@ def recorded(
         with deferred() as heard:
             outcome.keep(record)
             origin.add(_index(setup), record)
-            if saves:  # workers may have imported more
+            if saves:  # workers may have imported more of the user's modules
                 record.amend({"code": users_code.hashes() | record.manifest()["code"]})
             if saves and outcome.failure is None:
                 CheckpointFolder(directory).finish(setup.settings.checkpoint.keep)
@@ -270,7 +270,7 @@ def _compared(setup: Setup, info: RunInfo, progress: Progress, curves: Curves) -
 def _with_references(
     setup: Setup, info: RunInfo, progress: Progress, curves: Curves
 ) -> tuple[Outcome, References | None]:
-    """Execute a run after its baselines; before them if its length is not known, since theirs follows from it."""
+    """Execute a run and its baselines. They run first, unless their length depends on when the run ends."""
     if refusal := why_untimed(setup):
         raise refusal
     index = _index(setup)

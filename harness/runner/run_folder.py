@@ -12,7 +12,7 @@ def leave_nothing() -> None:
     invocation = Invocation.current()
     if not invocation.has_own_directory:
         return
-    with suppress(OSError):  # a folder with more than Hydra's settings stays
+    with suppress(OSError):  # keep a folder that has more than Hydra's settings
         if {each.name for each in invocation.directory.iterdir()} - {lock.FILE} == {".hydra"}:
             shutil.rmtree(invocation.directory)
             invocation.directory.parent.rmdir()

@@ -1,4 +1,4 @@
-"""Tries a scheduler of torch before the run, and gives it an optimizer that has the options which it sets."""
+"""Tests a torch LR scheduler before the run, and makes sure that the optimizer has the options that it sets."""
 
 from dataclasses import replace
 from typing import Any
@@ -10,15 +10,15 @@ from harness.core.worker.index_sampler import CHUNK
 from harness.errors import UserError
 from harness.runner.setup import Setup
 
-_FEW = 100  # samples, which take less time than the Python code between two calls of a kernel
+_FEW = 100  # a chunk of fewer samples takes less time than the Python code between two kernel calls
 
-TRIED_STEPS = 5_000  # a scheduler that fails later ends the run with the same message
+TRIED_STEPS = 5_000  # steps to test; a scheduler that fails later ends the run with the same message
 
 
 def with_scheduler_tried(setup: Setup) -> tuple[Setup, list[str]]:
-    """Return the setup that will run, and warnings of one line each.
+    """Test the scheduler, and return the setup that will run and warnings of one line each.
 
-    `OneCycleLR` gives `torch.optim.SGD` a momentum, for which plain SGD has no state. It becomes `Momentum` then.
+    `OneCycleLR` sets a momentum, for which `PlainSGD` has no state. The optimizer is then replaced by `Momentum`.
 
     Raises:
         UserError: if the scheduler cannot be made or stepped, or sets an option that the algorithm does not have.
@@ -31,7 +31,7 @@ def with_scheduler_tried(setup: Setup) -> tuple[Setup, list[str]]:
     scheduler = Scheduler(schedule, algorithm, problem, setup.update_samples, budget)
     rate = scheduler.rate(
         0 if problem.is_fake else TRIED_STEPS * scheduler.interval
-    )  # a prediction takes no step of it
+    )  # a prediction never steps the scheduler
     changed = sorted({key for group in rate.groups for key in group.options})
     if changed and optimizer is None:
         sets = f"algorithm.schedule={schedule.name} sets {changed[0]}"
@@ -49,7 +49,7 @@ def with_scheduler_tried(setup: Setup) -> tuple[Setup, list[str]]:
 
 
 def scheduled_by_samples(setup: Setup) -> Algorithm:
-    """Return the algorithm with a scheduler that steps after the samples of this run's steps, for a baseline."""
+    """Return the algorithm for a baseline, whose scheduler steps at the same sample counts as this run's."""
     schedule = setup.algorithm.known_settings.schedule
     if not isinstance(schedule, TorchSchedule) or schedule.interval != "step":
         return setup.algorithm

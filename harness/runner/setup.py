@@ -49,13 +49,13 @@ from harness.terminal.progress import Progress
 
 @dataclass(frozen=True)
 class Weights(Component):
-    """The files of a run's first and last model.
+    """The settings for loading a run's initial weights and saving its final ones.
 
     Args:
         save: whether the final model is written to the run's folder.
         load: a safetensors file to start from, a folder with model.safetensors or its shards, or a checkpoint or its
             run; None for a new model.
-        large_bytes: the size of all parameters from which a model counts as large; None for `LARGE_MODEL_BYTES`.
+        large_bytes: the parameter bytes from which a model counts as large; None for `LARGE_MODEL_BYTES`.
         check_memory: whether a run is refused if its models seem not to fit into this host's free memory.
     """
 
@@ -71,7 +71,7 @@ class Weights(Component):
         return file_in(path) if path is not None and path.is_dir() else path
 
     def version(self) -> list[str]:
-        """Return what identifies the initial weights beyond the seed, which is nothing for a new model."""
+        """Return the stamps of the initial weight files; [] for a new model, which the seed identifies."""
         return [] if self.file is None else [stamp(each) for each in files_of(self.file)]
 
 
@@ -97,10 +97,10 @@ class Setup:
     """All components and settings of one run.
 
     Args:
-        choices: group -> option as the user typed it, such as {"algorithm": "hogwild"}.
+        choices: the option that the user chose for each group, such as {"algorithm": "hogwild"}.
         invocation: how the run was started.
-        stop_epochs: the epochs at which a run with `budget.until_target` is given up, as a hopeless trial is.
-        timed_as: the large model whose step times, bytes and memory the run has; None for those of its own problem.
+        stop_epochs: the epoch count at which a run with `budget.until_target` is given up, such as a hopeless trial.
+        timed_as: the large model whose step times, bytes and memory are charged; None to charge the run's own problem.
         from_environment: the settings that read environment variables.
     """
 
@@ -118,10 +118,10 @@ class Setup:
 
     @property
     def num_workers(self) -> int:
-        """The workers that will run: those offered, or fewer if the algorithm cannot use them all.
+        """The number of workers that will run: as many as offered, or fewer if the algorithm cannot use them all.
 
-        Servers come on top, unless hardware.num_workers is null: then workers and servers together fit on the machine,
-        if they can.
+        Servers are extra ranks. Only with hardware.num_workers=null do they replace workers, so that all ranks fit on
+        the machine if possible.
         """
         offered = self.hardware.workers_offered
         if self.hardware.num_workers is None:
@@ -141,14 +141,14 @@ class Setup:
             UserError: if the algorithm refuses the problem, the number of workers or the budget.
         """
         answer = ask(self.algorithm, self.problem, self.num_workers, epochs := self._epochs(Preflight()))
-        if self._epochs(answer) != epochs:  # a step has fewer batches than workers
+        if self._epochs(answer) != epochs:  # the answer has fewer batches per step than workers
             answer = ask(self.algorithm, self.problem, self.num_workers, self._epochs(answer))
         autocast = self.algorithm.autocast if isinstance(self.algorithm, GradientAlgorithm) else None
         return answer if autocast is None else replace(answer, compute_dtype=autocast)
 
     @property
     def epochs(self) -> float:
-        """The epochs after which the run ends at the latest, whatever the unit of its budget."""
+        """The most epochs that the run can take, whatever the unit of its budget."""
         return self._epochs(self.preflight if self.settings.budget.steps else Preflight())
 
     @property
@@ -158,13 +158,13 @@ class Setup:
 
     @property
     def update_samples(self) -> int:
-        """The samples of an optimizer step. Unlike `step_samples`, they include all batches of a replica."""
+        """The number of samples in an optimizer step. Unlike `step_samples`, it counts all batches of a replica."""
         batches = self.preflight.batches_of_update(self.num_workers, self.algorithm.synchronous)
         return (self.algorithm.batch_size or self.problem.num_samples) * batches
 
     @property
     def stride(self) -> int:
-        """The samples between two moments at which the model can be observed: a step, or a native kernel's chunk."""
+        """The number of samples between two possible snapshots: one step, or one chunk of a native kernel."""
         is_native = not self.problem.is_fake and self.algorithm.releases_gil(self.problem)
         return usual_chunk(self.problem.num_samples, self.num_workers) if is_native else self.step_samples
 
@@ -175,7 +175,7 @@ class Setup:
     def _epochs(self, preflight: Preflight) -> float:
         budget, problem = self.settings.budget, self.problem
         samples = problem.samples_with(budget.tokens) if budget.tokens else None
-        budget = replace(budget, tokens=samples) if samples else budget  # from here on one token stands for one sample
+        budget = replace(budget, tokens=samples) if samples else budget  # `tokens` now counts samples
         return budget.most_epochs(problem.num_samples, self._step_samples(preflight), 1 if samples else None)
 
     @property
@@ -188,7 +188,7 @@ class Setup:
         """Whether the workers evaluate and save the model, so that this process needs no copy of it.
 
         Raises:
-            UserError: if `evaluate_on=workers`, and they cannot.
+            UserError: if `evaluate_on=workers`, and the workers cannot evaluate.
         """
         parts = self.algorithm, self.problem, self.data, self.hardware
         return is_on_workers(self.settings.evaluate_on, *parts, self.choices)
@@ -198,7 +198,7 @@ class Setup:
         return replace(self, hardware=replace(self.hardware, num_workers=num_workers))
 
     def large(self) -> "Setup":
-        """Return the prediction from which a run with `timed_as` takes its clock."""
+        """Return the setup of the large model's prediction, which gives a run with `timed_as` its times."""
         assert self.timed_as is not None
         settings = Settings(0, Budget(USUAL_EPOCHS, 1), Target(None), "none", None, self.settings.runs_dir)
         choices = self.choices | {"problem": self.choices["timed_as"]}
@@ -237,7 +237,8 @@ class Setup:
         program = Program(
             *parts, self.settings.seed, budget, milestones, replay, self.preflight, loader=self.settings.loader
         )
-        if self.problem.is_fake:  # real workers would import all algorithms that the advice knows
+        # Imported late: real workers would otherwise import every algorithm that the advice knows.
+        if self.problem.is_fake:
             from algorithms.parts.advice.memory import savings  # noqa: PLC0415 - and that takes a second
 
             return replace(program, savings=partial(savings, self.algorithm, self.problem), most_samples=most)
@@ -270,7 +271,7 @@ def run_info(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo
 
     Args:
         config: the composed configuration, in plain types.
-        group: the sweep that it belongs to, or None.
+        group: the sweep that the run belongs to, or None.
     """
     components = (setup.algorithm, setup.problem, setup.data, setup.data.at_hand())
     algorithm, problem, data, at_hand = ([type(each).__qualname__, given_settings(each)] for each in components)
@@ -301,11 +302,11 @@ def run_info(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo
 def _name_details(setup: Setup, varied: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any], list[str]]:
     """Return the settings that a run's name shows: the algorithm's, the hardware's, and others.
 
-    Of the algorithm's settings these are the ones that differ from its YAML file and have an effect, and all that a
+    The name shows the algorithm settings that differ from its YAML file and have an effect, and all settings that a
     sweep varies.
     """
     unusual = {key: value for key, value in changed(setup).items() if key not in setup.preflight.unused}
-    workers = {"hardware.num_workers": setup.num_workers}  # the name has it anyway
+    workers = {"hardware.num_workers": setup.num_workers}  # the name always has the number of workers
     own, machine, more = for_name({key: value for key, value in varied.items() if workers.get(key) != value})
     own = {key: value for key, value in own.items() if not any(f"{each}.".startswith(f"{key}.") for each in unusual)}
     own = recorded_config({"algorithm": unusual | own}, setup.from_environment)["algorithm"]

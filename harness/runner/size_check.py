@@ -26,7 +26,7 @@ def check_ranks(setup: Setup) -> None:
 
 
 def check_steps(setup: Setup) -> None:
-    """Refuse too many observations, and a predicted step of too many passes."""
+    """Refuse too many observations, and too many micro-batches in a predicted step."""
     budget = setup.settings.budget
     if setup.problem.is_fake:
         known = setup.algorithm.known_settings

@@ -1,8 +1,8 @@
-"""Why a parallel run was slower than its sequential baseline, from what the run and its references measured.
+"""Explains why a parallel run was slower than its sequential baseline, from the measurements of both.
 
 Each cause has a cost: the factor by which it slows the run down. The workers' time per sample consists of
-communication, waiting and work. The work is compared with that of the same algorithm on one worker, and that with the
-baseline's. `remedies.py` has the command that removes the largest cause.
+communication, waiting and work. The work is compared with the same algorithm on one worker, which in turn is compared
+with the baseline. `remedies.py` has the command that removes the largest cause.
 """
 
 from collections.abc import Iterator
@@ -15,8 +15,8 @@ from harness.runner.remedies import Kind, command, remedy
 from harness.runner.setup import Setup
 from harness.terminal.summary import written
 
-NOTABLE = 1.2  # the least cost at which a cause other than the largest is named
-SWAMPED = 0.4  # fraction of time lost to other programs from which the other times tell nothing
+NOTABLE = 1.2  # a cause other than the largest is named only if it costs at least this factor
+SWAMPED = 0.4  # if other programs take this fraction of the time, the other measurements mean nothing
 
 
 class Cause(NamedTuple):
@@ -46,7 +46,7 @@ def explained(setup: Setup, summary: Summary, references: References) -> Summary
 
 
 def is_slower(run: Summary, other: Summary) -> bool:
-    """Return whether a run is known to need longer to the target or, if neither reached one, for each sample."""
+    """Return whether a run took longer than another to the target or, if neither reached it, per sample."""
     if other.get("target/time_s"):
         return run.get("target/time_s", run["time/run_s"]) > other["target/time_s"]
     return not run.get("target/time_s") and run.get("perf/samples_per_s", 0) < other.get("perf/samples_per_s", 0)
@@ -80,7 +80,7 @@ def _epochs(setup: Setup, run: Summary, baseline: Summary) -> Iterator[Cause]:
 
 
 def _work(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -> Iterator[Cause]:
-    """Yield by how much the algorithm's code, and then the other workers, add to the work for a sample."""
+    """Yield two causes: the algorithm's overhead on one worker, and contention between workers."""
     own_s, alone_s, baseline_s = (_work_s(each) for each in (run, alone, baseline))
     if min(own_s, alone_s, baseline_s) <= 0:
         return
@@ -101,11 +101,11 @@ def _why_longer(setup: Setup) -> str:
 
 
 def _work_s(run: Summary) -> float:
-    """Return the seconds that all workers together work for one sample."""
+    """Return the compute seconds per sample, summed over all workers."""
     working = 1 - sum(run.get(f"perf/{name}_frac", 0.0) for name in ("comm", "idle", "data"))
     return run["run/num_workers"] * working * (1 - run.get("perf/disturbed_frac", 0.0)) / run["perf/samples_per_s"]
 
 
 def _without(fraction: float) -> float:
-    """Return how many times as fast a run is without this fraction of its time."""
+    """Return the speedup from removing this fraction of a run's time."""
     return 1 / max(1 - fraction, 1e-9)

@@ -1,4 +1,4 @@
-"""Gives a resumed run the settings that it had, whatever the defaults are now, and keeps its global batch and rate.
+"""Restores a resumed run's stored settings, even if defaults have changed, and keeps its global batch and rate.
 
 Only what is typed beside `resume=` counts as a change. A setting that the run's version lacked takes its default.
 """
@@ -22,7 +22,7 @@ from harness.settings.build import setting_names
 from harness.settings.folders import shown
 from harness.settings.from_environment import is_hidden, leaves
 
-# the algorithm's settings may refer to the others
+# These groups keep their stored values. `algorithm` is last, since its settings may refer to the others.
 KEPT = ("problem", "timed_as", "data", "seed", "budget", "algorithm")
 LAYOUT = (  # the settings of algorithms that decide how a step is computed, but not its result
     *("batch_size", "linear_scaling", "accumulate", "micro_batches", "bucket_bytes", "balance", "pipeline_schedule"),
@@ -45,7 +45,7 @@ class Typed:
     def covers(self, key: str) -> bool:
         """Return whether a setting, a part of it or its option was typed.
 
-        Typing another algorithm covers only its layout.
+        Typing `algorithm=...` covers only the algorithm's class and its `LAYOUT` settings.
         """
         own = self.keys - {"algorithm"}
         is_layout = key.removeprefix("algorithm.").partition(".")[0] in ("_target_", *LAYOUT)
@@ -58,7 +58,7 @@ class Typed:
 
 
 def as_it_was(config: DictConfig, setup: Setup, record: Record) -> tuple[Setup, list[str]]:
-    """Change a resumed run's configuration in place. Return its setup, which is not checked yet, and notes.
+    """Restore a resumed run's stored settings in `config`, in place. Return the unchecked setup, and notes.
 
     Raises:
         UserError: if the workers cannot divide the run's global batch.
@@ -81,20 +81,20 @@ def as_it_was(config: DictConfig, setup: Setup, record: Record) -> tuple[Setup, 
 
 
 def split_as_saved(setup: Setup, record: Record) -> Setup:
-    """Return the setup of a resumed run, whose model is split as its last checkpoint needs it."""
+    """Return the setup of a resumed run, with the model sharded as its last checkpoint requires."""
     start = CheckpointFolder(record.directory).latest()
     return replace(setup, problem=setup.problem.with_old_shards()) if start and start.format == 1 else setup
 
 
 def first_weights_entry(setup: Setup) -> dict[str, str]:
-    """Return the entry of a new run's manifest that names its copy of a checkpoint's weights, if it starts from one."""
+    """Return the manifest entry that names a new run's copy of its initial weights, if a checkpoint gave them."""
     file, runs_dir = setup.settings.weights.file, Path(setup.settings.runs_dir).absolute()
     is_copy = file is not None and file.is_relative_to(runs_dir / COPIES)
     return {"first_weights": str(file.relative_to(runs_dir))} if file and is_copy else {}
 
 
 def _with_first_weights(setup: Setup, record: Record) -> Setup:
-    """Return a setup with the run's frozen parameters, though the run that `weights.load` names may have gone on."""
+    """Return a setup that loads the run's own copy of its initial weights, since their source may have changed."""
     name, settings = record.manifest().get("first_weights"), setup.settings
     if not (name and settings.weights.load and (file := Path(settings.runs_dir, name).absolute()).is_file()):
         return setup
@@ -103,13 +103,13 @@ def _with_first_weights(setup: Setup, record: Record) -> Setup:
 
 
 def derived_settings(setup: Setup, manifest: Mapping[str, Any]) -> list[str]:
-    """Return the settings in which a stored run may differ from its command, since a new layout has decided them."""
+    """Return the settings that were derived for a new layout, and so may differ from the command's."""
     keys = ("algorithm.batch_size", "algorithm.learning_rate") if manifest.get("was_resharded") else ()
     return [key for key in keys if key not in Typed(setup, manifest).keys]
 
 
 def _untyped(stored: Any, config: DictConfig, key: str, component: Any, typed: Typed) -> Iterator[tuple[str, Any, Any]]:
-    """Yield the settings under a key that differ from the stored ones though nobody has typed them."""
+    """Yield the settings under a key that differ from the stored ones although the user has not typed them."""
     node = OmegaConf.select(config, key)
     now = plain(OmegaConf.to_container(node, resolve=True) if OmegaConf.is_config(node) else node)
     if not any(differences({"": stored}, {"": now})):
@@ -126,13 +126,13 @@ def _untyped(stored: Any, config: DictConfig, key: str, component: Any, typed: T
     parent, _, name = key.rpartition(".")
     written = str(OmegaConf.to_container(OmegaConf.select(config, parent) if parent else config).get(name))  # type: ignore[union-attr]
     follows = "${" in written and any(each in written for each in ("oc.env", "hardware"))
-    follows = follows or any(is_hidden(each) for _, each in leaves(stored))  # the record lacks its value
+    follows = follows or any(is_hidden(each) for _, each in leaves(stored))  # the record hides the value
     if not typed.covers(key) and not follows:
         yield key, stored, now
 
 
 def _same_steps(setup: Setup, record: Record, typed: Typed) -> dict[str, tuple[Any, str]]:
-    """Return the batch size and the learning rate with which a new layout takes the run's steps, each with a note."""
+    """Return the batch size and learning rate that keep the steps the same in a new layout, each with a note."""
     manifest, algorithm, found = record.manifest(), setup.algorithm, {}
     then, latest = manifest["config"]["algorithm"], CheckpointFolder(record.directory).latest()
     is_moved = manifest["num_workers"] != setup.num_workers or any(each.startswith("algorithm") for each in typed.keys)
@@ -175,9 +175,9 @@ def _scaling_of(algorithm: Mapping[str, Any], num_workers: int) -> int:
 
 
 def keep_earlier_values_(config: DictConfig, setup: Setup, record: Record) -> bool:
-    """Give settings that a stored run's version lacked the values that do what it did. Return whether any has changed.
+    """Set fields that the stored run's version lacked to their old behaviour. Return whether any was set.
 
-    That is needed only if the problem's identity shows a difference, such as a BOS token before each document.
+    This is needed only if the problem's id differs, as when a BOS token now precedes each document.
     """
     manifest = record.manifest()
     earlier = {each.name: each.metadata.get("earlier", MISSING) for each in fields(setup.problem)}

@@ -1,4 +1,4 @@
-"""Refuses what cannot work if the training set is a stream, and tells what its epochs are and whether it has ended."""
+"""Checks a run whose training set is a stream: refuses what cannot work, and warns about its length."""
 
 from harness.errors import UserError
 from harness.problems.streams.stream import USUAL_EPOCH, Stream
@@ -9,7 +9,7 @@ from harness.sampling.streaming import Streamed
 
 
 def check_stream(setup: Setup) -> list[str]:
-    """Refuse what needs the samples in another order, or their number. Return warnings of one line each.
+    """Refuse settings that need random access to the samples, or their number. Return warnings of one line each.
 
     Raises:
         UserError: naming the setting.
@@ -41,7 +41,7 @@ def check_stream(setup: Setup) -> list[str]:
 
 
 def for_epochs(setup: Setup) -> list[str]:
-    """Return the settings that a run needs for a budget in epochs, unless that only limits the way to its target."""
+    """Return the overrides that a stream needs for a budget in epochs; [] if the run ends at its target."""
     if lacks_length(setup) and not setup.settings.budget.until_target:
         return [f"problem.epoch_samples={USUAL_EPOCH}"]
     return []
@@ -53,7 +53,7 @@ def lacks_length(setup: Setup) -> bool:
 
 
 def repeats(setup: Setup, summary: Summary) -> str:
-    """Return a warning if a stream was read again although its epoch is not known to end there; else ""."""
+    """Return a warning if the stream ended and was restarted at other than its declared length; else ""."""
     stream, length = _stream_of(setup), round(summary.get("data/stream_samples_max", 0))
     if stream is None or length == stream.length or not 0 < length < summary["progress/sample"]:
         return ""

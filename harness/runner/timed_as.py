@@ -1,4 +1,4 @@
-"""What a run with `timed_as` refuses, and how its outputs say that the loss is the small model's."""
+"""Checks a run with `timed_as`, and labels its outputs so that the loss is known to be the small model's."""
 
 import re
 from collections.abc import Callable
@@ -43,7 +43,7 @@ def checked_large(setup: Setup, check: Check) -> tuple[Setup, list[str]]:
 
 
 def reworded(setup: Setup, error: UserError) -> UserError:
-    """Return an error of the large model's prediction with the names that its settings have in this run."""
+    """Return an error of the large model's prediction, with `problem` renamed to `timed_as` in its text."""
     name, text = f"timed_as={setup.choices['timed_as']}", re.sub(r"\bproblem(?=[.=]\w)", "timed_as", str(error))
     return UserError(text if text.startswith(name) else f"{name}: {text}")
 
@@ -66,7 +66,7 @@ def sentence(setup: Setup) -> str:
 
 
 def entries(setup: Setup, summary: Summary) -> Summary:
-    """Return what the summary of such a run has in addition, by keys of docs/reference/metrics.md."""
+    """Return the extra summary entries of a run with `timed_as`, by keys of docs/reference/metrics.md."""
     if setup.timed_as is None:
         return {}
     found: Summary = {"timed_as/problem": setup.choices["timed_as"], "timed_as/note": sentence(setup)}

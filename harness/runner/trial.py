@@ -1,4 +1,4 @@
-"""Executes one setup and sums it up. It knows nothing of baselines or W&B."""
+"""Executes one setup and summarizes the result, without baselines or W&B."""
 
 import math
 from collections.abc import Callable, Sequence
@@ -56,8 +56,8 @@ def execute(
 
     Args:
         label: the text of the progress bar.
-        curves: takes new rows while the run goes on.
-        watch: takes the samples processed so far. It may end the run by raising a `KeyboardInterrupt`.
+        curves: receives new rows during the run.
+        watch: a callback for the number of samples processed. It may end the run by raising `KeyboardInterrupt`.
     """
     if refusal := why_untimed(setup):
         return failed(info, refusal)
@@ -87,7 +87,7 @@ def execute(
     if execution.failure is None:
         summary = _over_all_attempts(summary, attempts, problem.num_samples)
     if unevaluated and not summary.get("target/reached"):
-        summary = retarget(summary, rows, None)  # whether it reached the target is unknown: the last losses are missing
+        summary = retarget(summary, rows, None)  # the last losses are missing, so the target may have been reached
     if setup.num_servers:
         summary["run/num_servers"] = setup.num_servers
     summary |= {**setup.preflight.metrics, **entries(setup, summary)}
@@ -115,7 +115,7 @@ def execute(
     asynchronous = any(each.claims or each.sources or each.times for each in decided)
     interleavings = decided if asynchronous and not attempts.goodput() else []
     if setup.num_workers > 1 and any(batches := worker_batches(attempts.attempt, decided)):
-        summary["async/worker_batches"] = [  # the first worker of a replica claims for all
+        summary["async/worker_batches"] = [  # the first worker of a replica claims the batches of all its workers
             batches[rank - rank % setup.preflight.replica_size] for rank in range(setup.num_workers)
         ]
     facts, tags, timeline = execution.facts, execution.tags, execution.timeline
@@ -144,7 +144,7 @@ def _over_all_attempts(summary: Summary, attempts: Attempts, num_samples: int) -
 
 
 def _without_other_limits(advice: Summary, setup: Setup) -> Summary:
-    """Return advice whose `budget.epochs` is not cut short by the run's other limits."""
+    """Return the advice with overrides that lift the run's other limits, which would cut `budget.epochs` short."""
     budget = setup.settings.budget
     others = {"steps": budget.steps, "tokens": budget.tokens, "seconds": budget.seconds}
     lifted = "".join(f"budget.{name}=null " for name, limit in others.items() if limit is not None)
@@ -159,7 +159,7 @@ def _write(setup: Setup, last: Point, home: Path | None, folder: Path) -> None:
 
 
 def _save(weights: Callable[[Path], None], folder: Path) -> BaseException | None:
-    """Write the final model before the last evaluations, which may be long; return what has ended the run meanwhile."""
+    """Write the final model before the last evaluations, which may be long. Return any error or interrupt."""
     try:
         with deferred() as heard:
             add_files(folder, weights)

@@ -1,6 +1,6 @@
 """Runs the trials of a tuning, and tunes the sequential baseline for `baseline=tuned`.
 
-A tuned baseline is a run in the index under a second key, which leaves out its learning rate, batch size and seed.
+A tuned baseline is stored in the index under a second key, which omits its learning rate, batch size and seed.
 """
 
 import math
@@ -34,12 +34,12 @@ from harness.tuning.trials import BATCH, RATE, Result, Settings, Trial, driven
 
 MOST_EPOCHS = 200.0  # the length of the longest trial, unless the user has set a budget
 RESERVE = 5.0  # a tuned run with a fresh seed gets this multiple of its trials' epochs
-ROOM = 20.0  # the trials of a run's baseline get at most this multiple of the run's epochs
+ROOM = 20.0  # the trials that tune a run's baseline get at most this multiple of the run's epochs
 TRIAL_OBSERVATIONS = 2
 
 
 def why_not_tunable(setup: Setup) -> str:
-    """Return why a run has no time to a target that a learning rate could shorten; "" if it has."""
+    """Return why a run cannot be tuned for its time to the target; "" if it can."""
     name, target = f"algorithm={setup.choices['algorithm']}", setup.settings.target
     reasons = {
         f"problem={setup.choices['problem']} has fake tensors: use `{typed('plan')}`": setup.problem.is_fake,
@@ -52,9 +52,9 @@ def why_not_tunable(setup: Setup) -> str:
 
 
 def until_target(setup: Setup, seed: int, stop_epochs: float, observations: int | None = None) -> Setup:
-    """Return a run that ends at its target, or after some epochs; one that cannot end early runs its whole budget.
+    """Return a setup that ends at its target or after `stop_epochs`. One that cannot end early uses its budget.
 
-    The default budget does not limit it, unless the schedule of its learning rate needs a length.
+    The default budget is ignored, unless the learning rate schedule needs a length.
     """
     budget, can_end = setup.settings.budget, not why_no_early_end(setup)
     is_typed = any(each.lstrip("+").startswith("budget.epochs=") for each in setup.invocation.overrides)
@@ -92,7 +92,7 @@ def sequential_question(setup: Setup, case: object, cheap_case: object) -> Quest
 
 
 def step_epochs(setup: Setup) -> float:
-    """Return the epochs between two moments at which the model can be observed."""
+    """Return the epochs between two possible snapshots of the model."""
     return setup.stride / setup.problem.num_samples
 
 
@@ -103,10 +103,10 @@ def tried(setup: Setup, seed: int, stop_epochs: float) -> Result:
 
 
 def result_of(setup: Setup, outcome: Outcome) -> Result:
-    """Return how far a run of `until_target` came.
+    """Return the result of a trial from `until_target`: its time to the target, or the gap that is left.
 
     Raises:
-        KeyboardInterrupt: if that has ended it.
+        KeyboardInterrupt: if an interrupt has ended the trial.
         UserError: if the initial model meets the target.
     """
     summary, failure, target = outcome.summary, outcome.failure, setup.settings.target
@@ -162,7 +162,7 @@ def tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Setup:
 
 
 def tuned_once(setup: Setup, index: RunIndex, progress: Progress, kept: KeptBaselines) -> Setup | None:
-    """Return the result of `tuned_baseline`; None if the run has its baseline already, or is to go without one."""
+    """Return the result of `tuned_baseline`; None if the run has its baseline already, or cannot have one."""
     if kept.get("baseline") is not None or kept.why_incomparable:
         return None
     if kept.tries("baseline"):
@@ -186,7 +186,7 @@ def remember(setup: Setup, record: Record) -> None:
 
 
 def tuning_entries(setup: Setup) -> Summary:
-    """Return whether a run's baseline is tuned, and else the command that tunes it (docs/reference/metrics.md)."""
+    """Return summary entries that say whether the baseline is tuned and, if not, the command that tunes it."""
     if setup.settings.baseline == "tuned":
         return {"speedup/baseline_tuned": True}
     if setup.settings.baseline not in FOUND or why_not_tunable(setup):
@@ -204,7 +204,7 @@ def tuning_entries(setup: Setup) -> Summary:
 
 
 def _with_room(setup: Setup) -> Setup:
-    """Return a run with a budget in which its baseline can be tuned, since a larger batch may need more epochs."""
+    """Return the setup with a larger budget for tuning its baseline, since a larger batch may need more epochs."""
     epochs = setup.epochs if why_length_matters(setup) else min(MOST_EPOCHS, ROOM * setup.epochs)
     if setup.settings.budget.limits_samples:
         epochs = max(epochs, setup.epochs)
@@ -228,7 +228,7 @@ def _tuned_here(setup: Setup, progress: Progress) -> Tuned:
 
 
 def _origin(setup: Setup) -> Origin:
-    """Return what decides the tuned baseline of a run. Its budget does only if the schedule depends on it."""
+    """Return the `Origin` of a run's tuned baseline. The budget counts only if the schedule depends on it."""
     found = sequential(setup)
     found = replace(
         found, algorithm=replace(found.algorithm, learning_rate=1.0, batch_size=1 if _runs_kernel(found) else 2)

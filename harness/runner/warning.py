@@ -1,4 +1,4 @@
-"""Finds what is probably wrong with a run that has ended: its steps, or a mistake in the algorithm."""
+"""Warns about a finished run that looks wrong: unstable steps, or a mistake in the algorithm."""
 
 import math
 from collections.abc import Sequence
@@ -9,14 +9,14 @@ from harness.runner.setup import Setup
 from harness.runner.stream_check import repeats
 from harness.target import Target
 
-LOST = 0.5  # warn if a run that had reached its target ends with this fraction of its initial gap again
+LOST = 0.5  # warn if a run reaches its target, but ends with more than this fraction of its initial gap
 
 
 def warning(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None) -> str:
     """Return a warning about a run that ended, and what may help; "" if nothing seems wrong.
 
     Args:
-        budget_samples: the samples that were to be processed; None if the run trained no model, or ended early.
+        budget_samples: the number of samples in the budget; None if the run trained no model, or ended early.
     """
     if rose := _rise(rows) or _touch(summary, rows):
         return f"{rose}: try {', or '.join(steadier(setup.algorithm))}"
@@ -31,7 +31,7 @@ def _rise(rows: Sequence[Row]) -> str:
 
 
 def _touch(summary: Summary, rows: Sequence[Row]) -> str:
-    """Return in words that a run has only passed through its target; "" if it ended near it or beyond."""
+    """Return a warning if a run reached its target and then moved far away from it; else ""."""
     target = Target.of(summary)
     if not summary.get("target/time_s") or not LOST * target.gap(rows[0]) < target.gap(rows[-1]) < math.inf:
         return ""

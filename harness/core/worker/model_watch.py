@@ -65,7 +65,7 @@ class ModelWatch:
         self._compare_paths()
 
     def _compare_paths(self) -> None:
-        """Compare without a message: the last worker to end sees whether the weighted hashes add up to zero."""
+        """Compare the workers' paths without messages: the last to end checks that the weighted hashes sum to 0."""
         if self._weight is None:
             return
         own = self._weight * (self._path % _HASHES) * _WORKERS + 1
