@@ -97,14 +97,14 @@ def compared(path: Path, gpu: str | None) -> dict[str, dict[str, float]]:
     for row in read_table(path):
         row.setdefault("gpu", gpu or "")
         operator = row.get("operator", "all_reduce" if "us" in row else "attention" if "pass" in row else "matmul")
-        kind = [row["gpu"], *[operator] * ("operator" in row), *["fp8"] * (row.get("dtype") == "fp8")]
+        kind = [row["gpu"], *([operator] if "operator" in row else []), *(["fp8"] if row.get("dtype") == "fp8" else [])]
         row["gpu"] = "h100" if row["gpu"] == "h800" and "matmul" in operator else row["gpu"]
         has_file = not row["gpu"] or (CONF / "hardware" / "compute" / f"{row['gpu']}.yaml").exists()
         if operator not in _PRICES or row.get("dtype", "bf16") not in _DTYPES or not has_file:
             continue
         predicted_s, measured_s = _PRICES[operator](row)
         if "bytes" in row:
-            kind += ["between hosts"] * (int(row["gpus"]) > 8)
+            kind += ["between hosts"] if int(row["gpus"]) > 8 else []
             kind.append(f"{'from' if int(row['bytes']) >= 2**22 else 'below'} 4 MiB")
         errors.setdefault(", ".join(kind), []).append(predicted_s / measured_s - 1)
     return {name: errors_of(each) for name, each in errors.items()}

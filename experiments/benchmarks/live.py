@@ -45,7 +45,7 @@ class _Counted(Curves):
 
 def measured(overrides: Sequence[str], points: int) -> tuple[float, int]:
     """Return the seconds of an epoch, and the rows that came during the run."""
-    own = [f"budget.observations={points}", *["target.resolution=null"] * (points == 2)]
+    own = [f"budget.observations={points}", *(["target.resolution=null"] if points == 2 else [])]
     setup = check(compose(composed([*COMMON, *overrides, *own], as_hydra=True)))[0]
     curves = _Counted()
     outcome = execute(setup, run_info(setup, {}, None), "", Progress(Console(file=io.StringIO())), curves)

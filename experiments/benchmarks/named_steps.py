@@ -98,7 +98,7 @@ def _problem(row: Row, config: dict[str, Any], folder: Path) -> list[str]:
         return ["problem=transformer_8b", *(f"problem.{each}" for each in (*own, f"context={row['seq']}"))]
     (folder / "config.json").write_text(json.dumps(config))
     own = [f"model={folder / 'config.json'}", "fake=true", "dtype=bfloat16", f"context={row['seq']}"]
-    own += ["lora_rank=16", f"lora_modules={_ADAPTED}"] * (row["task"] == "lora")
+    own += ["lora_rank=16", f"lora_modules={_ADAPTED}"] if row["task"] == "lora" else []
     return ["problem=huggingface", *(f"problem.{each}" for each in own)]
 
 
@@ -119,10 +119,10 @@ def _algorithm(row: Row) -> list[str]:
     own = [f"mesh.{axis}={size}" for axis, size in (mesh | {"expert": int(row.get("ep", 1))}).items()]
     own += [f"batch_size={samples}", f"micro_batches={passes}", f"checkpointing={kind}"]
     own += [f"shard_data={row.get('sharding') == 'fsdp'}", f"float8={_FLOAT8[row['precision'].lower()]}"]
-    own += ["tensor_overlap=all"] * ("async TP" in notes) + ["fused=false"] * ("eager" in notes)
-    own += ["expert_dispatch=per_expert"] * ("A2A" in notes)
-    own += [f"pipeline_schedule.stages={stages}"] * (stages > 1)
-    chosen = [*_RECIPES[row["source"]], *["algorithm/pipeline_schedule=interleaved"] * (stages > 1)]
+    own += (["tensor_overlap=all"] if "async TP" in notes else []) + (["fused=false"] if "eager" in notes else [])
+    own += ["expert_dispatch=per_expert"] if "A2A" in notes else []
+    own += [f"pipeline_schedule.stages={stages}"] if stages > 1 else []
+    chosen = [*_RECIPES[row["source"]], *(["algorithm/pipeline_schedule=interleaved"] if stages > 1 else [])]
     return chosen + [f"algorithm.{each}" for each in own]
 
 

@@ -52,11 +52,11 @@ def _problem(row: Row, framework: str) -> list[str]:
         return [*chosen, f"problem._target_={_MODELS}.Gpt", f"+problem.dropout={dropout}"]
     is_tied = row.get("tied", "0").lower() in _TRUE
     if framework == "nanotron":
-        return [*chosen, f"problem._target_={_NANOTRON}.{'Tied' * is_tied}NanotronLlama"]
+        return [*chosen, f"problem._target_={_NANOTRON}.{'Tied' if is_tied else ''}NanotronLlama"]
     if is_tied:
         return [*chosen, f"problem._target_={_MODELS}.TiedLlama"]
     lacks_kernel = "RMS" not in row.get("kernel", "RMS")
-    return chosen + [f"problem._target_={_MODELS}.LlamaWithoutNormKernel"] * lacks_kernel
+    return chosen + ([f"problem._target_={_MODELS}.LlamaWithoutNormKernel"] if lacks_kernel else [])
 
 
 def _hardware(row: Row, framework: str) -> list[str]:
@@ -65,7 +65,7 @@ def _hardware(row: Row, framework: str) -> list[str]:
     card_bytes_per_s = float(row.get("host_gbps", _HOST_GBPS.get(gpu, 3200))) * 1e9 / 8 / 8
     chosen = ["hardware=sim_dgx", f"hardware/compute={gpu}", f"hardware.num_workers={row['gpus']}"]
     attention = row.get("attention") or _attention(row, framework, gpu)
-    chosen += [f"hardware.compute.kernels.attention={attention}"] * bool(attention)
+    chosen += [f"hardware.compute.kernels.attention={attention}"] if attention else []
     return [*chosen, f"hardware.network.bandwidth_bytes_per_s={card_bytes_per_s}"]
 
 
@@ -122,7 +122,7 @@ def _mesh(row: Row, framework: str) -> list[str]:
     own += [f"sequence_parallel={tensor > 1 and row.get('sequence_parallel', '0').lower() in _TRUE}"]
     own += [f"fused={row['fused']}"] if "fused" in row and framework != "eager" else []
     own += [f"distributed_optimizer={int(row['zero']) > 0}"] if "zero" in row else []
-    own += [*_EAGER] * (framework == "eager") + [f"pipeline_schedule.stages={stages}"] * (stages > 1)
+    own += ([*_EAGER] if framework == "eager" else []) + ([f"pipeline_schedule.stages={stages}"] if stages > 1 else [])
     chosen = [f"algorithm={framework if framework in _PRESETS else 'megatron'}"]
-    chosen += ["algorithm/pipeline_schedule=interleaved"] * (stages > 1)
+    chosen += ["algorithm/pipeline_schedule=interleaved"] if stages > 1 else []
     return chosen + [f"algorithm.{each}" for each in own]

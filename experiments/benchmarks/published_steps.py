@@ -90,7 +90,7 @@ def near_the_best(rows: list[tuple[int, Row]], within: float) -> list[tuple[int,
 
 def _line(result: Compared) -> str:
     step, memory = ("" if each is None else f" ({each:+.1%})" for each in (result.step_error, result.memory_error))
-    fits = ("fits" if result.fits else "does not fit") + " (wrong)" * (result.fits != result.fitted)
+    fits = ("fits" if result.fits else "does not fit") + (" (wrong)" if result.fits != result.fitted else "")
     return f"{result.step_s:.4g} virtual s{step}, {result.peak_gib:.1f} GiB{memory}, {fits}"
 
 

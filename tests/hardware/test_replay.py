@@ -129,6 +129,19 @@ def test_the_run_is_repeated_if_a_collective_was_not_alone(monkeypatch):
     assert reserved and not reserved[0].were_alone()
 
 
+@pytest.mark.parametrize(("axis", "starts_again"), [("tensor", False), ("context", True)])
+def test_solving_one_rank_of_a_host_for_all_changes_no_time(monkeypatch, axis, starts_again):
+    """FSDP's rings treat the ranks of a host equally. A ring of messages through two hosts does not."""
+    mesh = f"algorithm.mesh.{axis}={2 if axis == 'tensor' else 8}", "hardware.network.devices_per_host=4"
+    setup = setup_of("algorithm=torchtitan", "problem.layers=1", "hardware.num_workers=16", *WIDE, *mesh)
+    rotated, rotate = [], ReservedLinks.rotate
+    monkeypatch.setattr(ReservedLinks, "rotate", lambda links: None)
+    plain_s = results(setup, True)["predicted/step_s"]
+    monkeypatch.setattr(ReservedLinks, "rotate", lambda links: rotated.append(links) or rotate(links))
+    assert results(setup, True)["predicted/step_s"] == pytest.approx(plain_s, rel=1e-9)  # sums in another order
+    assert [each.cannot_rotate for each in rotated] == [starts_again]
+
+
 class Plain(nn.Module):
     def __init__(self, number):
         super().__init__()

@@ -13,6 +13,7 @@ from torch.nn.parallel import DistributedDataParallel
 
 from hardware.simulated.costs.compute import Fixed, Roofline
 from hardware.simulated.network.topologies import Switch
+from harness.core.contract.permutations import permute
 
 STREAMS = Fixed("none", streams=True, seconds_per_sample=1.0)
 HOST = Fixed("none", streams=False, seconds_per_sample=1.0)
@@ -68,6 +69,18 @@ def test_a_collective_slows_concurrent_kernels_by_its_fraction(computes_s, end_s
 
     options = {"network": Switch({}, {}, 0.0, 8.0), "protocol": replace(NCCL, device_share=0.25)}
     assert on_streams(body, 2, **options) == pytest.approx([end_s] * 2)
+
+
+def test_the_step_of_a_ring_does_not_slow_concurrent_kernels():
+    def body(worker):
+        arrival = permute(torch.ones(8, dtype=torch.float64), (1, 2, 0), dist.group.WORLD)
+        compute_for(worker, 20.0)
+        arrival.wait()
+        torch.cpu.synchronize()
+        return worker.clock.now()
+
+    options = {"network": Switch({}, {}, 0.0, 8.0), "protocol": replace(NCCL, device_share=0.25)}
+    assert on_streams(body, 3, **options) == pytest.approx([20.0] * 3)
 
 
 def test_a_stream_waits_for_another():

@@ -71,7 +71,7 @@ def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmet
         return period
     else:
         seen = "the communication did not repeat"
-    fix = "raise the budget to two periods, or " * (program.budget_samples >= program.most_samples)
+    fix = "raise the budget to two periods, or " if program.budget_samples >= program.most_samples else ""
     fix += "return Preflight(period=...) from the algorithm's `preflight` (1 if all steps are equal)"
     raise Unknown(f"no step time is predicted: in the {count} steps that were run {seen}: {fix}")
 
@@ -101,7 +101,7 @@ def windows_of(steps: Sequence["Steps"], finish_s: Sequence[float], period: int,
     first, windows = program.preflight.startup_steps, []
     to_the_end = program.preflight.period is None and period == 1 and not program.algorithm.servers()
     for each, end_s in zip(steps, finish_s, strict=True):
-        times_s = [begin.at_s for begin in each.begins] + [end_s] * to_the_end
+        times_s = [begin.at_s for begin in each.begins] + ([end_s] if to_the_end else [])
         start = min(first, max(0, len(each.begins) - 1)) if to_the_end else first
         count = (len(times_s) - 1 - start) // period * period
         if count <= 0:

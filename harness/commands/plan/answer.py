@@ -27,7 +27,7 @@ def title(question: Question) -> str:
     total, trainable = (
         sum(each.numel() for each in weights if each.requires_grad or frozen) for frozen in (True, False)
     )
-    size = f"{_short(total)} parameters" + f", {_short(trainable)} trainable" * (trainable < total)
+    size = f"{_short(total)} parameters" + (f", {_short(trainable)} trainable" if trainable < total else "")
     begins = [0, *sorted(hardware.compute_from_rank), question.gpus]
     names = [getattr(each.gpu, "name", "GPU") for each in hardware.devices]
     gpus = " + ".join(f"{end - begin} x {name}" for name, begin, end in zip(names, begins, begins[1:], strict=False))
@@ -86,7 +86,7 @@ class Answer:
     def ranks(self) -> list[str]:
         """Return the ranks of the layouts that fit, with "=" after those that tie for the first."""
         ties = [each["ties_with_best"] for each in self.entries()]
-        return [f"{number}{'=' * (is_tie and sum(ties) > 1)}" for number, is_tie in enumerate(ties, start=1)]
+        return [f"{number}{'=' if is_tie and sum(ties) > 1 else ''}" for number, is_tie in enumerate(ties, start=1)]
 
     def lines(self) -> list[str]:
         """Return the text below the title."""
@@ -103,7 +103,7 @@ class Answer:
         """Return the sentences that follow the table."""
         skew = self.question.algorithm.expert_skew
         load = "evenly loaded" if skew == 1 else f"evenly loaded, but with {skew:g} times the mean on the busiest GPU"
-        even = [f"Experts are assumed to be {load}."] * bool(experts_of(self.question.setup.problem).layers)
+        even = [f"Experts are assumed to be {load}."] if experts_of(self.question.setup.problem).layers else []
         return [*(self._ranking() if self.found.fitting else self._shortage()), *even, *self._coverage()]
 
     @property
@@ -151,18 +151,18 @@ class Answer:
     @property
     def _chunks(self) -> str:
         may_chunk = getattr(self.question.setup.problem, "loss_chunk_tokens", 0) is None
-        return ": set problem.loss_chunk_tokens=1024 to compute the loss in chunks" * may_chunk
+        return ": set problem.loss_chunk_tokens=1024 to compute the loss in chunks" if may_chunk else ""
 
     def _coverage(self) -> list[str]:
         found = self.found
         simulated, refused = len(found.simulated), found.refused.total()
         counts = [f"{simulated} were simulated, of which {len(found.fitting)} fit"]
         rest = found.total - simulated - refused
-        counts += [f"{rest} were left out by estimates of their time and memory"] * bool(rest)
-        counts += [f"{refused} were refused"] * bool(refused)
+        counts += [f"{rest} were left out by estimates of their time and memory"] if rest else []
+        counts += [f"{refused} were refused"] if refused else []
         reasons = [f"  refused ({count}): {reason}" for reason, count in found.refused.most_common(_REASONS)]
         recipe, fixed = self.question.setup.choices["algorithm"], ", ".join(self.question.not_offered)
-        kept = [f"Not searched with algorithm={recipe}: {fixed}."] * bool(fixed)
+        kept = [f"Not searched with algorithm={recipe}: {fixed}."] if fixed else []
         return [*kept, f"Of {found.total:,} layouts, {'; '.join(counts)}.", *reasons]
 
     @staticmethod
@@ -176,7 +176,7 @@ def cells(entry: dict[str, Any], among: Sequence[dict[str, Any]] = ()) -> dict[s
     Args:
         among: the other layouts of its table, which has context and expert parallelism only if one of them uses it.
     """
-    stages = f" x{entry['stages']}" * (entry["stages"] > 1)
+    stages = f" x{entry['stages']}" if entry["stages"] > 1 else ""
     found = {"data": f"{entry['data']}", "tensor": f"{entry['tensor']}", "pipeline": f"{entry['pipeline']}{stages}"}
     used = [axis for axis in ("context", "expert") if any(each[axis] > 1 for each in (entry, *among))]
     found |= {axis: f"{entry[axis]}" for axis in used}

@@ -165,7 +165,8 @@ def _micro_batch_sizes(samples: int) -> list[int]:
     """
     sizes = [1]
     for each in divisors(samples):
-        sizes += [each] * (2 * each >= 3 * sizes[-1])
+        if 2 * each >= 3 * sizes[-1]:
+            sizes.append(each)
     return sizes
 
 
@@ -187,6 +188,6 @@ def _stages(question: Question, pipeline: int, micro_batches: int) -> list[int]:
         return [1]
     if not question.searches("pipeline_schedule"):
         schedule = question.algorithm.pipeline_schedule
-        return [schedule.stages_per_worker] * schedule.fits(pipeline, micro_batches)
+        return [schedule.stages_per_worker] if schedule.fits(pipeline, micro_batches) else []
     most = _most_stages(question) // pipeline
     return [each for each in STAGES if each == 1 or (each <= most and Interleaved(each).fits(pipeline, micro_batches))]

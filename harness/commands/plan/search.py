@@ -281,7 +281,7 @@ def _larger_clusters(question: Question) -> Iterator[int]:
 def _no_layout(question: Question, found: Found) -> UserError:
     if found.refused:
         return UserError(f"no layout on {question.gpus} GPUs can be predicted: {found.refused.most_common(1)[0][0]}")
-    size = f" in micro-batches of {question.micro_batch}" * bool(question.micro_batch)
+    size = f" in micro-batches of {question.micro_batch}" if question.micro_batch else ""
     pins = "".join(f", with {each}" for each in question.settings if each.startswith("algorithm.mesh"))
     return UserError(
         f"no layout divides --global-batch {question.global_batch}{size} and hardware.num_workers={question.gpus} "

@@ -164,7 +164,8 @@ class Block:
             with positions_read(self._module) as readers:
                 found = self._trial(args, kwargs, parameters)
             library.passes[key] = library.passes[key, self._positions] = found
-            library.by_position.update([key] * bool(readers))
+            if readers:
+                library.by_position.add(key)
         return library.passes[(key, self._positions) if key in library.by_position else key]
 
     def _signature(self) -> Hashable:

@@ -80,7 +80,7 @@ class Trial:
                 found, end = self._forward(forward, likes, anchor)
                 if end is not None:
                     self._found = found
-                    self._backward(end, [anchor] * like.requires_grad, parameters)
+                    self._backward(end, [anchor] if like.requires_grad else [], parameters)
             finally:
                 end_before()
                 self._cut(None)
