@@ -1,4 +1,4 @@
-"""Hardware: where workers run and what time is."""
+"""The hardware on which workers run, real or simulated, and the clock that times them."""
 
 from twinclock_imports.shared_names import share as _share
 

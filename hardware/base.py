@@ -22,10 +22,10 @@ PinPolicy = Literal["spread", "fill", "siblings"]  # see `hardware.real.cores.to
 def check_memory_policy(
     field_name: str, policy: str, nodes: Sequence[int] | None = None, place: str = "NUMA node"
 ) -> None:
-    """Refuse a policy that does not match `MEMORY_POLICIES`, or binds to a place that is not among `nodes`.
+    """Refuse a policy that does not match `MEMORY_POLICIES`, or binds to a node that is not in `nodes`.
 
     Args:
-        place: the noun for what a node number means, for messages.
+        place: the word that error messages use for a node.
 
     Raises:
         UserError: naming the field.
@@ -45,13 +45,13 @@ class WorkerReport:
     Communication and idle time are the exposed parts, which computing does not hide.
 
     Args:
-        finish_s: the time at which it left `train`.
+        finish_s: the time at which the worker returned from `train`.
         comm_s: time in communication after the last participant arrived.
         idle_s: time waiting for other participants to arrive.
         compute_s: time in computation; the rest of workers x time is "other", such as issuing work to an accelerator.
         sent_bytes: payload sent.
         peak_bytes: peak memory, or None if it cannot be measured per worker (threads, simulated ranks).
-        device_peak_bytes: peak memory of the tensors on its own device, or None if it has none.
+        device_peak_bytes: peak memory of the tensors on the worker's GPU, or None without a GPU.
         data_s: time in reading batches, or waiting for loader processes.
     """
 
@@ -71,13 +71,13 @@ class Execution:
     """The outcome of running a program.
 
     Args:
-        observations: in the order of `samples`.
+        observations: the snapshots, sorted by `samples`.
         workers: one report per worker; empty if the run failed.
         facts: what the machine actually did (pinning, placement, virtual sockets), for the manifest.
         metrics: what only this hardware can measure, by key of docs/reference/metrics.md (`async/*`, `sim/*`).
         timeline: writes a file of every worker's activities, in the trace event format; None if they are unknown.
-        tags: marks that belong on every record of this run, such as "virtual-sockets".
-        interleavings: the decisions that timing made, by rank.
+        tags: labels for every record of this run, such as "virtual-sockets".
+        interleavings: the recorded decisions that depended on timing, by rank.
         failure: why the run did not finish, or None; what was observed until then is kept.
         measures: what the ranks have measured; `metrics` has its statistics.
     """
@@ -108,15 +108,15 @@ class Execution:
 
 @dataclass(frozen=True)
 class KnownSettings:
-    """The settings that mean the same in all hardware that has them. Hardware that lacks one gets its default.
+    """The settings that the harness reads from any hardware. A setting that a hardware lacks has its default.
 
     Args:
         compute: the `Compute` of simulated devices.
-        compute_from_rank: that of further kinds of them, each by its first rank.
+        compute_from_rank: the `Compute` of each further kind of device, by its first rank.
         network: the `Network` of simulated devices.
         cores: the number of cores on which simulated workers take turns.
         simd: the vector instructions to which torch is limited.
-        stragglers, slowdowns, deaths: what goes wrong, by rank.
+        stragglers, slowdowns, deaths: the injected slowdowns and deaths, by rank.
         intra_op_threads: torch's threads in each real worker.
         tf32, cudnn_benchmark: torch's switches for GPUs.
     """
@@ -139,13 +139,13 @@ class Hardware(Component, ABC):
     """The machine on which workers run, and the clock that measures them.
 
     Args:
-        num_workers: workers offered; None for as many as the hardware has cores.
+        num_workers: the number of workers; None for one worker per core.
     """
 
     kind: ClassVar[str]  # "real" or "simulated"
     clock_kind: ClassVar[str]  # "wall" or "virtual"
-    joins_world: ClassVar[bool] = False  # whether a launcher has started its workers
-    evaluates_on_workers: ClassVar[bool] = False  # whether its workers have `Place.all_reduce_aside`
+    joins_world: ClassVar[bool] = False  # whether a launcher such as torchrun has started the workers
+    evaluates_on_workers: ClassVar[bool] = False  # whether the workers have `Place.all_reduce_aside`
     device_per_rank: ClassVar[bool] = False  # whether every rank has an accelerator, which servers would leave idle
 
     num_workers: Count | None
@@ -158,11 +158,11 @@ class Hardware(Component, ABC):
     @property
     @abstractmethod
     def workers_offered(self) -> int:
-        """`num_workers`, or the number that None means on this machine."""
+        """The number of workers: `num_workers`, or this machine's default if `num_workers` is None."""
 
     @property
     def known_settings(self) -> KnownSettings:
-        """The settings that the harness understands. Override this if yours have other names or meanings."""
+        """The settings that the harness reads. Override this if your settings have other names or meanings."""
         return shared_settings(self, KnownSettings)
 
     @property
@@ -177,7 +177,7 @@ class Hardware(Component, ABC):
 
     @property
     def hosts(self) -> Sequence[int]:
-        """The host of each rank, which a fault kills. On one machine each rank counts as a host."""
+        """The host of each rank; a fault kills a whole host. On one machine each rank counts as a host."""
         return range(self.workers_offered)
 
     @property
@@ -186,7 +186,7 @@ class Hardware(Component, ABC):
         return self.workers_offered
 
     def device_for_trials(self) -> str:
-        """Return a device like those of the workers that this process can use too, without opening it."""
+        """Return the device on which this process runs trial passes, without initializing the device."""
         return "cuda:0" if self.kind == "real" and self.device_per_rank else "cpu"
 
     @property
@@ -196,7 +196,7 @@ class Hardware(Component, ABC):
 
     @property
     def why_no_fake_tensors(self) -> str:
-        """The reason why it cannot run a model of fake tensors; empty if it can."""
+        """The reason why this hardware cannot run a model of fake tensors; empty if it can."""
         return "computes with values"
 
     def sequential(self) -> "Hardware":
@@ -210,7 +210,7 @@ class Hardware(Component, ABC):
             num_servers: how many of the workers are servers; messages name them separately.
 
         Returns:
-            notices: one line for each difference from what was asked for (virtual sockets, shared cores).
+            notices: one line for each deviation from the requested settings (virtual sockets, shared cores).
 
         Raises:
             UserError: if this hardware is not available.
@@ -225,7 +225,7 @@ class Hardware(Component, ABC):
         """
 
     def check_size(self) -> None:
-        """Refuse a number of ranks that this hardware cannot start, before other checks depend on it.
+        """Refuse a number of ranks that this hardware cannot start, before other checks use that number.
 
         Raises:
             UserError: naming the possible number.
@@ -236,21 +236,21 @@ class Hardware(Component, ABC):
         return refusal
 
     def check_alike(self, axes: Sequence[Axis]) -> None:
-        """Refuse settings that make ranks differ, if one rank is to be simulated for all symmetric ones.
+        """Refuse settings that make ranks differ, if the simulation collapses symmetric ranks into one.
 
         Raises:
             UserError: naming the setting, and what would work.
         """
 
     def even(self) -> "Hardware":
-        """Return this hardware without stragglers, jitter, deaths and background traffic, as predictions assume it."""
+        """Return this hardware without stragglers, jitter, deaths and background traffic, as predictions assume."""
         return self
 
     def check_timed(self, large: Program) -> None:
-        """Predict the program `large`, which has fake tensors, and refuse it if it cannot time another program.
+        """Predict `large`, a program with fake tensors, and refuse it if its times cannot serve another program.
 
         Raises:
-            UserError: if it has no prediction, as for lack of memory.
+            UserError: if `large` cannot be predicted, for example for lack of memory.
         """
         raise UserError(f"{type(self).__name__} has no clock of a larger model: use hardware=sim_dgx or sim_sites")
 
@@ -264,12 +264,12 @@ class Hardware(Component, ABC):
 
         Args:
             progress: called now and then, in the calling thread, with the global samples processed so far. If it is a
-                `Monitor`, it also takes the snapshots as they come.
+                `Monitor`, it also receives the snapshots during the run.
         """
 
 
 def crowd(num_ranks: int, num_servers: int) -> str:
-    """Return the number of workers and servers in words, with the setting that decides it.
+    """Describe the number of workers and servers for a message, with the setting that decides the number.
 
     >>> crowd(3, 0), crowd(3, 1)
     ('hardware.num_workers=3: 3 workers', 'hardware.num_workers=2: 2 workers and 1 server')

@@ -7,10 +7,10 @@ _CLOSE_ON_EXEC = 1  # MFD_CLOEXEC of linux/memfd.h
 
 
 def memory_file(name: str) -> int:
-    """Return the descriptor of a new empty file in memory. The name is shown in /proc alone."""
+    """Return the descriptor of a new empty file in memory. The name appears only in /proc."""
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name, _CLOSE_ON_EXEC)
-    # Python from conda-forge is built for systems without this call, also where the system has it
+    # conda-forge's Python lacks os.memfd_create, even on systems that have the call
     descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(name.encode(), _CLOSE_ON_EXEC)
     if descriptor < 0:
         raise OSError(ctypes.get_errno(), "memfd_create failed")

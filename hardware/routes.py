@@ -56,7 +56,7 @@ def begin(operation: dist.P2POp) -> dist.Work:
 
 @cache
 def hand_batches_to_groups() -> None:
-    """Let `batch_isend_irecv` call the method `batch` of a group that has one. Other groups see no change.
+    """Let `batch_isend_irecv` call a group's `batch` method, if the group has one. Other groups see no change.
 
     For a group that is written in Python, torch 2.13 begins the messages one by one, which deadlocks over NCCL. Later
     versions drop their handles, which loses the messages that go through the host.
@@ -66,7 +66,7 @@ def hand_batches_to_groups() -> None:
     @wraps(original)
     def batch_isend_irecv(p2p_op_list: list[dist.P2POp]) -> list[dist.Work]:
         groups = {getattr(each, "group", None) for each in p2p_op_list} if isinstance(p2p_op_list, list) else set()
-        # torch's own function reports the mistakes
+        # torch's own function raises the errors for invalid arguments
         batch = getattr(groups.pop(), "batch", original) if len(groups) == 1 else original
         return batch(p2p_op_list)
 

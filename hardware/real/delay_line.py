@@ -1,11 +1,11 @@
-"""Delays packets between hosts: each is returned to the kernel a fixed time after its arrival.
+"""Delays packets between hosts: each packet is returned to the kernel a fixed time after its arrival.
 
     python delay_line.py DEVICE LATENCY_S
 
-DEVICE is the number of an open file, as `open_device` returns it. The program ends with the process that has started
-it, whose end closes the standard input. It imports only the standard library, so that it starts in milliseconds.
+DEVICE is a file descriptor from `open_device`. The program exits when its parent ends, which closes its standard input.
+It imports only the standard library, so that it starts in milliseconds.
 
-Linux can delay packets itself (netem), but many kernels of virtual machines are built without that.
+Linux can delay packets itself (netem), but many kernels of virtual machines are built without netem.
 """
 
 import fcntl
@@ -22,14 +22,14 @@ NAME = "delay"  # the name of the network interface
 TUNSETIFF, TUNSETOFFLOAD = 0x400454CA, 0x400454D0  # ioctls, flags and offloads of linux/if_tun.h
 IFF_TUN, IFF_NO_PI, IFF_VNET_HDR = 0x0001, 0x1000, 0x4000
 TUN_F_CSUM, TUN_F_TSO4 = 0x01, 0x02
-PACKET_BYTES = 65_536 + 10  # the largest packet, with the header for cutting it into frames
-AT_ONCE = 32  # packets accepted before the due ones are returned
+PACKET_BYTES = 65_536 + 10  # the largest packet, plus the virtio header that controls segmentation
+AT_ONCE = 32  # the most packets that are read before due packets are written back
 
 
 def open_device() -> int:
     """Make a network interface in the thread's namespace; return the open file that provides its packets.
 
-    Large packets stay whole, as they do on NICs: a few thousand in a second carry a gigabit.
+    Large packets stay whole, as they do on NICs: a few thousand packets per second carry a gigabit.
     """
     device = os.open(DEVICE, os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", NAME.encode(), IFF_TUN | IFF_NO_PI | IFF_VNET_HDR))

@@ -7,12 +7,12 @@ from contextlib import contextmanager
 from hardware.real.timing.host_clock import HostClock
 from harness.core.checkpoints.attempt import Attempt
 
-PAUSED_S = 0.005  # between two looks at a clock that is paused
+PAUSED_S = 0.005  # seconds between two checks of a paused clock
 
 
 @contextmanager
 def mortal(attempt: Attempt, rank: int, clock: HostClock, die: Callable[[], None]) -> Iterator[None]:
-    """Call `die` in another thread if this rank's fault comes during the block, by the rank's own clock."""
+    """Call `die` in another thread if this rank's fault is due during the block, by the rank's own clock."""
     if attempt.fault is None or attempt.fault.rank != rank:
         yield
         return

@@ -26,7 +26,7 @@ class Gpus(Hardware):
             cannot carry pass through the host. gloo: everything passes through the host, and workers may share GPUs;
             the results are the same, but the speed means little.
         intra_op_threads: torch's threads per worker on the CPU.
-        timeout_s: the time after which a collective has failed.
+        timeout_s: the timeout of collectives.
         tf32: whether float32 matmuls and convolutions may use TF32; None leaves torch's switches as they are.
         cudnn_benchmark: whether cuDNN times its algorithms for each new shape of a convolution.
     """
@@ -60,10 +60,10 @@ class Gpus(Hardware):
             raise UserError(f"hardware=gpus cannot use torch {torch.__version__}, since {reason}")
 
     def check(self, num_servers: int = 0) -> list[str]:
-        """Refuse what this machine lacks; return a notice if workers share devices.
+        """Refuse settings that this machine's GPUs cannot run; return a notice if workers share GPUs.
 
         Raises:
-            UserError: without a device for each worker of NCCL, or without NCCL.
+            UserError: if NCCL is missing, or has fewer GPUs than workers.
         """
         count, workers = len(self._devices), self.workers_offered
         notices = [] if workers <= count else [_sharing(workers, num_servers, count)]
@@ -79,7 +79,7 @@ class Gpus(Hardware):
 
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
         """Run the program in processes; see `Hardware.execute`."""
-        from hardware.real.workers.processes import run_in_processes  # noqa: PLC0415 - torch.distributed only where it runs
+        from hardware.real.workers.processes import run_in_processes  # noqa: PLC0415 - imports torch.distributed lazily
 
         execution = run_in_processes(self._crew, program, progress)
         execution.facts = {**self._facts(), "workers": "processes", **execution.facts}

@@ -5,10 +5,10 @@ from collections.abc import Callable
 
 
 def interruptible(work: Callable[[], None]) -> None:
-    """Do `work` in a thread of its own, and wait for it; a KeyboardInterrupt is raised at once, and abandons the work.
+    """Run `work` in its own thread and wait for it. Ctrl-C raises KeyboardInterrupt at once and abandons the work.
 
-    Python handles signals in the main thread, between two of its own instructions; a compiler executes none for
-    seconds.
+    Python handles signals in the main thread, between two bytecode instructions, and a compiler may execute no bytecode
+    for seconds.
 
     Raises:
         BaseException: what `work` raised.

@@ -30,9 +30,9 @@ class LinkedHosts(Hardware):
 
     Args:
         num_workers: the number of hosts, with one worker each.
-        network: their links.
+        network: the links between the hosts.
         pinning: whether each worker is bound to a core.
-        timeout_s: the time after which a collective has failed.
+        timeout_s: the timeout of collectives.
         stragglers: factor of a rank's computing time, by rank: 4 is four times as slow.
     """
 
@@ -87,7 +87,7 @@ class LinkedHosts(Hardware):
 
     @override
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
-        from hardware.real.workers.processes import run_in_processes  # noqa: PLC0415 - torch.distributed only where it runs
+        from hardware.real.workers.processes import run_in_processes  # noqa: PLC0415 - imports torch.distributed lazily
 
         try:
             with connected(self.workers_offered, self.network) as namespaces:

@@ -20,14 +20,14 @@ from harness.errors import WorkerFailed
 
 LOOK_S = 0.05  # how often a waiting thread checks whether the run is over
 WATCH_S = 0.25  # how often waits are checked against the time-out
-OFFSET_BYTES = 7  # bytes of a name's hash; if two names had the same one, they would only exclude each other
+OFFSET_BYTES = 7  # bytes of the hash of a lock's name; two locks with equal hashes would merely exclude each other
 
 
 class Locks(Protocol):
     """Locks that are identified by name."""
 
     def try_acquire(self, name: str) -> bool:
-        """Take the lock if it is free; return whether it was."""
+        """Take the lock if it is free; return whether it was taken."""
 
     def acquire(self, name: str, who: str) -> None:
         """Wait for the lock, and take it."""
@@ -68,14 +68,14 @@ class LocalLocks:
         self._locks: dict[str, threading.Lock] = {}
 
     def try_acquire(self, name: str) -> bool:
-        """Take the lock if it is free; return whether it was."""
+        """Take the lock if it is free; return whether it was taken."""
         return self._locks.setdefault(name, threading.Lock()).acquire(blocking=False)
 
     def acquire(self, name: str, who: str) -> None:
         """Wait for the lock, and take it.
 
         Raises:
-            WorkerFailed: if that takes too long.
+            WorkerFailed: if the wait exceeds the timeout.
         """
         deadline_s = time.perf_counter() + self._timeout_s
         while not self._locks[name].acquire(timeout=LOOK_S):
@@ -91,22 +91,24 @@ class LocalLocks:
 class SharedLocks:
     """Locks for processes and their threads: bytes of a file, which the kernel releases if the holder is killed.
 
-    They belong to an open file (F_OFD_SETLK, fcntl(2)), not to a process, so every thread has its own open file.
+    The locks belong to an open file (F_OFD_SETLK, fcntl(2)), not to a process, so every thread has its own open file.
 
     Args:
         segment: a file that all processes have in common, whose content does not matter.
         timeout_s: the longest wait.
-        tell: called when that has passed, from a thread of its own, since the waiting thread sleeps in the kernel.
+        tell: called from a watchdog thread when a wait exceeds `timeout_s`, since the waiting thread sleeps in the
+            kernel.
     """
 
     def __init__(self, segment: Segment, timeout_s: float, tell: Callable[[WorkerFailed], None]) -> None:
         self._timeout_s, self._tell = timeout_s, tell
         self._own = _OwnFile(segment)
-        self._waiting: dict[int, tuple[float, str, str]] = {}  # by thread: begin, worker, lock
-        self._watching = threading.Lock()  # held by the watching thread while it runs
+        # by thread: the start of its wait, the worker's name, the lock's name
+        self._waiting: dict[int, tuple[float, str, str]] = {}
+        self._watching = threading.Lock()  # held while the watchdog thread runs
 
     def try_acquire(self, name: str) -> bool:
-        """Take the lock if it is free; return whether it was."""
+        """Take the lock if it is free; return whether it was taken."""
         try:
             self._call(fcntl.F_OFD_SETLK, fcntl.F_WRLCK, name)
         except BlockingIOError:
@@ -133,7 +135,7 @@ class SharedLocks:
         fcntl.fcntl(self._own.file.fd, command, flock)
 
     def _watch(self) -> None:
-        """Watch for waits that take too long, from the first wait on."""
+        """Report waits that exceed the timeout. This watchdog starts with the first wait."""
         while True:
             time.sleep(WATCH_S)
             for since_s, who, name in list(self._waiting.values()):

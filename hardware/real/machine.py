@@ -24,7 +24,7 @@ from harness.rules import Count, Positive
 class RealMachine(Hardware):
     """The cores of this machine and its NUMA nodes.
 
-    Workers are threads if the algorithm spends its time in a native kernel that releases the interpreter's lock, and
+    Workers are threads if the algorithm spends its time in a native kernel that releases the GIL, and
     processes with a gloo group otherwise.
 
     Args:
@@ -34,12 +34,12 @@ class RealMachine(Hardware):
         pinning: whether each worker is bound to its own hardware threads.
         pin_policy: spread (workers in turn over the sockets), fill (all cores of one socket before the next one's) or
             siblings (all hardware threads of one core before the next core).
-        memory_policy: the memory for shared tensors and rows of native kernels that name no node: first_touch,
+        memory_policy: the NUMA policy of shared tensors and data rows that request no node: first_touch,
             interleave or bind:<NUMA node>.
         intra_op_threads: torch's threads, and cores, per worker.
         simd: the vector instructions that torch may use: default, avx2 or avx512; None for all that the processor has.
             With a value no native kernels run, since they would use all instructions.
-        timeout_s: the time after which a collective has failed.
+        timeout_s: the timeout of collectives.
         stragglers: factor of a rank's computing time, by rank: 4 is four times as slow.
     """
 
@@ -80,7 +80,7 @@ class RealMachine(Hardware):
     def workers_offered(self) -> int:
         """The number of workers: `num_workers`, or one per core; with `pin_policy=siblings`, one per hardware thread.
 
-        A container's quota of processor time counts like cores.
+        A container's CPU quota limits the number of cores.
         """
         places = min(self.topology.num_places(self.pin_policy), self._quota)
         return self.num_workers or max(int(places) // self.intra_op_threads, 1)
@@ -102,7 +102,7 @@ class RealMachine(Hardware):
             self.topology.check_policy(self.pin_policy)
 
     def check(self, num_servers: int = 0) -> list[str]:
-        """Refuse what this machine lacks; return notices about virtual sockets and shared cores.
+        """Refuse settings that this machine cannot run; return notices about virtual sockets and shared cores.
 
         Raises:
             UserError: if `strict`, or if memory is bound to a node that does not exist.
@@ -118,7 +118,7 @@ class RealMachine(Hardware):
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
         """Run the program in threads or processes; see `Hardware.execute`."""
         from hardware.real.threads import run_in_threads  # noqa: PLC0415
-        from hardware.real.workers.processes import run_in_processes  # noqa: PLC0415 - torch.distributed only where it runs
+        from hardware.real.workers.processes import run_in_processes  # noqa: PLC0415 - imports torch.distributed lazily
 
         threads = program.algorithm.releases_gil(program.problem)
         execution = (run_in_threads if threads else run_in_processes)(self._crew, program, progress)

@@ -26,9 +26,9 @@ from harness.rules import Component, NonNegative, Positive
 CLONE_NEWNET = 0x40000000  # flag of unshare(2) and setns(2)
 FRAME_BYTES, WIRE_BYTES = 1514, 1538  # a full Ethernet frame, as tc counts it and with preamble, checksum and gap
 LARGEST_BYTES = 2**16  # the largest packet that a host can send
-QUEUE_BYTES = 2**26  # the queue of a link, long enough never to be full and lose packets
-BURST_S = 3e-4  # an idle link passes at once what it carries in this time: it catches up when the kernel is late
-FRAMES = 3  # the least that an idle link passes at once
+QUEUE_BYTES = 2**26  # the queue of a link, long enough never to drop packets
+BURST_S = 3e-4  # an idle link may send this many seconds of traffic in one burst, to catch up when the kernel is late
+FRAMES = 3  # the smallest burst, in frames
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _Result = TypeVar("_Result")
@@ -36,10 +36,10 @@ _Result = TypeVar("_Result")
 
 @dataclass(frozen=True)
 class Links(Component):
-    """The links of hosts on one switch: each host has one, with the same bandwidth in both directions at the same time.
+    """The links of hosts on one switch: each host has one full-duplex link.
 
     Args:
-        latency_s: the latency between hosts, one way, beyond that of this machine itself.
+        latency_s: the latency between hosts, one way, in addition to this machine's own latency.
         bandwidth_bytes_per_s: the bandwidth of a link in each direction, in bytes on an Ethernet cable.
     """
 
@@ -48,15 +48,16 @@ class Links(Component):
 
     @property
     def burst_bytes(self) -> int:
-        """The bytes that an idle link passes at once.
+        """The bytes that an idle link may send in one burst.
 
-        With a latency they are more, a tenth of what is in flight, so that `delay_line` handles few large packets.
+        With a latency the burst grows to a tenth of the bytes in flight, so that `delay_line` handles few large
+        packets.
         """
         return max(FRAMES * FRAME_BYTES, round(self.bandwidth_bytes_per_s * max(BURST_S, self.latency_s / 10)))
 
     @property
     def packet_bytes(self) -> int:
-        """The size of the largest packet. A link that could pass only one at once would never catch up."""
+        """The size of the largest packet. A link whose burst held only one packet could never catch up."""
         return min(self.burst_bytes // 2, LARGEST_BYTES)
 
     def limit(self, device: str) -> str:
@@ -75,7 +76,7 @@ def address(host: int) -> str:
 
 
 def enter(namespace: str) -> None:
-    """Move the calling thread, and what it starts from now on, into the network namespace of this path."""
+    """Move the calling thread, and the threads and processes that it starts later, into a network namespace."""
     with open(namespace, "rb") as opened:
         _raise_if(_LIBC.setns(opened.fileno(), CLONE_NEWNET))
 
@@ -88,7 +89,7 @@ def connected(num_hosts: int, links: Links) -> Iterator[list[str]]:
         the path of each host's network namespace, for `enter`.
 
     Raises:
-        UserError: if this process may not make them, or the kernel lacks a feature for them.
+        UserError: if this process may not create namespaces, or the kernel lacks a necessary feature.
     """
     with ExitStack() as stack:
         router, *hosts = (stack.enter_context(_namespace()) for _ in range(num_hosts + 1))
@@ -112,7 +113,7 @@ def _connect(router: str, host: int, namespace: str, links: Links) -> None:
     # CUBIC mistakes the jitter of a busy machine for a full queue, and then uses a fraction of the link for seconds
     _set(namespace, "tcp_congestion_control", "reno")
     _set(namespace, "tcp_slow_start_after_idle", "0")
-    # otherwise a connection fills the queue of the link, behind which all others wait
+    # otherwise one connection fills the link's queue, and all other connections wait behind it
     _set(namespace, "tcp_limit_output_bytes", str(links.burst_bytes))
     _configure(router, "tc", [links.limit(port)])
     _configure(namespace, "tc", [links.limit("eth0")])
@@ -133,7 +134,7 @@ def _delayed(router: str, latency_s: float) -> Iterator[None]:
         os.close(device)
     try:
         name = delay_line.NAME
-        # packets from the delay go to their host, all others to the delay
+        # packets that come from the delay line go to their host; all other packets go to the delay line
         rules = [f"rule add pref 1 iif {name} lookup main", "rule add pref 2 lookup 2"]
         _configure(
             router, "ip", [f"link set {name} txqueuelen 10000 up", f"route add default dev {name} table 2", *rules]
@@ -142,7 +143,7 @@ def _delayed(router: str, latency_s: float) -> Iterator[None]:
             _set(router, f"conf/{each}/rp_filter", "0")
         yield
     finally:
-        with process:  # waits for its end
+        with process:  # leaving the block waits for the process to end
             process.kill()
 
 
@@ -166,7 +167,7 @@ def _namespace() -> Iterator[str]:
 
 
 def _configure(namespace: str, program: str, commands: Sequence[str]) -> None:
-    """Let `ip` or `tc` carry out commands in a namespace."""
+    """Run commands of `ip` or `tc` in a namespace."""
     lines = "\n".join(commands)
 
     def run() -> subprocess.CompletedProcess[str]:
@@ -184,7 +185,7 @@ def _set(namespace: str, setting: str, value: str) -> None:
 
 
 def _inside(namespace: str, work: Callable[[], _Result]) -> _Result:
-    """Return what `work` returns in a namespace."""
+    """Call `work` inside a namespace, and return its result."""
 
     def entered() -> _Result:
         enter(namespace)
@@ -194,12 +195,12 @@ def _inside(namespace: str, work: Callable[[], _Result]) -> _Result:
 
 
 def _in_thread(work: Callable[[], _Result]) -> _Result:
-    """Return what `work` returns in a thread of its own, which may leave this process's namespace."""
+    """Call `work` in a new thread, which may leave this process's namespace, and return its result."""
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(work).result()
 
 
 def _raise_if(failed: int) -> None:
-    """Raise the error that a system call has left."""
+    """Raise the error in errno if a system call has failed."""
     if failed:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

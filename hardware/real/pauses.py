@@ -1,10 +1,10 @@
-"""Stops real workers and their clock while the runner evaluates, so that evaluation competes with none of them.
+"""Stops real workers and their clock while the runner evaluates, so that evaluation does not compete with them.
 
     runner    raises the flag ... waits for the workers ... evaluates ... lowers the flag
     worker          ... step | sees it before its next batch, and sleeps | step ...
 
 The flag is raised at an arbitrary moment, so workers in lockstep almost always stop before the same step. A rank that
-is blocked instead, such as a server, loses no run time either: the run's clock stops once the last worker has.
+is blocked instead, such as a server, loses no run time either: the run's clock stops once the last worker has stopped.
 """
 
 import threading
@@ -15,14 +15,14 @@ from hardware.real.cores.segment import Segment
 from hardware.real.timing.counters import Counters
 from harness.core.contract.monitor import Monitor
 
-LOOK_S = 0.25  # between two calls of the monitor
-WAIT_S = 0.005  # between two checks whether the workers have stopped
-SLEEP_S = 0.001  # between two checks of a worker whether it may go on
-PATIENCE_S = 0.1  # the least wait for other workers once one has stopped
+LOOK_S = 0.25  # seconds between two calls of the monitor
+WAIT_S = 0.005  # seconds between two checks whether the workers have stopped
+SLEEP_S = 0.001  # seconds between a paused worker's checks whether it may continue
+PATIENCE_S = 0.1  # the shortest wait for the other workers once one worker has stopped
 
 
 class PauseFlag:
-    """Whether workers should stop, and how long they have so far, in memory that other processes can get too."""
+    """A flag in shared memory that tells workers to pause, with the total length of their pauses so far."""
 
     def __init__(self, segment: Segment | None = None) -> None:
         self._segment = segment or Segment(24)
@@ -54,7 +54,7 @@ class PauseFlag:
         self._values[0] = 1.0
 
     def lower(self, stopped_s: float) -> None:
-        """Let the workers go on, after a pause of this length."""
+        """Let the workers continue, after a pause of `stopped_s` seconds."""
         self._values[1] += stopped_s
         self._values[0] = 0.0
 
@@ -80,7 +80,7 @@ class Pauses:
     Args:
         timeout_s: the time after which a rank that is blocked during a pause would fail.
         has_more: returns whether there are snapshots that the monitor has not been given.
-        hand_over: gives them to it; called in a pause.
+        hand_over: gives these snapshots to the monitor; called in a pause.
 
     Attributes:
         spans: the host times (begin, end) between which the run's clock stood still.
@@ -100,11 +100,11 @@ class Pauses:
         self._flag, self._counters, self._monitor = flag, counters, monitor
         self._num_workers, self._timeout_s = num_workers, timeout_s
         self.spans: list[tuple[float, float]] = []
-        self._before = self._stopped = 0  # the counter when the flag was raised; workers that have stopped since
+        self._before = self._stopped = 0  # the "paused" counter when the flag was raised; the workers stopped since
         self._raised_s = self._last_stop_s = self._deadline_s = 0.0
 
     def look(self) -> float:
-        """Take the next step of a pause, if the monitor wants one; return the seconds until the next call."""
+        """Begin, continue or end a pause that the monitor wants; return the seconds until the next call."""
         now_s = time.perf_counter()
         if not self._flag.is_raised:
             if not (self._monitor.wants_pause() or (self._monitor.is_due() and self._has_more())):

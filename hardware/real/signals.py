@@ -13,7 +13,7 @@ from typing import Any
 
 @contextmanager
 def terminable() -> Iterator[None]:
-    """Let SIGTERM end a run as Ctrl-C does, with all snapshots so far, unless it has a handler."""
+    """Let SIGTERM end a run as Ctrl-C does, keeping all snapshots so far, unless SIGTERM has a handler already."""
     if threading.current_thread() is not threading.main_thread() or callable(signal.getsignal(signal.SIGTERM)):
         yield
         return
@@ -65,7 +65,7 @@ def _handled(by: Any) -> Iterator[None]:
 
 @contextmanager
 def suspending(processes: Sequence[BaseProcess]) -> Iterator[None]:
-    """Let Ctrl-Z in this block stop some processes too, until this one continues; they may have left its terminal."""
+    """In this block, pass Ctrl-Z and the resume on to some processes, which may have left this terminal."""
     if threading.current_thread() is not threading.main_thread() or signal.getsignal(signal.SIGTSTP) != signal.SIG_DFL:
         yield
         return

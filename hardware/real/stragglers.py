@@ -20,7 +20,7 @@ def check_stragglers(stragglers: Mapping[int, float], num_ranks: int) -> None:
 
 
 class Straggler:
-    """Makes the processor time of the thread that creates it count `factor` times.
+    """Makes the creating thread `factor` times as slow, by sleeping in proportion to its CPU time.
 
     Args:
         spend: lets seconds pass as computing.
@@ -31,7 +31,7 @@ class Straggler:
         self._thread, self._paid_s = threading.get_ident(), self._computed_s()
 
     def lag(self) -> None:
-        """Sleep for the computing since the last call. Background activities are not slowed."""
+        """Sleep in proportion to the CPU time since the last call. Background activities are not slowed."""
         if threading.get_ident() == self._thread and not self._clock.is_paused:
             self._spend((self._factor - 1) * (self._computed_s() - self._paid_s))
             self._paid_s = self._computed_s()

@@ -1,4 +1,4 @@
-"""The services that a worker gets if it is a thread."""
+"""The `Place` of a worker that runs as a thread."""
 
 import time
 from array import array
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class PlacedTensor:
-    """A tensor, and what the manifest records of its place in memory."""
+    """A shared tensor, with the manifest's entry on its NUMA placement."""
 
     name: str
     tensor: torch.Tensor
@@ -41,7 +41,7 @@ class PlacedTensor:
 
 
 class ThreadPlace(Place):
-    """The services for a worker that is a thread."""
+    """Provides shared tensors, barriers, locks and time to a worker that runs as a thread."""
 
     clock: HostClock
     straggler: Straggler | None = None
@@ -53,7 +53,8 @@ class ThreadPlace(Place):
         self.device = torch.device("cpu")
         self.kernel_s = 0.0
         self.waits = Waits(run.crew.events_kept)
-        self.steps, self.kernels = array("d"), array("d")  # host times: first batches; begin and end of calls
+        # host times of the first batches; host times at which kernel calls begin and end
+        self.steps, self.kernels = array("d"), array("d")
         self._events_kept = run.crew.events_kept
         self._run = run
         self._num_shared = 0
@@ -87,7 +88,7 @@ class ThreadPlace(Place):
         return self._run.counters.swap(counter, expected, desired)
 
     def shared(self, name: str, tensor: torch.Tensor, node: int | None) -> torch.Tensor:
-        """Return one tensor of this process, placed on the node or by the policy, and initialised by rank 0."""
+        """Return a tensor that all threads share, placed on `node` or by the policy, and initialised by rank 0."""
         run, crew = self._run, self._run.crew
         if self.rank == 0:
             common, policy = allocate(tensor.shape, tensor.dtype, crew.policy(node), crew.numa_nodes)
@@ -124,14 +125,14 @@ class ThreadPlace(Place):
         self._computed_since(begin_s)
 
     def merge(self, model: torch.Tensor, known: torch.Tensor, common: torch.Tensor, share: float) -> None:
-        """Merge natively; the locks of kernels do not exclude workers that share the replica."""
+        """Merge a replica into the common model; the kernels' locks do not exclude workers that share the replica."""
         self._run.may_lose.add(self.num_workers > 1 and self._run.holds(model))
         begin_s = time.perf_counter()
         super().merge(model, known, common, share)
         self._computed_since(begin_s)
 
     def background(self, activity: Callable[[], None]) -> None:
-        """Start a helper activity, another thread on the same CPUs."""
+        """Start a background activity as another thread on the same CPUs."""
         self._background.start(activity)
 
     def meet(self, num_workers: int) -> None:
@@ -183,7 +184,7 @@ class ThreadPlace(Place):
         return Details(self._events_kept, np.array(self.steps), kernels, {}, (), self.waits.names)
 
     def finish(self) -> None:
-        """Wait for the helper activities."""
+        """Wait for the background activities."""
         self._background.finish()
 
     def _computed_since(self, begin_s: float) -> None:

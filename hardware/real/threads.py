@@ -1,6 +1,6 @@
 """Runs workers as pinned threads of this process, for programs whose inner loop is a native kernel.
 
-The kernel releases the interpreter's lock, the threads start in microseconds, and they share ordinary memory.
+The kernel releases the GIL, the threads start in microseconds, and they share ordinary memory.
 """
 
 import threading
@@ -37,8 +37,8 @@ from harness.environment.system import pin
 from harness.errors import WorkerFailed
 from harness.kernels.base import Kernel, Model, SplitModel
 
-PROGRESS_S = LOOK_S  # between two calls of `progress`
-GRACE_S = 4.0  # for all threads to end once they should; a native call has at most MAX_CHUNK updates
+PROGRESS_S = LOOK_S  # seconds between two calls of `progress`
+GRACE_S = 4.0  # seconds that threads get to stop; a native call makes at most MAX_CHUNK updates
 
 
 def run_in_threads(crew: Crew, program: Program, progress: Callable[[int], None]) -> Execution:
@@ -66,7 +66,7 @@ class _Stopped(BaseException):
 
 
 class _Run:
-    """The threads of one run, and all that they share."""
+    """The threads of one run, and their shared state."""
 
     def __init__(self, crew: Crew, program: Program, monitor: Monitor) -> None:
         self.crew, self.program, self.monitor = crew, program, monitor
@@ -77,8 +77,9 @@ class _Run:
         self.locks = LocalLocks(crew.timeout_s, self.leave_if_stopping)
         self._meeting = threading.Barrier(crew.num_workers)
         self.shared: list[PlacedTensor] = []
-        self.replicas: dict[tuple[int, str], torch.Tensor] = {}  # models of kernels that are not shared
-        self.loaded_rows: dict[str, torch.Tensor] = {}  # rows of kernels that are not shared, by array
+        self.replicas: dict[tuple[int, str], torch.Tensor] = {}  # the private models of kernels, by rank and name
+        # the data rows of kernels that are not in shared tensors, by array name
+        self.loaded_rows: dict[str, torch.Tensor] = {}
         self.may_lose: set[bool] = set()  # whether updates of a kernel that ran could overwrite each other
         self._arrivals: list[list[Arrived]] = [[] for _ in crew.cpus]  # for each worker, one entry per barrier
         self.observations: list[Observation] = []
@@ -93,12 +94,12 @@ class _Run:
         ]
 
     def start(self) -> None:
-        """Start all workers; the last one ready starts the clock."""
+        """Start all workers; the last worker to be ready starts the clock."""
         for thread in self._threads:
             thread.start()
 
     def stop(self) -> None:
-        """Let the workers end at their next call, and wait until they have, or until that seems hopeless."""
+        """Make the workers end at their next call into the harness, and wait for them for a limited time."""
         self.stopping = True
         self._meeting.abort()
         started = [thread for thread in self._threads if thread.ident is not None]
@@ -128,8 +129,8 @@ class _Run:
         """Wait at a barrier for all workers, which must have made the same call.
 
         Raises:
-            UserError: if they have not.
-            WorkerFailed: if it takes longer than `timeout_s`.
+            UserError: if the workers have made different calls.
+            WorkerFailed: if the wait takes longer than `timeout_s`.
         """
         self._arrivals[rank].append(arrived)
         begin_s = time.perf_counter()
@@ -149,7 +150,7 @@ class _Run:
         return self._shares(model.cold if isinstance(model, SplitModel) else model)
 
     def note(self, rank: int, kernel: Kernel, model: Model) -> None:
-        """Record for the manifest a kernel's data that are not shared: a replica, or rows as they were loaded."""
+        """Record a kernel's unshared tensors for the manifest: a private replica, or data rows as they were loaded."""
         own, name = (model.hot, "hot coordinates") if isinstance(model, SplitModel) else (model, kernel.model_name)
         if not self._shares(own):
             self.replicas.setdefault((rank, name), own)
@@ -198,7 +199,7 @@ class _Run:
         return any(each.tensor.untyped_storage().data_ptr() == address for each in self.shared)
 
     def _give_up(self, who: str) -> None:
-        """Record that threads are left behind, since nothing can end a thread that makes no call."""
+        """Record that threads are abandoned: nothing can end a thread that never calls into the harness."""
         stuck = f"{who} did not stop within {GRACE_S:g} s: left behind until this process ends"
         with self._lock:
             reason = self.failures[0] if self.failures else None

@@ -1,8 +1,8 @@
 """Hardware that consists of the ranks that a launcher has started, on one host or several: time is the wall clock.
 
-Each rank is a worker, or a server if it comes after the workers. Rank 0 checks the run, records and reports it as any
-other, in its main thread, and works in another thread; the other ranks only work. Runs on fewer ranks, for comparison,
-take place beforehand in processes on rank 0's host, as with hardware=cpu or gpus, while the other ranks wait.
+Each rank is a worker, or a server if it comes after the workers. Rank 0 checks, records and reports the run in its main
+thread, and trains in another thread; the other ranks only train. Runs on fewer ranks, for comparison, take place
+beforehand in processes on rank 0's host, as with hardware=cpu or gpus, while the other ranks wait.
 """
 
 import os
@@ -39,7 +39,7 @@ class Torchrun(Hardware):
         pinning: whether ranks of one host are bound to their own hardware threads, unless the launcher has done so.
         pin_policy: spread (ranks in turn over the sockets of their host), fill or siblings.
         intra_op_threads: torch's threads, and cores, per rank.
-        timeout_s: the time after which a missing rank or a collective has failed.
+        timeout_s: the timeout of collectives, and of the wait for a missing rank.
         stragglers: factor of a rank's computing time, by rank: 4 is four times as slow.
         tf32, cudnn_benchmark: as for `Gpus`, with nccl.
     """
@@ -85,7 +85,7 @@ class Torchrun(Hardware):
 
     @property
     def ranks_on_this_host(self) -> int:
-        """The number that the launcher gives; else one for each GPU, or all. This waits for no other rank."""
+        """The launcher's number of ranks on this host, else the number of GPUs, else all ranks. It does not block."""
         names = ("LOCAL_WORLD_SIZE", "SLURM_STEP_TASKS_PER_NODE", "SLURM_TASKS_PER_NODE")  # such as "8(x4),2"
         given = re.match(r"\d+", next(filter(None, map(os.environ.get, names)), ""))
         if given:
@@ -93,7 +93,7 @@ class Torchrun(Hardware):
         return max(1, len(cuda.devices())) if self.backend == "nccl" else self.workers_offered
 
     def sequential(self) -> Hardware:
-        """Return one process on rank 0's host."""
+        """Return hardware with one worker process on rank 0's host."""
         return self._apart(1, 1)
 
     def check_there(self) -> None:
@@ -101,7 +101,7 @@ class Torchrun(Hardware):
         _ = self._world  # raises an error without a launcher
 
     def check_size(self) -> None:
-        """Refuse a world of another size than the run needs."""
+        """Refuse a world size that differs from the number of ranks that the run needs."""
         world, needed = self._world, self.workers_offered
         if needed != world.size:
             raise UserError(
@@ -140,10 +140,10 @@ class Torchrun(Hardware):
         return [notice for notice in (self._oversubscription(), unpinned, unused * has_switch) if notice]
 
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
-        """Run on all ranks, or in processes on rank 0's host if there are to be fewer; see `Hardware.execute`."""
+        """Run on all ranks, or in processes on rank 0's host if fewer ranks are needed; see `Hardware.execute`."""
         if self.workers_offered < self._world.size:
             return self._apart(self.workers_offered, self.intra_op_threads).execute(program, progress)
-        from hardware.real.world.leader import lead  # noqa: PLC0415 - torch.distributed only where it runs
+        from hardware.real.world.leader import lead  # noqa: PLC0415 - imports torch.distributed lazily
 
         execution = lead(self._world, self._crew, self._cards, program, progress)
         execution.facts = {**self._facts(), "workers": "ranks", **execution.facts}
@@ -181,13 +181,13 @@ class Torchrun(Hardware):
 
     @cached_property
     def _cards(self) -> list[Card]:
-        from hardware.real.world.leader import cards_of  # noqa: PLC0415 - torch.distributed only where it runs
+        from hardware.real.world.leader import cards_of  # noqa: PLC0415 - imports torch.distributed lazily
 
         return cards_of(self._world, self.timeout_s)
 
     @property
     def _pins(self) -> bool:
-        """Whether ranks are bound to hardware threads, which those on CUDA devices are not."""
+        """Whether ranks are pinned to hardware threads. Ranks on GPUs are never pinned."""
         return self.pinning and self.backend == "gloo" and may_pin()
 
     @property

@@ -1,1 +1,1 @@
-"""Finds the cores and the memory of this machine, and places workers and their data on them."""
+"""Finds the cores and the memory of this machine, and pins workers and their data to them."""

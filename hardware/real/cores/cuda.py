@@ -24,7 +24,7 @@ class CudaDevice:
 
 
 def devices() -> list[CudaDevice]:
-    """Return all devices that torch may use, in its order."""
+    """Return all CUDA devices that torch may use, in torch's order."""
     if not torch.cuda.is_available():
         return []
     seen = [torch.cuda.get_device_properties(number) for number in range(torch.cuda.device_count())]
@@ -48,7 +48,7 @@ def why_no_device() -> str:
 
 
 def why_no_kernels(used: Sequence[CudaDevice]) -> str:
-    """Return which of these devices torch has no kernels for, and what to do about it; "" if it has them for all."""
+    """Return a message that names the devices for which torch has no kernels, with a fix; "" if there are none."""
     compiled = re.findall(r"(sm|compute)_(\d+)", " ".join(torch.cuda.get_arch_list())) if torch.version.cuda else []
     gpus = tuple(install_torch.Gpu(device.name, int(device.capability.replace(".", ""))) for device in used)
     for gpu in gpus if compiled else ():
@@ -77,7 +77,7 @@ def has_nccl() -> bool:
 
 
 def versions() -> dict[str, Any]:
-    """Return the versions of the driver, and of the CUDA and NCCL that torch uses; missing ones are absent."""
+    """Return the versions of the driver and of torch's CUDA and NCCL; unknown versions are left out."""
     found: dict[str, Any] = {"cuda": torch.version.cuda, "driver": _driver()}
     if has_nccl() and torch.cuda.is_available():
         found["nccl"] = ".".join(map(str, torch.cuda.nccl.version()))

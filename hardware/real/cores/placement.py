@@ -1,4 +1,4 @@
-"""Places a tensor's pages by NUMA policies through the kernel's own calls, and proves where they lie.
+"""Places a tensor's pages on NUMA nodes by system calls, and checks on which nodes the pages really are.
 
     first_touch   a page lies on the node of the worker that first writes it (the kernel's default)
     interleave    pages in turn over the nodes
@@ -32,7 +32,8 @@ _libc = ctypes.CDLL(None, use_errno=True)
 def allocate(shape: Sequence[int], dtype: torch.dtype, policy: str, nodes: Sequence[int]) -> tuple[torch.Tensor, str]:
     """Allocate a tensor in untouched anonymous memory. Return it with the result of `apply_policy`."""
     size_bytes = max(prod(shape) * dtype.itemsize, 1)
-    is_huge = size_bytes >= HUGE_BYTES // 32 and policy != "interleave"  # huge pages are too few to alternate evenly
+    # a tensor has too few huge pages to interleave them evenly
+    is_huge = size_bytes >= HUGE_BYTES // 32 and policy != "interleave"
     if is_huge:
         size_bytes = -(-size_bytes // HUGE_BYTES) * HUGE_BYTES
     pages = mmap.mmap(-1, size_bytes, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
@@ -44,7 +45,7 @@ def allocate(shape: Sequence[int], dtype: torch.dtype, policy: str, nodes: Seque
 
 
 def tensor_over(pages: mmap.mmap, shape: Sequence[int], dtype: torch.dtype, offset: int = 0) -> torch.Tensor:
-    """Return a tensor on mapped memory, which it keeps mapped."""
+    """Return a tensor backed by mapped memory, which stays mapped while the tensor lives."""
     count = prod(shape)
     if count == 0:
         return torch.empty(tuple(shape), dtype=dtype)
@@ -52,11 +53,11 @@ def tensor_over(pages: mmap.mmap, shape: Sequence[int], dtype: torch.dtype, offs
 
 
 def apply_policy(tensor: torch.Tensor, policy: str, nodes: Sequence[int]) -> str:
-    """Set the policy for the pages of a tensor, which starts on a page and has not been touched yet.
+    """Set the NUMA policy of a tensor's pages. The tensor must be page-aligned and not yet touched.
 
     Args:
         tensor: the tensor.
-        policy: one of the three; bind:<node>,<node> lets the kernel choose between several nodes.
+        policy: first_touch, interleave or bind; bind:<node>,<node> lets the kernel choose between several nodes.
         nodes: the nodes over which to interleave.
 
     Returns:
@@ -79,7 +80,7 @@ def apply_policy(tensor: torch.Tensor, policy: str, nodes: Sequence[int]) -> str
 
 
 def prove(tensor: torch.Tensor) -> dict[str, int] | str:
-    """Ask the kernel where each page of a tensor lies.
+    """Ask the kernel on which NUMA node each page of a tensor is.
 
     Returns:
         the number of pages by node, such as {"0": 12, "1": 12}, with untouched pages under "untouched"; or "unproved:

@@ -14,7 +14,7 @@ import numpy as np
 import torch
 
 SLOT_BYTES = 2**40
-_HEADER = struct.Struct("qq")  # where the pickle lies, and its length
+_HEADER = struct.Struct("qq")  # the offset and the length of the pickle
 
 
 class RowsFile:
@@ -32,17 +32,17 @@ class RowsFile:
         os.pwrite(self._descriptor, _HEADER.pack(packer.offset, stream.tell()), slot * SLOT_BYTES)
 
     def read(self, slot: int, pinned: bool) -> Any:
-        """Return a copy of the content of a slot, whose tensors may be in pinned memory."""
+        """Return a copy of the content of a slot, with its tensors in pinned memory if `pinned` is set."""
         offset, length = _HEADER.unpack(os.pread(self._descriptor, _HEADER.size, slot * SLOT_BYTES))
         return _Unpacker(os.pread(self._descriptor, length, offset), self._descriptor, pinned).load()
 
     def close(self) -> None:
-        """Release the memory, once the other process has ended."""
+        """Release the file's memory; call this once the loader process has ended."""
         os.close(self._descriptor)
 
 
 class _Packer(pickle.Pickler):
-    """Writes the bytes of tensors outside of the pickle. Tensors keep their strides, by which torch chooses kernels."""
+    """Writes the bytes of tensors outside of the pickle. It keeps strides, since torch chooses kernels by them."""
 
     def __init__(self, stream: io.BytesIO, descriptor: int, offset: int) -> None:
         super().__init__(stream, protocol=5)
@@ -76,7 +76,7 @@ class _Unpacker(pickle.Unpickler):
 
 
 def _span(tensor: torch.Tensor) -> int:
-    """Return the number of elements from a tensor's first one in memory to its last."""
+    """Return the number of storage elements between a tensor's first and last element, inclusive."""
     return 1 + sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride(), strict=True))
 
 

@@ -8,13 +8,14 @@ import struct
 from contextlib import suppress
 
 SCHED_SETATTR = {"x86_64": 314, "aarch64": 274}  # numbers of the system call
-SHORTEST_SLICE_NS = 100_000  # the shortest that Linux grants, from 6.12 on; earlier kernels ignore the request
+# the shortest time slice that Linux 6.12 and later grant; earlier kernels ignore the request
+SHORTEST_SLICE_NS = 100_000
 _ATTRIBUTES = struct.Struct("IIQiIQQQ")  # size, policy, flags, niceness, priority, slice, deadline, period
 _libc = ctypes.CDLL(None)
 
 
 def hurry(thread: int, is_urgent: bool) -> None:
-    """Give an urgent thread the shortest time slice, so that it runs sooner but not more; else the usual slice.
+    """Give a thread the shortest time slice if `is_urgent`, so that it runs sooner, and else the usual time slice.
 
     Raises:
         OSError: if the thread has ended.
@@ -27,9 +28,10 @@ def hurry(thread: int, is_urgent: bool) -> None:
 
 
 def claim_own_share() -> None:
-    """Let a worker's process begin a session, as torchrun's do: Linux shares cores among sessions (sched(7)).
+    """Start a new session in a worker's process, as torchrun does: Linux shares cores among sessions (sched(7)).
 
-    A process that the user started keeps its terminal. So does one under `nice`, which only counts within a session.
+    A process that the user started keeps its terminal. So does a process under `nice`, since niceness counts only
+    within a session.
     """
     if multiprocessing.parent_process() is not None and os.nice(0) == 0:
         with suppress(PermissionError):  # the process already leads a session

@@ -42,18 +42,18 @@ class Segment:
         return offset
 
     def map(self, length_bytes: int | None = None, offset: int = 0, shared: bool = True) -> mmap.mmap:
-        """Map a part, or all. Writes to a map that is not `shared` are invisible to others."""
+        """Map part or all of the segment. Other processes see writes to the map only if `shared` is set."""
         length = os.fstat(self.fd).st_size - offset if length_bytes is None else length_bytes
         return mmap.mmap(self.fd, length, flags=mmap.MAP_SHARED if shared else mmap.MAP_PRIVATE, offset=offset)
 
     def reopen(self) -> "Segment":
-        """Return the same memory through another open file, since locks belong to an open file."""
+        """Open the same memory as a new file description, since locks belong to a file description."""
         segment = Segment.__new__(Segment)
         segment.fd = os.open(f"/proc/self/fd/{self.fd}", os.O_RDWR | os.O_CLOEXEC)
         return segment
 
     def close(self) -> None:
-        """Close the memory; maps stay valid."""
+        """Close the segment's file; existing maps stay valid."""
         if self.fd >= 0:
             os.close(self.fd)
             self.fd = -1

@@ -22,7 +22,7 @@ class Level:
 
     Args:
         flags: the flags that /proc/cpuinfo must list.
-        environment: the variables that limit ATen, MKL and oneDNN to it.
+        environment: the variables that limit ATen, MKL and oneDNN to this level.
     """
 
     flags: frozenset[str]
@@ -34,7 +34,8 @@ def _level(flags: str, aten: str, onednn: str, **mkl: str) -> Level:
 
 
 LEVELS: dict[str, Level] = {
-    # ATen's name for the 128 bits of every x86-64. MKL_ENABLE_INSTRUCTIONS has an effect only on Intel's processors.
+    # ATen calls the 128-bit instructions of every x86-64 "default". MKL_ENABLE_INSTRUCTIONS has an effect only on
+    # Intel's processors.
     "default": _level("", "default", "SSE41", MKL_CBWR="COMPATIBLE"),
     "avx2": _level("avx2 fma", "avx2", "AVX2", MKL_ENABLE_INSTRUCTIONS="AVX2"),  # 256 bits
     "avx512": _level("avx512f avx512bw avx512dq avx512vl", "avx512", "AVX512_CORE", MKL_ENABLE_INSTRUCTIONS="AVX512"),
@@ -42,14 +43,14 @@ LEVELS: dict[str, Level] = {
 
 
 def supported(cpuinfo: Path = Path("/proc/cpuinfo")) -> list[str]:
-    """Return the levels that this processor has, the narrowest vectors first."""
+    """Return the SIMD levels that this processor supports, the narrowest vectors first."""
     lines = (line.partition(":") for line in cpuinfo.read_text().splitlines())
     present = next((set(flags.split()) for name, _, flags in lines if name.strip() == "flags"), set())
     return [name for name, each in LEVELS.items() if each.flags <= present]
 
 
 def check_level(level: str | None, cpuinfo: Path = Path("/proc/cpuinfo")) -> None:
-    """Refuse instructions that this processor lacks; None stands for all it has.
+    """Refuse a SIMD level that this processor lacks; None means no limit.
 
     Raises:
         UserError: with the field's name.
@@ -63,7 +64,7 @@ def check_level(level: str | None, cpuinfo: Path = Path("/proc/cpuinfo")) -> Non
 
 
 def environment(level: str | None) -> dict[str, str]:
-    """Return the environment variables for a worker process."""
+    """Return the environment variables that limit a worker process to a SIMD level."""
     return {} if level is None else LEVELS[level].environment
 
 

@@ -1,7 +1,7 @@
 """The machine's NUMA nodes, cores and hardware threads, which the kernel lists under /sys/devices/system.
 
-Only those that this process may use count (`os.sched_getaffinity`): in a container or a batch job, fewer than the
-machine has.
+Only the CPUs that this process may use count (`os.sched_getaffinity`). In a container or a batch job these are fewer
+than the machine has.
 """
 
 import os
@@ -24,7 +24,7 @@ class Core:
     Args:
         cpus: its hardware threads, as the kernel numbers them, ascending.
         node: its NUMA node.
-        socket: the socket by which workers are spread: the node's position, or a virtual socket.
+        socket: the index by which workers are spread: the index of its NUMA node, or a virtual socket.
         package: the physical processor of its node, which may have several nodes; None if unknown.
     """
 
@@ -53,7 +53,7 @@ class Topology:
 
     Args:
         cores: ordered by socket, then by first hardware thread.
-        virtual: whether sockets are parts of fewer NUMA nodes.
+        virtual: whether the sockets are virtual, made by splitting fewer NUMA nodes.
     """
 
     cores: tuple[Core, ...]
@@ -72,8 +72,8 @@ class Topology:
     def with_sockets(self, num_sockets: int) -> "Topology":
         """Return the same machine with `num_sockets` sockets.
 
-        These are its first processors, each with all its NUMA nodes. If it has too few processors, its nodes are
-        divided among the sockets; if it has too few nodes, its cores are split into virtual sockets. With fewer cores
+        The sockets are the machine's first processors, each with all its NUMA nodes. With too few processors, the nodes
+        are divided among the sockets; with too few nodes, the cores are split into virtual sockets. With fewer cores
         than sockets, several sockets have the same core.
         """
         if num_sockets <= self.num_sockets:
@@ -88,7 +88,7 @@ class Topology:
         return Topology(cores, virtual=True)
 
     def num_places(self, policy: str) -> int:
-        """Return how many workers with one thread have a hardware thread ("siblings") or a core to themselves."""
+        """Return the number of cores, or of hardware threads for the policy "siblings": each seats one worker."""
         return len({cpu for core in self.cores for cpu in core.cpus}) if policy == "siblings" else self.num_cores
 
     def check_policy(self, policy: str) -> None:
@@ -104,10 +104,10 @@ class Topology:
             )
 
     def seats(self, num_workers: int, cpus_per_worker: int = 1, policy: str = "spread") -> list[Seat]:
-        """Return the seat of each worker: hardware threads of one socket.
+        """Return the hardware threads that each worker is pinned to, all on one socket.
 
         Args:
-            policy: "spread" goes over the sockets in turn, "fill" takes all cores of one before those of the next;
+            policy: "spread" goes over the sockets in turn, "fill" takes all cores of one socket before the next socket;
                 both take second hardware threads once every core is taken. "siblings" takes all hardware threads of a
                 core before the next core, and all cores of a socket before the next socket.
 
@@ -134,7 +134,7 @@ class Topology:
         return tuple(sorted({core.node for core in self.cores if core.socket == socket}))
 
     def describe(self) -> list[dict[str, object]]:
-        """Return one plain entry per core, for the manifest."""
+        """Return one dictionary per core, for the manifest."""
         return [{"cpus": list(core.cpus), "node": core.node, "socket": core.socket} for core in self.cores]
 
 
@@ -192,12 +192,12 @@ def _turns(
 
     Args:
         cores: the hardware threads of each core.
-        cpus_per_worker: the number for each worker.
-        siblings: whether those of one core follow each other, beginning with the core that has the most.
+        cpus_per_worker: the number of hardware threads per worker.
+        siblings: whether the threads of one core follow each other, beginning with the core that has the most.
 
     Yields:
-        how deep its last hardware thread lies (how often all have been assigned, and how many threads of its core
-        before it; the latter is 0 for siblings), and the hardware threads.
+        a sort key, and the worker's hardware threads. The key describes the worker's last thread: how often all threads
+        have been assigned already, and the thread's index in its core (0 with `siblings`).
     """
     threads = [(depth, place) for place, cpus in enumerate(cores) for depth in range(len(cpus))]
     threads.sort(key=(lambda thread: -len(cores[thread[1]])) if siblings else None)

@@ -1,1 +1,1 @@
-"""Records the times of workers' events, from which a run's breakdown of time and its timeline are made."""
+"""Records the times of workers' events, which give a run's time breakdown and its timeline."""

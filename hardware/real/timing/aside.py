@@ -1,4 +1,4 @@
-"""The all-reduce with which workers evaluate their model together. It is not recorded, and it does not time out."""
+"""The all-reduce with which workers evaluate their model together. It is not metered and does not time out."""
 # mypy: disable-error-code="attr-defined"
 
 from datetime import timedelta
@@ -10,7 +10,7 @@ import torch.distributed as dist
 from hardware.real.timing.libraries import Gloo
 from hardware.real.timing.metered_group import GroupOptions, MeteredGroup
 
-PATIENCE = timedelta(days=7)  # a worker waits while another evaluates; the run ends sooner if that one dies
+PATIENCE = timedelta(days=7)  # a worker waits while another one evaluates; if that worker dies, the run ends sooner
 
 
 class AsideGroup:
@@ -27,8 +27,8 @@ class AsideGroup:
     def all_reduce(self, tensor: torch.Tensor, operation: Any, may_use_nccl: bool) -> None:
         """Reduce a contiguous tensor in place.
 
-        A tensor on a GPU takes the algorithm's NCCL communicator, since another would need memory. NCCL's time-out
-        applies then, so all workers must be known to come at once.
+        A tensor on a GPU uses the algorithm's NCCL communicator, since a second one would need memory. NCCL's timeout
+        then applies, so all workers must arrive at about the same time.
         """
         if self._gloo.group.size() == 1 or not tensor.numel():
             return

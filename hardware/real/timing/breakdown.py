@@ -1,7 +1,7 @@
 """Divides the workers' time into computing, communication, waiting for data and idleness, from recorded events.
 
 All host times are of one monotonic clock, so the n-th collective of a group can be matched across its ranks: no data
-can move before the last rank has called it. The time for which a worker is blocked in it is
+can move before the last rank has called it. The time for which a worker is blocked in a collective is
 
     idle            before the last rank's call
     communication   after that call
@@ -25,11 +25,11 @@ from harness.core.worker.program import Program
 
 @dataclass(frozen=True)
 class Details:
-    """The events that a worker recorded only for the run's timeline: the first ones of each kind.
+    """The events that a worker recorded only for the run's timeline: the first events of each kind.
 
     Args:
         kept: the largest number of events of a kind.
-        steps: host times at which it received its batches, in seconds.
+        steps: host times at which the worker received its batches, in seconds.
         kernels: host times of begin and end of its native kernels, shape (calls, 2); None if these are not timed.
         collectives, messages: the first operations of each log, see `meter.Log`.
         waits: the names of its first waits.
@@ -48,17 +48,17 @@ class Ledger:
     """The times that one worker recorded: host times in seconds.
 
     Args:
-        finish_s: when it left `train`.
+        finish_s: when the worker returned from `train`.
         busy_s: CPU seconds of its thread, or seconds in native kernels, without pauses but with the time of simulated
             slowdowns (`worker.timing.slowed`). Infinite on a CUDA device, where all time counts in which the
             worker is not blocked.
-        pauses: (begin, end) of every block off the clock.
+        pauses: (begin, end) of every interval in which its clock was paused.
         collectives: a table per group, see `meter.Log.table`.
         messages: the table of its point-to-point operations.
         waits: begin and end of its waits for a barrier, a lock or data, shape (waits, 2).
         sent_bytes: the payload that it sent.
-        peak_bytes: its peak memory, or None if that of single workers cannot be measured.
-        device_peak_bytes: that of the tensors on its CUDA device, or None if it has none.
+        peak_bytes: its peak memory, or None if it cannot be measured per worker.
+        device_peak_bytes: the peak memory of the tensors on its CUDA device, or None if it has none.
         details: the events for the run's timeline, or None if there is no timeline.
         cores: how its cores were used, or None if that is unknown.
         host_bytes: the part of `sent_bytes` that went from a GPU through the host.
@@ -100,7 +100,7 @@ class Breakdown:
 def break_down(
     ledgers: Sequence[Ledger], start_s: float, shares: Sequence[float], stops: Sequence[tuple[float, float]] = ()
 ) -> Breakdown:
-    """Match the recorded events of all workers.
+    """Divide each worker's time into activities, by matching the recorded events of all workers.
 
     Args:
         ledgers: the ledgers, by rank.
@@ -120,9 +120,9 @@ def break_down(
 def shares_of(program: Program, num_ranks: int) -> list[float]:
     """Return for each rank the fraction of the run that its pauses delay.
 
-    If rank 0 observes for all workers in lock step, they all wait for its pauses. Otherwise each worker's pause delays
-    its own part of the work: workers that pause after the same step lose that time once, even if one is ahead of the
-    others. All of them wait for a server.
+    If rank 0 takes the snapshots for all workers in lockstep, they all wait for its pauses. Otherwise each worker's
+    pause delays its own part of the work: workers that pause after the same step lose that time once, even if one is
+    ahead of the others. All workers wait for a server's pauses.
     """
     if program.algorithm.synchronous and not program.observes_own:
         return [1.0] + [0.0] * (num_ranks - 1)
@@ -137,7 +137,8 @@ class Recorded:
         self.ledger, self.clock = ledger, clock
         self.finish_s = float(clock.at(np.array(ledger.finish_s)))
         begins_s, ends_s = clock.at(np.array(ledger.pauses).reshape(-1, 2)).T
-        self.paused_s = float((ends_s - begins_s).sum())  # pauses that the run's clock includes
+        # the part of this worker's pauses in which the run's clock kept running
+        self.paused_s = float((ends_s - begins_s).sum())
         self.messages = clock.at(ledger.messages)
         self.waits = clock.at(ledger.waits)
         self.collectives = {name: clock.at(table) for name, table in ledger.collectives.items()}
@@ -147,7 +148,7 @@ class Recorded:
         )
 
     def report(self, rank: int, arrivals: dict[str, np.ndarray]) -> WorkerReport:
-        """Return a rank's seconds of each activity; in the remaining time it was neither busy nor blocked."""
+        """Return a rank's seconds in each activity; in the remaining time the rank was neither busy nor blocked."""
         idle_s, comm_s = self.split(arrivals)
         waits_s, is_for_data = self.waits[:, 1] - self.waits[:, 0], self.ledger.is_for_data
         data_s = 0.0 if is_for_data is None else float(waits_s[is_for_data].sum())
@@ -170,7 +171,7 @@ class Recorded:
         return idle_s, comm_s
 
     def communication_s(self, arrivals: dict[str, np.ndarray]) -> float:
-        """Return the seconds of collectives in flight after the last rank's call, hidden or not."""
+        """Return the seconds for which collectives were in flight after the last rank's call, overlapped or not."""
         spans = (
             np.maximum(table[:, COMPLETED] - arrivals[name][: len(table)], 0.0)
             for name, table in self.collectives.items()
@@ -178,7 +179,7 @@ class Recorded:
         return float(sum(np.nansum(span) for span in spans))
 
     def blocked(self, table: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Return when each operation began and ceased to block the worker.
+        """Return the times at which each operation started and stopped blocking the worker.
 
         If Python did not wait for an operation, C++ did (DDP): that wait began, at the earliest, at the worker's last
         recorded event before the end of the operation.

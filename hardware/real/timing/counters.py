@@ -16,20 +16,20 @@ class Counters(Protocol):
     """Atomic counters by name."""
 
     def add(self, counter: str, amount: int) -> int:
-        """Add to a counter; return its value before."""
+        """Add to a counter; return its previous value."""
 
     def count(self, samples: int, updates: int, alone: bool) -> tuple[int, int]:
-        """Add to `samples` and `updates` at once; return their values before."""
+        """Add to `samples` and `updates` at once; return their previous values."""
 
     def swap(self, counter: str, expected: int, desired: int) -> int:
         """Set a counter if it has the expected value; return its value afterwards."""
 
     def value(self, counter: str) -> int:
-        """Return the present value of a counter."""
+        """Return the current value of a counter."""
 
 
 def processed(counters: Counters) -> int:
-    """Return the number of samples for the display of progress."""
+    """Return the number of processed samples for the progress bar."""
     return max(counters.value("samples"), counters.value("advanced"))
 
 
@@ -41,12 +41,12 @@ class LocalCounters:
         self._values: defaultdict[str, int] = defaultdict(int)
 
     def add(self, counter: str, amount: int) -> int:
-        """Add to a counter; return its value before."""
+        """Add to a counter; return its previous value."""
         with self._lock:
             return self._add(counter, amount)
 
     def count(self, samples: int, updates: int, alone: bool) -> tuple[int, int]:
-        """Add to `samples` and `updates` at once; return their values before."""
+        """Add to `samples` and `updates` at once; return their previous values."""
         with self._lock:
             return self._add("samples", samples), self._add("updates", updates)
 
@@ -57,7 +57,7 @@ class LocalCounters:
             return self.value(counter)
 
     def value(self, counter: str) -> int:
-        """Return the present value of a counter."""
+        """Return the current value of a counter."""
         return self._values[counter]
 
     def _add(self, counter: str, amount: int) -> int:
@@ -79,12 +79,12 @@ class SharedCounters:
         self._lock = _RecordLock(segment.fd)
 
     def add(self, counter: str, amount: int) -> int:
-        """Add to a counter; return its value before."""
+        """Add to a counter; return its previous value."""
         with self._lock:
             return self._add(COUNTERS.index(counter), amount)
 
     def count(self, samples: int, updates: int, alone: bool) -> tuple[int, int]:
-        """Add to `samples` and `updates` at once; return their values before."""
+        """Add to `samples` and `updates` at once; return their previous values."""
         with nullcontext() if alone else self._lock:
             return self._add(SAMPLES, samples), self._add(UPDATES, updates)
 
@@ -95,7 +95,7 @@ class SharedCounters:
             return self.value(counter)
 
     def value(self, counter: str) -> int:
-        """Return the present value of a counter."""
+        """Return the current value of a counter."""
         return self._values[COUNTERS.index(counter)]
 
     def _add(self, place: int, amount: int) -> int:
@@ -105,7 +105,7 @@ class SharedCounters:
 
 
 class _RecordLock:
-    """A POSIX record lock, with another lock for the threads of a process, since it belongs to the whole process."""
+    """A POSIX record lock, plus a thread lock, since a record lock belongs to the whole process."""
 
     def __init__(self, fd: int) -> None:
         self._fd, self._threads = fd, Lock()

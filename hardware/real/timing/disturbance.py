@@ -1,7 +1,7 @@
 """Measures for how long other programs kept workers from their cores.
 
-Linux counts the time in which a thread is ready to run and has no core: its run-queue delay. A run causes some of that
-itself, with gloo's threads or with more workers than cores. So the delay counts only up to the CPU time that the
+Linux counts the time in which a thread is ready to run and has no core: its run-queue delay. A run causes some of this
+delay itself, with gloo's threads or with more workers than cores. So the delay counts only up to the CPU time that the
 worker's cores gave to other programs, which is their busy time less the CPU time of the run.
 """
 
@@ -41,12 +41,12 @@ class CoreUsage:
 
 
 class CoreWatch:
-    """Starts a measurement in the thread that trains.
+    """Measures the use of a worker's cores. Create it in the thread that trains.
 
     Args:
         cpus: the worker's CPUs.
         is_thread: whether the worker shares its process with other workers.
-        loaders: the ids of its loader processes, which are no other programs.
+        loaders: the ids of its loader processes, which do not count as other programs.
     """
 
     def __init__(self, cpus: Collection[int], is_thread: bool = False, loaders: Collection[int] = ()) -> None:
@@ -54,7 +54,7 @@ class CoreWatch:
         self._start = self._read()
 
     def usage(self) -> CoreUsage | None:
-        """Return the usage since the start; None on a system that does not count it."""
+        """Return the usage of the cores since the start; None if the system does not count it."""
         if self._start is None or (end := self._read()) is None:
             return None
         host, times = end

@@ -30,7 +30,7 @@ class HostClock(Clock):
         self.pauses: list[tuple[float, float]] = []
         self.paused_cpu_s = 0.0
         self._paused_s = 0.0
-        self._pausing: set[int] = set()  # the threads that are in a pause
+        self._pausing: set[int] = set()  # the threads that are inside a pause
 
     @override
     def now(self) -> float:
@@ -38,12 +38,12 @@ class HostClock(Clock):
 
     @property
     def is_paused(self) -> bool:
-        """Whether some thread is in a pause, which `now` leaves out only once it has ended."""
+        """Whether some thread is inside a pause. `now` subtracts a pause only once the pause has ended."""
         return bool(self._pausing)
 
     @contextmanager
     def stopped(self) -> Iterator[None]:
-        """Pause for a block in which the whole run is stopped, without leaving that time out twice."""
+        """Pause this clock while the whole run is stopped, without subtracting that time twice."""
         before_s = self._stopped_s()
         with self.paused():
             yield
@@ -68,7 +68,7 @@ class HostClock(Clock):
 
 
 class RunClock:
-    """The run's clock, one for all ranks. While some ranks pause, it runs at the fraction of those that do not.
+    """The run's clock, common to all ranks. While some ranks pause, it slows down by their fraction of the run.
 
     Args:
         start_s: the host time at which the run began.
@@ -93,7 +93,7 @@ class RunClock:
         self._stopped_s = np.cumsum(held[:-1] * np.diff(self._changes_s))
 
     def at(self, host_s: np.ndarray) -> np.ndarray:
-        """Return host times on this clock, in seconds."""
+        """Convert host times to this clock, in seconds."""
         elapsed_s = np.asarray(host_s, dtype=float) - self._start_s
         if not len(self._changes_s):
             return elapsed_s

@@ -11,7 +11,7 @@ from harness.core.contract.host_memory import HostMemory
 
 
 class MeteredHostMemory(HostMemory):
-    """Logs each read and update as a collective of this rank alone, which has no payload for others."""
+    """Logs each read and update as a collective of this rank alone, with no payload."""
 
     def __init__(self, meter: Meter, rank: int) -> None:
         self._meter, self._name = meter, f"host memory of rank {rank}"

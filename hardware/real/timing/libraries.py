@@ -12,7 +12,7 @@ import torch.distributed as dist
 
 from hardware.routes import Pairs
 
-Message = tuple[bool, torch.Tensor, int]  # whether it is received, its tensor, the peer's rank in the group
+Message = tuple[bool, torch.Tensor, int]  # whether the message is a receive, its tensor, the peer's rank in the group
 
 
 @dataclass(frozen=True)
@@ -21,7 +21,7 @@ class Connections:
 
     Args:
         pairs: the global ranks whose messages go over NCCL.
-        untimed: returns a context that is off the run's clock.
+        untimed: returns a context in which the run's clock is paused.
     """
 
     pairs: Pairs = ()
@@ -34,7 +34,7 @@ class Library:
     Attributes:
         backend: the backend.
         kind: torch's name of its type.
-        group: a plain process group around it, for the calls that backends do not offer to Python.
+        group: a plain process group around the backend, for the calls that backends do not offer to Python.
     """
 
     def __init__(self, backend: Any, name: str, options: Any) -> None:
@@ -43,7 +43,7 @@ class Library:
         self.group._register_backend(torch.device("cuda" if name == "nccl" else "cpu"), self.kind, backend)
 
     def collective(self, name: str) -> Callable[..., dist.Work]:
-        """Return the function of a collective."""
+        """Return the function that runs the collective with this name."""
         return getattr(self.group if name.endswith("single_coalesced") else self.backend, name)
 
 
@@ -60,7 +60,8 @@ class Gloo(Library):
 class Nccl(Library):
     """NCCL on one GPU.
 
-    It is not bound to the device (torch's `device_id`), since all single messages would then queue on one stream.
+    The backend is not bound to the device (torch's `device_id`), since all single messages would then queue on one
+    stream.
     """
 
     def __init__(self, options: Any, timeout: timedelta, device: torch.device) -> None:
@@ -72,11 +73,11 @@ class Nccl(Library):
         super().__init__(dist.ProcessGroupNCCL(store, self._rank, self._size, chosen), "nccl", options)
 
     def message(self, receives: bool, tensor: torch.Tensor, peer: int) -> dist.Work:
-        """Begin a message on the communicator of the two ranks."""
+        """Start a send or a receive on the communicator of the two ranks."""
         return (self.backend.recv if receives else self.backend.send)([tensor], peer, 0)
 
     def batch(self, messages: Iterable[Message]) -> dist.Work:
-        """Begin messages as one kernel on the group's communicator, so that none waits for another."""
+        """Start messages as one kernel on the group's communicator, so that no message waits for another."""
         self.group._start_coalescing(self._device)
         for message in messages:
             self.message(*message)
@@ -85,7 +86,7 @@ class Nccl(Library):
     def connect(self, peers: Sequence[int]) -> None:
         """Use each communicator and connection once. All ranks of the group call this.
 
-        The first use blocks the host until the other ranks come, and is far slower than later ones. Communicators of
+        The first use blocks the host until the other ranks arrive, and is far slower than later uses. Communicators of
         two ranks take memory, so only neighbors in the group get one now: these are the stages of a pipeline.
 
         Args:

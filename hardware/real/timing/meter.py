@@ -12,7 +12,7 @@ import torch
 from hardware.real.timing.stopwatch import HostStopwatch, Stopwatch
 
 STARTED, BLOCKED, RELEASED, COMPLETED = range(COLUMNS := 4)  # columns of a log: readings of a stopwatch
-NEVER = float("nan")  # no wait in Python: a C++ caller such as DDP's reducer waits for the future
+NEVER = float("nan")  # Python never waited for the operation: a C++ caller such as DDP's reducer waits for the future
 ASIDE = float("inf")  # a background activity waited: the worker itself was not blocked
 
 Call = tuple[Any, ...]  # an operation's name and its bytes; for a message also group, tag, source, target
@@ -36,9 +36,9 @@ class Log:
 
 
 class Meter:
-    """The measurements of one worker's groups.
+    """Records the times and the payload of one worker's communication, in all its groups.
 
-    It is created in the thread that trains. Other threads may start operations, too; those that they wait for are
+    Create it in the thread that trains. Other threads may start operations, too; those that they wait for are
     marked `ASIDE`.
 
     Args:
@@ -48,7 +48,7 @@ class Meter:
         collectives: a log per group, by the group's name; the n-th entry is the same collective on every rank.
         messages: the log of point-to-point operations.
         sent_bytes: the payload that was sent.
-        host_bytes: the part of it that a worker on a GPU has sent through the host.
+        host_bytes: the part of `sent_bytes` that a worker on a GPU has sent through the host.
         calls_left: how many more operations are recorded by name. It is set once, while all logs are empty.
         before_start: is called before each operation, if it is set.
     """
@@ -58,7 +58,7 @@ class Meter:
         self.collectives: dict[str, Log] = {}
         self.messages = Log()
         self.sent_bytes = self.host_bytes = self.calls_left = 0
-        self._distinct: dict[Call, Call] = {}  # one copy of each, so that repeated calls take no memory
+        self._distinct: dict[Call, Call] = {}  # one copy of each distinct call, so that repeated calls take no memory
         self.before_start: Callable[[], None] | None = None
         self._thread = get_ident()
         self._starting = Lock()
@@ -89,7 +89,7 @@ class Meter:
             self.host_bytes += size_bytes
 
     def hear(self, place: int, source: int) -> None:
-        """Record the sender of the message at this offset of `messages`, since a receive may name none."""
+        """Record the sender of the message at this offset of `messages`, since a receive may name no sender."""
         number, calls = place // COLUMNS, self.messages.calls
         if number < len(calls):
             *operation, _, target = calls[number]
@@ -106,13 +106,13 @@ class Meter:
             times[place + COMPLETED] = now
 
     def complete(self, log: Log, place: int) -> None:
-        """Record that the operation is over, whether or not anything waits for it."""
+        """Record that the operation has completed, whether or not anything waits for it."""
         log.times[place + COMPLETED] = self.stopwatch.now()
 
     def _holds_worker_up(self) -> bool:
-        """Return whether the calling thread blocks the worker: its own, or that of its backward pass.
+        """Return whether the calling thread is the worker's own thread or runs its backward pass.
 
-        If the model lies on a device, DistributedDataParallel calls from there. Backward passes of background
-        activities cannot be distinguished from that, but they contain no collectives.
+        On a GPU, DistributedDataParallel calls collectives from autograd's thread. Backward passes of background
+        activities look the same, but they contain no collectives.
         """
         return get_ident() == self._thread or torch._C._current_graph_task_id() != -1

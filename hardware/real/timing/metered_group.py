@@ -3,7 +3,7 @@
 Unmodified code (`dist.all_reduce`, DistributedDataParallel, FSDP) runs on it. Every operation is the library's own; the
 calls below are timed, and all others pass through untimed. `breakdown.py` matches the records of all ranks.
 
-An NCCL group has a gloo group beside it, for tensors on the CPU and for messages that NCCL cannot carry (`routes.py`).
+An NCCL group also has a gloo group, for tensors on the CPU and for messages that NCCL cannot carry (`routes.py`).
 
 Payload is what a rank gives to others: its tensors for all-reduce, all-gather, reduce-scatter, all-to-all and send;
 those of a broadcast or scatter at the root only, those of a reduce or gather at all others; nothing in a group of one.
@@ -68,7 +68,7 @@ class MeteredGroup(dist.ProcessGroup):
         device: the device of this worker's tensors.
         name: the library, "gloo" or "nccl".
         address: the address at which gloo listens; by default it is reachable only on this machine.
-        connections: what NCCL connects.
+        connections: the connections that NCCL opens in advance.
     """
 
     def __init__(
@@ -105,11 +105,11 @@ class MeteredGroup(dist.ProcessGroup):
         return self._name
 
     def allreduce(self, tensors: list[Tensor], opts: Any = None) -> dist.Work:
-        """Sum tensors on every rank, or reduce them in another way."""
+        """Reduce tensors, and leave the result on every rank."""
         return self._collective("allreduce", tensors, opts or dist.AllreduceOptions(), tensors)
 
     def allreduce_coalesced(self, tensors: list[Tensor], opts: Any = None) -> dist.Work:
-        """Carry out several all-reduces as one."""
+        """Run several all-reduces as one."""
         opts = opts or dist.AllreduceCoalescedOptions()
         return self._collective("allreduce_coalesced", tensors, opts, tensors)
 
@@ -132,7 +132,7 @@ class MeteredGroup(dist.ProcessGroup):
         return self._collective("_allgather_base", [input], opts, output, input)
 
     def all_gather_single_coalesced(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None) -> dist.Work:
-        """Carry out several all-gathers as one."""
+        """Run several all-gathers as one."""
         opts = opts or AllgatherOptions()
         return self._collective("all_gather_single_coalesced", inputs, opts, outputs, inputs)
 
@@ -162,7 +162,7 @@ class MeteredGroup(dist.ProcessGroup):
     def reduce_scatter_single_coalesced(
         self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None
     ) -> dist.Work:
-        """Carry out several reduce-scatters as one."""
+        """Run several reduce-scatters as one."""
         opts = opts or dist.ReduceScatterOptions()
         return self._collective("reduce_scatter_single_coalesced", inputs, opts, outputs, inputs)
 
@@ -186,7 +186,7 @@ class MeteredGroup(dist.ProcessGroup):
 
     def send(self, tensors: list[Tensor], destination: int, tag: int) -> dist.Work:
         """Send a message to one rank."""
-        gloo_threads.give_way()  # a message leaves only once gloo's thread has read its receiver's notice
+        gloo_threads.give_way()  # a message leaves only once gloo's thread has read that the receiver is ready
         return self._message("send", tensors, destination, tag)
 
     def recv(self, tensors: list[Tensor], source: int, tag: int) -> dist.Work:
@@ -198,7 +198,7 @@ class MeteredGroup(dist.ProcessGroup):
         return self._message("recv_anysource", tensors, None, tag)
 
     def batch(self, operations: list[dist.P2POp]) -> list[dist.Work]:
-        """Begin the messages of `batch_isend_irecv`, and return a handle for each. Those over NCCL end together."""
+        """Start the messages of `batch_isend_irecv`, and return their handles. The NCCL messages end together."""
         direct = [each for each in operations if self._routes.is_direct(each.group_peer, each.tag)]
         works = {each: routes.begin(each) for each in operations if each not in direct}
         if direct:
@@ -264,7 +264,7 @@ def init_metered_group(
     address: str = LOOPBACK,
     connections: Connections = NO_CONNECTIONS,
 ) -> Meter:
-    """Make a metered group this process's default group, and let later groups be metered, too; see `MeteredGroup`."""
+    """Make a metered group the default process group, and meter later groups too; see `MeteredGroup`."""
     meter = Meter(stopwatch_of(device, name))
     routes.hand_batches_to_groups()
     # `barrier` names its device itself

@@ -13,14 +13,14 @@ from hardware.real.timing.meter import RELEASED, Log, Meter
 
 
 class MeteredWork(dist.Work):
-    """The library's handle of an asynchronous operation, with a stopwatch in `wait`."""
+    """Wraps the library's handle of an asynchronous operation, and times its `wait`."""
 
     def __init__(self, work: dist.Work, meter: Meter, log: Log, place: int) -> None:
         super().__init__()
         self._work, self._meter, self._log, self._place = work, meter, log, place
 
     def wait(self, timeout: timedelta = timedelta(0)) -> bool:
-        """Block until the operation is over."""
+        """Block until the operation has completed."""
         blocked_s = self._meter.stopwatch.now()
         result = self._work.wait(timeout)
         if math.isnan(self._log.times[self._place + RELEASED]):  # only the first wait counts
@@ -28,15 +28,15 @@ class MeteredWork(dist.Work):
         return result
 
     def get_future(self) -> torch.futures.Future:
-        """Return the future of the operation itself."""
+        """Return the future of the wrapped operation."""
         return self._work.get_future()
 
     def is_completed(self) -> bool:
-        """Return whether the operation is over."""
+        """Return whether the operation has completed."""
         return self._work.is_completed()
 
     def is_success(self) -> bool:
-        """Return whether the operation is over and did not fail."""
+        """Return whether the operation has completed without an error."""
         return self._work.is_success()
 
     def exception(self) -> Any:

@@ -1,4 +1,4 @@
-"""Lets run time pass in a worker, to simulate a slower device or because there is nothing to do.
+"""Lets run time pass in a worker, to imitate a slower device or to idle.
 
 The worker sleeps, so that its core is free for others. A sleep ends late by the kernel's timer slack, 50 us, so the
 last moments are spent spinning.
@@ -15,7 +15,7 @@ def spend(seconds: float, look: Callable[[], None]) -> None:
     """Let this many seconds of host time pass.
 
     Args:
-        seconds: the time.
+        seconds: the length of the wait.
         look: called regularly; may raise to end the wait.
     """
     end_s = time.perf_counter() + seconds

@@ -1,6 +1,6 @@
-"""Collectives and messages of tensors on a CUDA device through copies in the host's memory.
+"""Runs collectives and messages of CUDA tensors through copies in host memory.
 
-gloo sends only from there. By itself it makes such copies for some of its operations, but not for messages; here all
+gloo sends only from host memory. It makes such copies itself for some operations, but not for messages; here all
 operations are treated alike, and reductions are computed by the CPU.
 """
 # mypy: disable-error-code="override, call-arg"
@@ -14,7 +14,7 @@ import torch.distributed as dist
 
 
 class Staging:
-    """The arguments of an operation, with copies in place of tensors; the operation writes the first argument.
+    """The arguments of an operation, with host copies in place of tensors; the operation writes the first argument.
 
     Args:
         arguments: tensors, lists of them and lists of lists, and any other arguments.
@@ -27,7 +27,7 @@ class Staging:
         self.arguments = (*self.written, *(self._copied(each) for each in arguments[1:]))
 
     def give_back(self) -> list[torch.Tensor]:
-        """Copy what was written to the original tensors, and return these."""
+        """Copy the results back into the original tensors, and return the original tensors."""
         for tensor, copy in self._pairs[: self._outputs]:
             tensor.copy_(copy)
         return [tensor for tensor, _ in self._pairs[: self._outputs]]
@@ -42,7 +42,7 @@ class Staging:
 
 
 class DoneWork(dist.Work):
-    """The handle of an operation that is over.
+    """The handle of an operation that has completed.
 
     Args:
         outputs: the tensors that it has written.
@@ -53,15 +53,15 @@ class DoneWork(dist.Work):
         self._outputs = outputs
 
     def wait(self, timeout: timedelta = timedelta(0)) -> bool:
-        """Return at once, since the operation is over."""
+        """Return at once, since the operation has completed."""
         return True
 
     def is_completed(self) -> bool:
-        """Return True, since the operation is over."""
+        """Return True, since the operation has completed."""
         return True
 
     def get_future(self) -> torch.futures.Future:
-        """Return a future with a value."""
+        """Return a future that is already complete."""
         devices = {tensor.device for tensor in self._outputs if tensor.is_cuda}
         future: torch.futures.Future = torch.futures.Future(devices=list(devices))
         future.set_result(self._outputs)
@@ -80,7 +80,7 @@ class StagedMessage(dist.Work):
         self._work, self._staging, self._receives = work, staging, receives
 
     def wait(self, timeout: timedelta = timedelta(0)) -> bool:
-        """Block until the operation is over."""
+        """Block until the operation has completed."""
         result = self._work.wait(timeout)
         if self._receives:
             self._receives = False
@@ -88,7 +88,7 @@ class StagedMessage(dist.Work):
         return result
 
     def is_completed(self) -> bool:
-        """Return whether the operation is over."""
+        """Return whether the operation has completed."""
         return self._work.is_completed()
 
     def source_rank(self) -> int:
@@ -100,13 +100,13 @@ class StagedMessage(dist.Work):
 
 
 def collective(call: Callable[..., dist.Work], *arguments: Any) -> dist.Work:
-    """Carry out a collective on copies, and wait for it."""
+    """Run a collective on host copies of its tensors, and wait for it."""
     staging = Staging(arguments)
     call(*staging.arguments).wait()
     return DoneWork(staging.give_back())
 
 
 def message(call: Callable[..., dist.Work], receives: bool, *arguments: Any) -> dist.Work:
-    """Begin to send or receive a copy."""
+    """Start sending or receiving a host copy of a tensor."""
     staging = Staging(arguments)
     return StagedMessage(call(*staging.arguments), staging, receives)

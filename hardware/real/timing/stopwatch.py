@@ -16,23 +16,23 @@ import numpy as np
 import torch
 from typing_extensions import override
 
-MAX_PENDING = 4096  # the number of events kept, of about 100 bytes each
-ALIGN_S = 5.0  # between two comparisons of a device's clock with the host's
-POLLS = 100  # how often a comparison asks whether its event has happened, for some microseconds each
+MAX_PENDING = 4096  # the most CUDA events that are kept, of about 100 bytes each
+ALIGN_S = 5.0  # seconds between two comparisons of a device's clock with the host's
+POLLS = 100  # how often a comparison polls its event; a poll takes some microseconds
 WIDEST_S = 2.5e-4  # a comparison that takes longer is not used
 # a comparison is not used if the clocks would drift apart by more than this fraction plus a millisecond
 MOST_DRIFT = 1e-3
 
 
 class Stopwatch(ABC):
-    """Provides readings of the present time."""
+    """Provides readings of the current time."""
 
     @abstractmethod
     def now(self) -> float:
-        """Return a reading of this moment in the calling thread's work."""
+        """Return a reading of the current time, as the calling thread sees it."""
 
     def seconds(self, notes: np.ndarray) -> np.ndarray:
-        """Return the host times of readings."""
+        """Convert readings to host times."""
         return notes
 
 
@@ -64,10 +64,10 @@ class Event(Protocol):
     """A CUDA event that measures time."""
 
     def query(self) -> bool:
-        """Return whether it has happened."""
+        """Return whether the event has completed."""
 
     def elapsed_time(self, end: Self) -> float:
-        """Return the milliseconds until another event."""
+        """Return the milliseconds from this event to `end`."""
 
 
 class StreamStopwatch(Stopwatch):
@@ -75,12 +75,13 @@ class StreamStopwatch(Stopwatch):
 
     The device's clock drifts against the host's. So the two are compared before the run, after it, and every `ALIGN_S`
     by an event on a stream without work, which happens between two readings of the host's clock. Nothing waits for the
-    worker's stream: a comparison whose event is late is left out. The drift between two comparisons is taken as even.
+    worker's stream: a comparison whose event is late is left out. The drift between two comparisons is assumed to be
+    constant.
 
     Args:
         record: records an event on the calling thread's stream.
         settle: waits for the device.
-        record_aside: records one on a stream without work, or returns None if it cannot now; by default `record`.
+        record_aside: records an event on a stream without work, or returns None if it cannot now; by default `record`.
     """
 
     def __init__(
@@ -94,12 +95,12 @@ class StreamStopwatch(Stopwatch):
         self._pending: deque[Event] = deque()  # the events of later readings
         self._noting = Lock()
         self._base, self._base_s = self._on_idle_device()
-        # the device's time at each comparison, and the host's lead then
+        # at each comparison: the device's time, and the offset of the host's clock
         self._compared_s, self._offsets_s = [self._base_s], [0.0]
         self._due_s = self._base_s + ALIGN_S
 
     def now(self) -> float:
-        """Return the number of a new event."""
+        """Record an event on the current stream, and return the event's number."""
         event = self._record()
         with self._noting:
             self._pending.append(event)
@@ -123,7 +124,7 @@ class StreamStopwatch(Stopwatch):
         return times
 
     def _on_idle_device(self) -> tuple[Event, float]:
-        """Wait for the device; return an event and its host time, from the quickest of a few tries."""
+        """Synchronize the device; return an event and its host time, from the quickest of a few tries."""
         self._settle()
         tries = []
         for _ in range(3):
@@ -142,7 +143,7 @@ class StreamStopwatch(Stopwatch):
             self._compare(event, before_s + width_s / 2)
 
     def _compare(self, event: Event, host_s: float) -> None:
-        """Note the host time of an event that has happened."""
+        """Record the host time of a completed event, as a comparison of the two clocks."""
         device_s = self._base_s + self._base.elapsed_time(event) * 1e-3
         since_s, drift_s = device_s - self._compared_s[-1], host_s - device_s - self._offsets_s[-1]
         if since_s > 0 and abs(drift_s) <= MOST_DRIFT * since_s + 1e-3:
@@ -150,7 +151,7 @@ class StreamStopwatch(Stopwatch):
             self._offsets_s.append(host_s - device_s)
 
     def _collect(self) -> None:
-        """Determine the times of events that have happened; later ones are measured from the last of them.
+        """Compute the times of completed events; later events are measured from the last completed one.
 
         CUDA returns milliseconds as float32, which are less precise for longer intervals.
         """
@@ -172,7 +173,7 @@ def stopwatch_of(device: torch.device, backend: str) -> Stopwatch:
 
     if backend != "nccl":
         return SettledStopwatch(settle)
-    aside = torch.cuda.Stream(device, priority=-1)  # few other streams come from torch's pool of this priority
+    aside = torch.cuda.Stream(device, priority=-1)  # torch's pool of high-priority streams has few other users
 
     def record(stream: torch.cuda.Stream | None = None) -> torch.cuda.Event:
         event = torch.cuda.Event(enable_timing=True)

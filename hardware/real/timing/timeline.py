@@ -1,8 +1,8 @@
 """Writes the timeline of a real run from the events that its workers recorded; `breakdown.py` sums up the same events.
 
 A worker computes while nothing blocks it: no exchange, no wait and no pause. If native kernels are timed, it computes
-only in these. An exchange begins when the last participant has called it. For messages, the two sides are matched: the
-n-th message that is sent on a route is the n-th that is received on it.
+only inside the kernels. An exchange begins when the last participant has called it. For messages, the two sides are
+matched: the n-th message that is sent on a route is the n-th that is received on it.
 """
 
 from collections import Counter
@@ -79,7 +79,7 @@ def _between(recorded: Recorded, pauses: np.ndarray) -> np.ndarray:
 
 
 def _known_until_s(recorded: Recorded, steps_s: np.ndarray, computing: np.ndarray) -> float:
-    """Return the time of the worker's first event that is missing in its records for the timeline."""
+    """Return the time up to which the worker's records for the timeline are complete."""
     details = recorded.ledger.details
     assert details is not None
     forgotten = [recorded.waits[len(details.waits) :, 0], recorded.messages[len(details.messages) :, STARTED]]
@@ -90,7 +90,7 @@ def _known_until_s(recorded: Recorded, steps_s: np.ndarray, computing: np.ndarra
 
 
 def _exchanges(ranks: Sequence[Recorded]) -> list[list[Exchanged]]:
-    """Return the exchanges of each rank."""
+    """Return each rank's collectives and messages, for the timeline."""
     parts = [[*_parts(rank, recorded)] for rank, recorded in enumerate(ranks)]
     numbers: dict[Hashable, int] = {}
     last_s: dict[Hashable, float] = {}
@@ -105,9 +105,9 @@ def _exchanges(ranks: Sequence[Recorded]) -> list[list[Exchanged]]:
 
 
 def _exchanged(call: Call, number: int, came_s: float, last_s: float, end_s: float) -> Exchanged:
-    """Return a rank's part in an exchange, given when the last participant called it.
+    """Return a rank's part in a collective or message, given the time of the last participant's call.
 
-    A rank may be done before that: the root of a broadcast has waited, the sender of a message has not.
+    A rank may be done before that call: the root of a broadcast has waited, the sender of a message has not.
     """
     name, size_bytes, *route = call
     begin_s = came_s if route and end_s <= last_s else min(last_s, end_s)
@@ -115,14 +115,14 @@ def _exchanged(call: Call, number: int, came_s: float, last_s: float, end_s: flo
 
 
 def _parts(rank: int, recorded: Recorded) -> Iterator[tuple[Hashable, Call, float, float]]:
-    """Yield the exchanges of a rank: a key that all participants have in common, the call, its begin and its end."""
+    """Yield a rank's collectives and messages: a key common to all participants, the call, its begin and its end."""
     details = recorded.ledger.details
     assert details is not None
     for group, table in recorded.collectives.items():
         calls = details.collectives[group]
         for number, (call, times_s) in enumerate(zip(calls, table[: len(calls)].tolist(), strict=True)):
             yield (group, number), call, times_s[STARTED], _end_s(times_s)
-    passed: Counter[Hashable] = Counter()  # messages on each route
+    passed: Counter[Hashable] = Counter()  # the number of messages on each route so far
     for call, times_s in zip(details.messages, recorded.messages[: len(details.messages)].tolist(), strict=True):
         _, _, group, tag, source, target = call
         route = group, tag, source, target, rank if source == ANYONE else None
@@ -131,7 +131,7 @@ def _parts(rank: int, recorded: Recorded) -> Iterator[tuple[Hashable, Call, floa
 
 
 def _end_s(times_s: Sequence[float]) -> float:
-    """Return when an operation was over, or when it stopped blocking a worker that waited for it."""
+    """Return when an operation completed, or when it released a worker that was waiting for it."""
     started_s, blocked_s, released_s, completed_s = times_s
     if isnan(completed_s):
         return started_s if isnan(released_s) else released_s

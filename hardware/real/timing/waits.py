@@ -15,7 +15,7 @@ from hardware.timeline import DATA
 class Waits:
     """The waits of one worker.
 
-    It is created in the thread that trains; waits of background activities are ignored, as they do not block the
+    Create it in the thread that trains; waits of background activities are ignored, as they do not block the
     worker.
 
     Args:

@@ -1,4 +1,4 @@
-"""Completes a run's `Execution` once all ranks have finished, as processes of this machine or of a world."""
+"""Completes a run's `Execution` once all ranks have finished, whether on this machine or under a launcher."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -18,7 +18,7 @@ def conclude(
     names: Sequence[str],
     stops: Sequence[tuple[float, float]] = (),
 ) -> None:
-    """Add what all ranks have recorded and measured.
+    """Add the times and the measurements of all ranks to `execution`.
 
     Args:
         execution: the execution to complete.

@@ -1,4 +1,4 @@
-"""The description of a run's workers that threads and processes have in common."""
+"""Describes the workers of a run, in the terms that thread workers and process workers share."""
 
 import re
 import threading
@@ -25,11 +25,12 @@ class Crew:
         memory_policy: the policy for shared tensors, see `placement`.
         intra_op_threads: torch's threads per worker.
         simd: the vector instructions that torch's kernels may use in worker processes, see `simd`.
-        timeout_s: the time after which a collective has failed.
+        timeout_s: the timeout of collectives.
         devices: the number of each worker's CUDA device; None if workers compute on their CPUs.
         backend: the library of their process group, gloo or nccl.
         addresses: the address at which each worker listens; None if all are on this machine.
-        namespaces: the path of the network namespace that is each worker's host; None if they stay in this one.
+        namespaces: the path of the network namespace that is each worker's host; None if workers stay in this process's
+            namespace.
         has_timeline: whether workers record events for a timeline.
         stragglers: factor of a rank's computing time, by rank: 4 is four times as slow.
         tf32, cudnn_benchmark: see `Gpus`.
@@ -59,7 +60,7 @@ class Crew:
 
     @property
     def is_on_loopback(self) -> bool:
-        """Whether all workers reach each other without a network."""
+        """Whether all workers reach each other over the loopback interface."""
         return all(self.address(rank) == "127.0.0.1" for rank in range(self.num_workers))
 
     def device(self, rank: int) -> torch.device:
@@ -82,7 +83,7 @@ class Crew:
         return len(self.beneath)
 
     def policy(self, node: int | None) -> str:
-        """Return the memory policy for a tensor on a node, or by the settings if the node is None."""
+        """Return the memory policy for a tensor on `node`, or the configured policy if `node` is None."""
         return self.memory_policy if node is None else f"bind:{','.join(map(str, self.beneath[node]))}"
 
     def placed(self, node: int | None, policy: str) -> dict[str, object]:
@@ -97,12 +98,12 @@ class Crew:
 
 
 class Background:
-    """The helper activities of one worker, as threads.
+    """The background activities of one worker, as threads.
 
     Args:
         timeout_s: how long `finish` waits for them.
-        tell: called at once, in the activity's thread, with an error, since the worker itself may wait for others for
-            a long time.
+        tell: called with an activity's error at once, in the activity's thread, since the worker itself may wait for
+            others for a long time.
     """
 
     def __init__(self, timeout_s: float, tell: Callable[[BaseException], None]) -> None:
@@ -125,7 +126,7 @@ class Background:
         """Wait for all activities.
 
         Raises:
-            WorkerFailed: if one does not end.
+            WorkerFailed: if an activity does not end.
         """
         for thread in self._threads:
             thread.join(self._timeout_s)
@@ -138,11 +139,11 @@ class Background:
             activity()
         except BaseException as error:
             self._tell(error)
-            self._errors.append(error)  # for the worker, which must not end as if it had succeeded
+            self._errors.append(error)  # kept for the worker, which must not end as if it had succeeded
 
 
 def as_failure(who: str, error: BaseException) -> Exception:
-    """Convert an error of `who` for `Execution.failure`: the harness's own stay as they are, others are wrapped."""
+    """Convert an error of worker `who` for `Execution.failure`: Twinclock's errors stay, others are wrapped."""
     if isinstance(error, TwinclockError):
         return error
     if late := re.search(r"Timed out waiting (\d+)ms", str(error)):  # gloo's message

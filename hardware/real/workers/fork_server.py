@@ -34,15 +34,15 @@ LIBRARIES = (
     "numba",
     "hydra",
     "omegaconf",
-)  # leave CUDA alone
+)  # these libraries do not initialize CUDA
 
 
 def start_fork_server(modules: Sequence[str]) -> Any:
-    """Start the server, unless it runs already.
+    """Start the fork server, unless it is running already.
 
     Args:
         modules: the modules to import before its first fork, so that no worker has to. Of a user's module, and of the
-            main script, it imports only what that has taken from Twinclock and `LIBRARIES`.
+            main script, the server imports only their imports from Twinclock and `LIBRARIES`.
 
     Returns:
         its `multiprocessing` context.
@@ -62,7 +62,7 @@ def start_fork_server(modules: Sequence[str]) -> Any:
             FOLDER_VARIABLE: folder,
             INDUCTOR_VARIABLE: os.environ.get(INDUCTOR_VARIABLE, folder),
             "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)),
-            "PYTORCH_NVML_BASED_CUDA_CHECK": "1",  # if a library does ask for CUDA, forks can still use it
+            "PYTORCH_NVML_BASED_CUDA_CHECK": "1",  # if a library checks for CUDA, forked workers can still use CUDA
             SAFE_VARIABLE: "1",  # otherwise modules in the current folder would take precedence
         }
     ):
@@ -78,7 +78,7 @@ def start_fork_server(modules: Sequence[str]) -> Any:
 
 @contextmanager
 def explained() -> Iterator[None]:
-    """Explain the error that results if the server has ended."""
+    """Explain the error that is raised if the fork server has ended."""
     try:
         yield
     except (EOFError, ConnectionError) as error:
@@ -88,7 +88,7 @@ def explained() -> Iterator[None]:
 
 
 def _preloaded(modules: Sequence[str]) -> list[str]:
-    """Return those of the modules, and of the direct imports of the others and the main script, that are safe."""
+    """Return the modules to preload: the safe ones, and the safe direct imports of the rest and of the main script."""
     others = [name for name in ("__main__", *modules) if not _is_safe(name) and name in sys.modules]
     values = [value for name in others for value in vars(sys.modules[name]).values()]
     origins = {each.__name__ if isinstance(each, ModuleType) else getattr(each, "__module__", None) for each in values}

@@ -1,4 +1,4 @@
-"""Imports, in the fork server before its first fork, all that workers need, and arranges the server's clean-up."""
+"""Imports everything that workers need into the fork server before its first fork, and arranges its clean-up."""
 
 import atexit
 import os
@@ -7,14 +7,15 @@ import signal
 
 from hardware.real.workers.fork_server import FOLDER_VARIABLE, SAFE_VARIABLE
 
-signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the whole terminal; the parent decides
+signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches every process of the terminal; the parent handles it
 for number in (signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2):
-    signal.signal(number, signal.SIG_IGN)  # Slurm signals all processes; workers would die with this one
+    signal.signal(number, signal.SIG_IGN)  # Slurm signals all processes; workers would die with the fork server
 
-from hardware.real.workers.worker_process import import_optimizers  # noqa: E402 - takes seconds, in which it may come
+from hardware.real.workers.worker_process import import_optimizers  # noqa: E402 - slow: ignore signals first
 
 import_optimizers()  # once for all workers
 del os.environ[SAFE_VARIABLE]  # programs that workers start find modules as usual
 
-# Workers end by os._exit, which skips this. The server runs it once its parent and all workers have ended.
+# Workers end by os._exit, which skips this handler. The server runs the handler once its parent and all workers have
+# ended.
 atexit.register(shutil.rmtree, os.environ[FOLDER_VARIABLE], ignore_errors=True)

@@ -3,8 +3,8 @@
 gloo has a thread that waits for sockets. When a message comes, Linux lets this thread interrupt whatever its core does.
 If that is a call of gloo that has locked the connection, the thread tries for the lock again and again until its time
 slice is over, and the worker stands still for milliseconds. Threads of the policy SCHED_BATCH get the same share of the
-core but interrupt nobody. SCHED_IDLE would do as well, but such threads starve beside other programs. Since they
-interrupt nobody, the worker gives way to them where others may be waiting for their work.
+core but interrupt nobody. SCHED_IDLE would do as well, but such threads starve beside other programs. Since batch
+threads interrupt nobody, the worker yields to them wherever other ranks may be waiting for gloo.
 
 If other programs keep the core busy, a thread that may not interrupt them waits for milliseconds at every message. The
 threads then get the normal policy back. Both they and the worker get the shortest time slice, so that they run soon
@@ -20,23 +20,23 @@ from pathlib import Path
 
 from hardware.real.cores import scheduling
 
-NAMES = ("gloo_tcp_loop", "pt_gloo_runloop")  # as torch 2.13 names them
+NAMES = ("gloo_tcp_loop", "pt_gloo_runloop")  # the names of gloo's threads in torch 2.13
 LOOK_EVERY_S = 0.5
-FIRST_LOOK_S = 0.02  # several time slices
+FIRST_LOOK_S = 0.02  # seconds until the first check: several time slices
 FOREIGN_SHARE = 0.3  # other programs count as busy if they take this fraction of the worker's cores
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _released = threading.Event()
 _has_paused = threading.Event()  # set if workers have paused since the last check
-_arranged: tuple[int, set[int]] | None = None  # the policy and the CPUs of this process's threads now
+_arranged: tuple[int, set[int]] | None = None  # the current policy and CPUs of gloo's threads in this process
 _gives_way = False
 
 
 def keep_quiet(everywhere: set[int], shared: bool = False, num_peers: int = 0) -> None:
-    """Set the policy of gloo's threads in this process now, and adapt it until `release` or the end of this thread.
+    """Set the scheduling policy of gloo's threads, and adapt it until `release` is called or this thread ends.
 
     Args:
-        everywhere: the CPUs that the worker and the threads may use while other programs keep the worker's busy.
-        shared: whether more workers than CPUs share them. Workers would count as other programs, so nothing is adapted.
+        everywhere: the CPUs that the worker and the threads may use while other programs keep the worker's CPUs busy.
+        shared: whether there are more workers than CPUs. Workers would count as other programs, so nothing is adapted.
         num_peers: the other workers that run on the same CPUs, as unpinned ones do.
     """
     cpus = os.sched_getaffinity(0)
@@ -45,28 +45,29 @@ def keep_quiet(everywhere: set[int], shared: bool = False, num_peers: int = 0) -
         _arrange(os.SCHED_BATCH, cpus, gives_way=False)
         return
     arguments = cpus, everywhere, threading.current_thread(), num_peers
-    _suit(_is_crowded_now(), cpus, everywhere)  # the worker itself stays pinned until a longer check has confirmed this
+    # the worker stays pinned until a longer check confirms that its core is crowded
+    _suit(_is_crowded_now(), cpus, everywhere)
     threading.Thread(target=_adapt, args=arguments, name="twinclock_gloo", daemon=True).start()
 
 
 def give_way() -> None:
-    """Let threads that wait for the caller's core run now, unless other programs would take it."""
+    """Yield the caller's core to gloo's threads, unless other programs would take the core."""
     if _gives_way:
         os.sched_yield()
 
 
 def note_pause() -> None:
-    """Keep the present policy at the next check: while workers pause, the run's own evaluation uses their cores."""
+    """Keep the current policy at the next check: while workers pause, the run's own evaluation uses their cores."""
     _has_paused.set()
 
 
 def release() -> None:
-    """Stop adapting the policy, before the group ends."""
+    """Stop adapting the scheduling policy; call this before the process group is destroyed."""
     _released.set()
 
 
 def arrange_new() -> None:
-    """Give the threads of a group that was made between `keep_quiet` and `release` the policy of the others."""
+    """Give the current policy to the threads of a group that was created between `keep_quiet` and `release`."""
     if _arranged is not None and not _released.is_set():
         place(*_arranged)
 
@@ -103,7 +104,7 @@ def busy_s(cpus: set[int]) -> float:
 
 
 def _is_crowded_now() -> bool:
-    """Compute for a moment, and return whether other programs have taken much of it."""
+    """Spin for a moment, and return whether other programs took much of that time."""
     begin_s, before_s = time.perf_counter(), time.process_time()
     while (passed_s := time.perf_counter() - begin_s) < FIRST_LOOK_S:
         pass
@@ -127,7 +128,7 @@ def _adapt(cpus: set[int], everywhere: set[int], worker: threading.Thread, num_p
 
 
 def _suit(is_crowded: bool, cpus: set[int], everywhere: set[int]) -> None:
-    """Set the policy and the CPUs of gloo's threads, by whether other programs crowd the worker's core."""
+    """Set the policy and the CPUs of gloo's threads, depending on whether other programs crowd the worker's core."""
     if is_crowded:
         scheduling.claim_own_share()
     policy, allowed = (os.SCHED_OTHER, everywhere) if is_crowded else (os.SCHED_BATCH, cpus)

@@ -32,8 +32,8 @@ from harness.problems.base import Problem
 from harness.state.random_streams import RandomStream
 
 PR_SET_PDEATHSIG = 1  # prctl(2)
-GRACE_S = 5.0  # the time in which a killed process ends
-# loaders ignore these signals, since their worker goes on until it has saved
+GRACE_S = 5.0  # seconds to wait for a killed process to end
+# loaders ignore these signals, since their worker runs on until it has saved a checkpoint
 FOR_THE_RUN = signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2
 
 
@@ -71,7 +71,7 @@ class _Process:
         self._stream = program.problem.training_stream
         (requests, self._requests), (self._answers, answers) = Pipe(duplex=False), Pipe(duplex=False)
         self._free, self._new_slots, self._numbers = list[int](), count(), count(1)
-        self._answered = -1  # the first answer says that it is ready
+        self._answered = -1  # the first answer only reports that the loader is ready
         self._status: int | None = None
         parent, cpus = os.getpid(), _cpus(place)
         sys.stdout.flush()
@@ -92,12 +92,12 @@ class _Process:
     def ask(self, indices: torch.Tensor, stream: RandomStream | None) -> tuple[int, int]:
         """Send a request, and return its number and its slot."""
         slot = self._free.pop() if self._free else next(self._new_slots)
-        with suppress(BrokenPipeError):  # the wait for the answer finds out why
+        with suppress(BrokenPipeError):  # the wait for the answer reports why the loader has ended
             self._requests.send((slot, indices.numpy(), stream))
         return next(self._numbers), slot
 
     def take(self, number: int, slot: int, pinned: bool) -> Any:
-        """Wait for the answer to a request, and return it: rows or an error."""
+        """Wait for the answer to a request, and return the rows or the error."""
         self.wait(number)
         answer, pass_samples = self._file.read(slot, pinned)
         if self._stream is not None and pass_samples:
@@ -106,13 +106,13 @@ class _Process:
         return answer
 
     def release(self, slot: int) -> None:
-        """Let a later request use a slot. An earlier one cannot write to it afterwards."""
+        """Let a later request reuse a slot. No earlier request can write to the slot afterwards."""
         self._free.append(slot)
 
     def wait(self, number: int) -> None:
         """Wait until this many requests have been answered.
 
-        The process's start has no time limit, as a worker's has none.
+        Like a worker's start, a loader's start has no time limit.
         """
         while self._answered < number:
             if not self._answers.poll(self._timeout_s if self._answered >= 0 else None):
@@ -130,7 +130,7 @@ class _Process:
             os.kill(self.pid, signal.SIGKILL)
 
     def close(self) -> None:
-        """Release its files, once the process has ended. One that hangs in a file system is left to the kernel."""
+        """Close the loader's files once it has ended. A loader that hangs in a file system is left to the kernel."""
         if self._status is None and self._has_ended():
             self._exit_code()
         for each in (self._requests, self._answers, self._file):
@@ -192,7 +192,7 @@ class _Loaders:
 
 
 def _cpus(place: RankPlace) -> set[int]:
-    """Return the CPUs to which no worker is pinned; all of them if that leaves fewer than one for each worker."""
+    """Return the CPUs to which no worker is pinned, or all CPUs if that leaves fewer than one per worker."""
     everywhere = os.sched_getaffinity(os.getppid()) | {*place.crew.cpus[place.rank]}  # the parent is not pinned
     free = everywhere.difference(*place.crew.cpus)
     return free if len(free) >= len({*place.crew.cpus}) else everywhere
@@ -206,7 +206,7 @@ def _leave(parent: int, cpus: set[int]) -> None:
     signal.set_wakeup_fd(-1)
     for number in FOR_THE_RUN:
         signal.signal(number, signal.SIG_IGN)
-    gc.freeze()  # a collection would copy the worker's pages, and finalize its objects
+    gc.freeze()  # garbage collection would copy the worker's pages, and finalize the worker's objects
     torch.set_num_threads(1)  # OpenMP's threads do not survive a fork
     with suppress(OSError):
         os.sched_setaffinity(0, cpus)
@@ -214,7 +214,7 @@ def _leave(parent: int, cpus: set[int]) -> None:
 
 
 def _reopen_files() -> None:
-    """Give this process its own position in every open file. A dataset that seeks would else read others' samples."""
+    """Give this process its own position in every open file, or a dataset that seeks would read wrong samples."""
     for descriptor in map(int, os.listdir("/proc/self/fd")):
         with suppress(OSError):
             flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
@@ -230,7 +230,7 @@ def _serve(
 ) -> NoReturn:
     """Answer requests until this process is killed."""
     stream = problem.training_stream
-    with suppress(Exception):  # the first request meets the same error, and reports it
+    with suppress(Exception):  # the first request hits the same error, and reports it
         if stream is not None:
             stream.begin_anew()
         problem.read(torch.zeros(1, dtype=torch.int32), RandomStream(0))  # datasets open their files now

@@ -1,6 +1,6 @@
 """The messages between a worker process and its parent over their pipe.
 
-The worker sends `Arrived` when it reaches a point where all must meet, and waits for the parent's answer; the other
+The worker sends `Arrived` when it reaches a barrier, and waits for the parent's answer; the other
 messages have no answer.
 
     worker                       parent
@@ -21,8 +21,8 @@ messages have no answer.
                             <-   None
     Failed(...)             ->                                         instead of all that should have followed
 
-Snapshots take the way of snapshot_log.py. A background activity that fails reports that itself, since the worker may be
-blocked for a long time: hence `Line`.
+Snapshots go through snapshot_log.py. A background activity reports its own failure, since the worker may be blocked for
+a long time; that is why several threads may use a `Line`.
 """
 
 from collections.abc import Sequence
@@ -58,7 +58,7 @@ class Arrived:
         place: "ready", "start", "shared", "filled", "meet", "checkpoint" or "end".
         detail: a description that must be equal on every worker.
         length_bytes: the memory that the worker requests.
-        num_ranks: how many ranks come, the first ones; None for all.
+        num_ranks: the barrier is for the first `num_ranks` ranks; None for all ranks.
     """
 
     place: str
@@ -78,7 +78,7 @@ class Arrived:
 
 
 def disagreement(first: Arrived, who: str, other: Arrived) -> UserError:
-    """Return the error for workers that have reached different points."""
+    """Return the error for workers that have reached different barriers."""
     rule = "all workers must share tensors and reach barriers in the same order"
     return UserError(f"worker 0 {first}, but {who} {other}: {rule}")
 
@@ -98,7 +98,7 @@ class Observed:
 
 @dataclass(frozen=True)
 class Spooled:
-    """The message that a worker has left a snapshot with files. The parent opens and unlinks them at once."""
+    """The message that a worker has written a snapshot with files. The parent opens and unlinks the files at once."""
 
 
 @dataclass(frozen=True)
@@ -117,7 +117,7 @@ class Finished:
         placement: the nodes of each shared tensor's pages, and the policy it was given.
         interleaving: the order of events that timing decided.
         measures: what it measured, values by key.
-        observed_s: in a world, the host times of its observations, in their order, as determined at the end.
+        observed_s: under a launcher, the final host times of its snapshots, in order.
     """
 
     ledger: Ledger
@@ -144,16 +144,16 @@ Message = Arrived | Spooled | Measured | Finished | Failed
 
 
 class Line(Protocol):
-    """A worker's connection to the process that runs it, which several threads may use."""
+    """A worker's connection to the process that manages it. Several threads may use the connection."""
 
     def say(self, message: Message) -> None:
         """Send a message."""
 
     def ask(self, arrived: Arrived, timeout_s: float | None = None) -> Any:
-        """Wait until all workers have arrived, and return the answer. Only one thread may call it.
+        """Wait until all workers have arrived, and return the answer. Only one thread may call this method.
 
         Raises:
-            TimeoutError: if that takes longer.
+            TimeoutError: if the wait exceeds `timeout_s`.
         """
 
 
@@ -174,10 +174,10 @@ class PipeLine:
             self._connection.send(message)
 
     def ask(self, arrived: Arrived, timeout_s: float | None = None) -> Any:
-        """Wait until all workers have arrived, and return the parent's answer. Only one thread may call it.
+        """Wait until all workers have arrived, and return the parent's answer. Only one thread may call this method.
 
         Raises:
-            TimeoutError: if that takes longer.
+            TimeoutError: if the wait exceeds `timeout_s`.
         """
         self.say(arrived)
         if not self._connection.poll(timeout_s):

@@ -1,4 +1,4 @@
-"""Redirects the output of worker processes into the log of the sweep's job for which they work, if there is one.
+"""Redirects the output of worker processes into the log of their job, if the run is a job of a sweep.
 
 Otherwise they would print to the output of the server that forks them, which outlives a job.
 """
@@ -18,5 +18,5 @@ def print_into_log() -> None:
         os.dup2(log, 2)
         os.close(log)
         for stream in (sys.stdout, sys.stderr):
-            if isinstance(stream, TextIOWrapper):  # whole lines, or those of several workers would mix
+            if isinstance(stream, TextIOWrapper):  # write whole lines, or the output of several workers would mix
                 stream.reconfigure(line_buffering=True, write_through=False)

@@ -1,7 +1,7 @@
 """Sends an object with large tensors to many processes at once.
 
 The object is pickled once. The bytes of its tensors and arrays go out of band (PEP 574) into one `Segment`, which every
-receiver maps copy-on-write: P workers share one copy of the data, and none can change it for the others.
+receiver maps copy-on-write: P workers share one copy of the data, and none can change the data for the others.
 """
 
 import io
@@ -36,7 +36,7 @@ class Parcel:
         return pickle.loads(self._pickle, buffers=[view[offset : offset + length] for offset, length in self._spans])
 
     def close(self) -> None:
-        """Release the data; what was opened stays valid."""
+        """Release the data; objects that were unpacked stay valid."""
         self._data.close()
 
     def _put(self, buffer: pickle.PickleBuffer) -> bool:

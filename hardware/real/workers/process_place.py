@@ -1,4 +1,4 @@
-"""The data that a worker process starts with, and the services that it offers to its `Worker`."""
+"""The data that a worker process starts with, and the `Place` that its `Worker` uses."""
 
 from dataclasses import dataclass
 from functools import partial
@@ -38,7 +38,7 @@ class Launch:
         flag: tells the workers to stop for an evaluation.
         saves: whether the run saves checkpoints, also on SIGTERM.
         folder: the folder for snapshots; None for the system's temporary one.
-        snapshots: takes this worker's snapshots.
+        snapshots: the log to which this worker appends its snapshots.
     """
 
     rank: int
@@ -58,7 +58,7 @@ class Launch:
 
 
 class ProcessPlace(RankPlace):
-    """The services for a worker process, which shares memory of this machine with the others."""
+    """The `Place` of a worker process, which shares this machine's memory with the other workers."""
 
     def __init__(self, launch: Launch, line: Line) -> None:
         locks = SharedLocks(launch.locks, launch.crew.timeout_s, partial(say_failed, line))
@@ -84,7 +84,7 @@ class ProcessPlace(RankPlace):
         return common
 
     def report(self, observation: Observation) -> None:
-        """Leave a snapshot for the parent, which finds it even if this process is killed next."""
+        """Append a snapshot to the parent's log, where it survives even if this process is killed next."""
         with self._packing:
             packed, tensors = self._packer.pack(observation)
             self._launch.snapshots.append(
@@ -94,7 +94,7 @@ class ProcessPlace(RankPlace):
             self.line.say(Spooled())
 
     def prove_placement(self) -> dict[str, dict[str, object]]:
-        """Return where the pages of each shared tensor lie."""
+        """Return the NUMA nodes of each shared tensor's pages."""
         for name, tensor in self._shared.items():
             self.placement[name]["pages_by_node"] = prove(tensor)
         return self.placement

@@ -1,8 +1,8 @@
 """Runs workers as processes: the parent's side.
 
 Processes come from a fork server that has already imported torch, so a second run starts in tens of milliseconds, and
-many workers start as fast as two. The parent only listens: it lets workers meet, takes their snapshots, notices dead
-processes, and ends the others.
+many workers start as fast as two. The parent only listens: it runs the workers' barriers, takes their snapshots,
+notices dead processes, and ends the remaining ones.
 """
 
 import os
@@ -41,12 +41,12 @@ from harness.data_files import reads
 from harness.environment.limits import allow_files_for
 from harness.errors import WaitedInVain, WorkerFailed
 
-PROGRESS_S = 0.25  # between two calls of `progress`
-LEAD_S = 0.001  # from the answer at "start" to the start of the clock
-SETTLE_S = 0.5  # the wait after a first failure, which may be only the consequence of another
+PROGRESS_S = 0.25  # seconds between two calls of `progress`
+LEAD_S = 0.001  # seconds from the answer to "start" until the clock starts
+SETTLE_S = 0.5  # seconds to wait after a first failure, which may be only the consequence of another failure
 # a process counts as stopped after this many checks in a row, `PROGRESS_S` apart; Ctrl-Z also stops the checks
 STOPPED_LOOKS = 20
-GRACE_S = 2.0  # the time for a process to end by itself, and then after SIGTERM
+GRACE_S = 2.0  # seconds that a process gets to end by itself, and again after SIGTERM
 
 
 def run_in_processes(crew: Crew, program: Program, progress: Callable[[int], None]) -> Execution:
@@ -89,7 +89,7 @@ class _Parent:
         self._context = start_fork_server([kind.__module__ for kind in kinds])
         self._processes: list[Any] = []
         self._pipes: list[Connection] = []
-        self._open: dict[Connection, int] = {}  # the ranks of pipes that may still deliver messages
+        self._open: dict[Connection, int] = {}  # the rank of each pipe that may still deliver messages
         self._arrived: dict[int, Arrived] = {}
         self._observations: list[Observation] = []
         self._measured: dict[int, Measures] = {}
@@ -132,7 +132,7 @@ class _Parent:
         progress(processed(self._counters))
 
     def fail(self, error: BaseException) -> None:
-        """Record why the run ends; this reason takes precedence over those of the workers."""
+        """Record why the run ends; this reason takes precedence over the workers' failures."""
         self._failures.append(Failed(error, float("-inf")))
 
     def execution(self) -> Execution:
@@ -185,7 +185,7 @@ class _Parent:
         try:
             message = pipe.recv()
         except (EOFError, ConnectionResetError):
-            return False  # its sentinel reports the end
+            return False  # the process's sentinel reports its end
         match message:
             case Arrived():
                 self._arrived[rank] = message
@@ -216,11 +216,11 @@ class _Parent:
             pass
         if self._open.pop(pipe, None) is not None and rank not in self._ended:
             self._processes[rank].join()
-            # A death explains the broken connections of all others, which may have been reported first.
+            # A death explains the broken connections of all other workers, which may have been reported first.
             self.fail(WorkerFailed(self._obituary(rank)))
 
     def _look_for_stopped(self, looks: int) -> None:
-        """Give up on a worker that this many checks in a row have found stopped."""
+        """Fail the run if `looks` checks in a row have found a worker's process stopped."""
         stopped = [rank for rank in self._open.values() if _state(self._processes[rank].pid) == "T"]
         self._stopped = {rank: self._stopped.get(rank, 0) + 1 for rank in stopped}
         for rank in [rank for rank, seen in self._stopped.items() if seen >= looks][:1]:
@@ -253,7 +253,7 @@ class _Parent:
                 return
         answer = self._answer(arrived[0])
         for pipe in self._pipes[:come]:
-            with suppress(BrokenPipeError):  # it has died since; its sentinel reports that
+            with suppress(BrokenPipeError):  # the worker has died meanwhile; its sentinel reports the death
                 pipe.send(answer)
 
     def _answer(self, arrived: Arrived) -> float | int | None:
@@ -280,7 +280,7 @@ class _Parent:
         return WaitedInVain(f"{first}; no answer from {' and '.join(silent)}")
 
     def _in_vain(self) -> bool:
-        """Return whether all failed workers have only waited for others."""
+        """Return whether all failed workers failed only because they waited for other workers."""
         return bool(self._failures) and all(isinstance(failed.error, WaitedInVain) for failed in self._failures)
 
     def _stop(self) -> None:

@@ -1,4 +1,4 @@
-"""The services for a rank that is a process of its own, on this machine or in a world of several hosts."""
+"""The `Place` of a rank that is its own process, on this machine or under a launcher on several hosts."""
 
 import time
 from array import array
@@ -32,11 +32,11 @@ from harness.errors import UserError
 from harness.kernels.access import Access
 from harness.kernels.base import Kernel, Model
 
-ADVANCE_S = 0.25  # how often the number of processed samples is updated, for display
+ADVANCE_S = 0.25  # seconds between two updates of the sample count for the progress bar
 
 
 class RankPlace(Place):
-    """The services for one rank. Subclasses define how a tensor is shared and where a snapshot goes.
+    """The `Place` of one rank. Subclasses define how a tensor is shared and where a snapshot goes.
 
     Args:
         rank: the rank.
@@ -67,8 +67,8 @@ class RankPlace(Place):
         self.waits = Waits(crew.events_kept)
         self.steps = array("d")  # readings of the stopwatch at the first batches
         self.stopwatch: Stopwatch = HostStopwatch()
-        self.spent_s = 0.0  # simulated computing time, without the CPU time it took
-        self._uncounted, self._counted_s = 0, 0.0  # samples since the last update of the counter, and its time
+        self.spent_s = 0.0  # seconds of imitated computing, less the CPU time that imitating them took
+        self._uncounted, self._counted_s = 0, 0.0  # the samples not yet reported, and the time of the last report
         self._events_kept = crew.events_kept
         self.everybody: dist.ProcessGroup | None = None  # None without data servers
         self.aside: AsideGroup | None = None  # None unless the workers evaluate their model
@@ -85,11 +85,11 @@ class RankPlace(Place):
         return self.flag.probes_from
 
     def untimed(self) -> AbstractContextManager[object]:
-        """Return a context that is off the run's clock, which may not have started yet."""
+        """Return a context in which the run's clock is paused. The clock need not have started yet."""
         return self.clock.paused() if hasattr(self, "clock") else nullcontext()
 
     def ask(self, arrived: Arrived) -> Any:
-        """Wait until all workers are here, and return the answer."""
+        """Wait until all workers have reached this barrier, and return the answer."""
         return self.line.ask(arrived)
 
     @override
@@ -122,7 +122,7 @@ class RankPlace(Place):
         kernel(model, samples, learning_rate, access, salt)
 
     def background(self, activity: Callable[[], None]) -> None:
-        """Start a helper activity, a thread of this process."""
+        """Start a background activity as a thread of this process."""
         self._has_background = True
         self._background.start(activity)
 
@@ -132,10 +132,10 @@ class RankPlace(Place):
         return self.everybody
 
     def meet(self, num_workers: int) -> None:
-        """Wait until all workers are here.
+        """Wait at a barrier for all workers.
 
         Raises:
-            WorkerFailed: if that takes too long.
+            WorkerFailed: if the wait exceeds the timeout.
         """
         timeout_s = self.crew.timeout_s
         self.settle()
@@ -159,7 +159,7 @@ class RankPlace(Place):
         self.aside.all_reduce(tensor, operation, may_use_nccl=not self._has_background)
 
     def spend(self, seconds: float, idle: bool) -> None:
-        """Sleep, once the device is idle."""
+        """Synchronize the device, then sleep for `seconds`."""
         self.settle()
         begin_s, begin_cpu_s = time.perf_counter(), time.thread_time()
         with self.waits.recorded(IDLE) if idle else nullcontext():
@@ -167,7 +167,7 @@ class RankPlace(Place):
         self.spent_s += (0.0 if idle else time.perf_counter() - begin_s) - (time.thread_time() - begin_cpu_s)
 
     def lock(self, name: str) -> AbstractContextManager[None]:
-        """Return a context that one thread of all processes may enter at a time."""
+        """Return a lock that only one thread, of all ranks, may hold at a time."""
         self._background.check()
         self.settle()
         return held(self._own_locks if name == self._turn else self._locks, name, self._name, self.waits)
@@ -181,7 +181,7 @@ class RankPlace(Place):
             with self.clock.stopped():
                 self.flag.wait(self._counters, self._during_pause)
         if self._has_background:
-            gloo_threads.give_way()  # or the activity would answer only when the worker's time slice is over
+            gloo_threads.give_way()  # otherwise a background activity would answer only after the worker's time slice
         if len(self.steps) < self._events_kept:
             self.steps.append(self.stopwatch.now())
 
@@ -194,7 +194,7 @@ class RankPlace(Place):
         self._background.check()
 
     def advance(self, samples: int) -> None:
-        """Count samples, with few updates of the counter, since it may be on another host."""
+        """Count samples for the progress bar. The counter is rarely updated, since it may be on another host."""
         self._uncounted += samples
         if (now_s := time.perf_counter()) >= self._counted_s + ADVANCE_S:
             self._counters.add("advanced", self._uncounted)
@@ -205,11 +205,11 @@ class RankPlace(Place):
         return {SENT: self.meter.sent_bytes, THROUGH_HOST: self.meter.host_bytes} if self.meter else {}
 
     def publish(self) -> None:
-        """Send the measurements so far, as this process may be ended next."""
+        """Send the measurements so far, since this process may be killed next."""
         self.line.say(Measured(copied(self.measures)))
 
     def settle(self) -> None:
-        """Wait for the device, if it is not the CPU, and make the checks that have waited for its values."""
+        """Synchronize the GPU, if there is one, and run the checks that were waiting for its values."""
         if self.device.type == "cuda":
             torch.cuda.synchronize(self.device)
             make_checks()
@@ -220,7 +220,7 @@ class RankPlace(Place):
             torch.cuda.current_stream(self.device).synchronize()
 
     def finish(self) -> None:
-        """Wait for the helper activities."""
+        """Wait for the background activities."""
         self._background.finish()
 
     def _refuse_on_device(self, what: str) -> None:

@@ -1,7 +1,7 @@
 """Carries the snapshots of a worker process to its parent without waking it.
 
 A parent that woke for every snapshot would take a core from the workers while their clock runs. So the worker appends
-to memory that both have, and the parent reads that in pauses, and also after the worker was killed.
+to shared memory, which the parent reads in pauses, and also after the worker was killed.
 """
 
 import mmap
@@ -18,7 +18,7 @@ _LENGTH = struct.Struct("q")
 
 
 class SnapshotLog:
-    """The snapshots of one worker, in their order. One process appends, and another one takes."""
+    """The snapshots of one worker, in their order. One process appends, and another one reads."""
 
     def __init__(self) -> None:
         self._segment = Segment()
@@ -34,11 +34,11 @@ class SnapshotLog:
 
     @property
     def has_more(self) -> bool:
-        """Whether something was added since the last `take`."""
+        """Whether a snapshot was added since the last `take`."""
         return os.fstat(self._segment.fd).st_size > self._offset
 
     def take(self) -> Iterator[Observed]:
-        """Yield the snapshots that were added whole since the last call, and free their memory."""
+        """Yield the snapshots that were completely written since the last call, and free their memory."""
         descriptor, first = self._segment.fd, self._offset // mmap.PAGESIZE * mmap.PAGESIZE
         end = os.fstat(descriptor).st_size
         while (begin := self._offset + _LENGTH.size) <= end:

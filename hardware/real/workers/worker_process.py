@@ -55,9 +55,9 @@ M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3  # mallopt(3)
 def main(launch: Launch) -> None:
     """Run one worker from start to end; report any error to the parent."""
     die_with_parent()
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the whole terminal; the parent decides
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches every process of the terminal; the parent handles it
     signal.signal(signal.SIGTERM, signal.SIG_IGN if launch.saves else signal.SIG_DFL)
-    for number in (signal.SIGUSR1, signal.SIGUSR2):  # the parent decides
+    for number in (signal.SIGUSR1, signal.SIGUSR2):  # the parent handles these signals
         signal.signal(number, signal.SIG_IGN)
     with contextlib.suppress(BrokenPipeError, EOFError, ConnectionResetError):  # the parent has given up
         line = PipeLine(launch.connection)
@@ -72,8 +72,8 @@ def die_with_parent() -> None:
     """Let the kernel kill this process when its parent ends, however that happens.
 
     The parent holds the other end of this process's start-up pipe, and the kernel signals its closing. PR_SET_PDEATHSIG
-    alone would not suffice: by birth, the parent of this process is the fork server, which outlives the real parent for
-    as long as this process runs.
+    alone would not suffice: to the kernel, the parent of this process is the fork server, which outlives the real
+    parent for as long as this process runs.
     """
     parent = multiprocessing.parent_process()
     assert parent is not None
@@ -97,9 +97,9 @@ def keep_freed_memory(top_bytes: int = 256 << 20) -> None:
 
 
 def import_optimizers() -> None:
-    """Take an optimiser's step: the first one imports modules for a second, which must not be on the clock.
+    """Run one optimizer step before the clock starts: the first step spends a second on imports.
 
-    The step is on "meta", which chooses no vector instructions, as each worker's environment determines these.
+    The step runs on "meta", so that torch chooses no vector instructions before a worker has set its environment.
     """
     parameter = torch.nn.Parameter(torch.zeros(1, device="meta"))
     parameter.grad = torch.zeros(1, device="meta")
@@ -138,14 +138,14 @@ def moved(program: Program, device: torch.device) -> Program:
 
 
 def _pass_size(program: Program) -> int:
-    """Return the samples of a micro-batch, or of a batch without gradient accumulation."""
+    """Return the size of a micro-batch, which is the batch size if gradients are not accumulated."""
     algorithm = program.algorithm
     passes = algorithm.known_settings.accumulate * algorithm.known_settings.micro_batches
     return max(1, -(-min(algorithm.batch_size, program.problem.num_samples) // passes))
 
 
 def warm_up(meter: Meter, device: torch.device) -> None:
-    """Carry out a collective without measuring it: a group's first one takes many times as long as later ones."""
+    """Run one unmetered collective, since a group's first collective takes many times as long as later ones."""
     dist.all_reduce(torch.zeros(1, device=device))
     meter.clear()
 
@@ -168,11 +168,11 @@ def _work(launch: Launch, line: Line) -> None:
     with prepared(program, place):
         touch(program, launch.crew.devices is None)
         program = moved(program, place.device)
-        place.ask(Arrived("ready"))  # all workers have arrived, so that gloo's time-out cannot pass
+        place.ask(Arrived("ready"))  # wait for all workers first, so that gloo's rendezvous cannot time out
         store = dist.FileStore(f"/proc/self/fd/{launch.rendezvous.fd}", launch.crew.num_workers)
         meter = connect(store, program, place)
         ledger = train(program, place, meter)
-    sys.stdout.flush()  # now, because the parent may end a worker that has finished
+    sys.stdout.flush()  # flush now, because the parent may kill a worker that has finished
     sys.stderr.flush()
     line.say(Finished(ledger, place.prove_placement(), place.interleaving, place.measures))
     place.ask(Arrived("end"))
@@ -183,7 +183,7 @@ def _work(launch: Launch, line: Line) -> None:
 def connect(store: dist.Store, program: Program, place: RankPlace) -> Meter:
     """Make the default group of the algorithm's ranks.
 
-    With data servers, also make a group for each of them, and one of all ranks.
+    With data servers, also make a group for each data server, and a group of all ranks.
 
     Args:
         store: the store in which the ranks find each other.
@@ -191,12 +191,13 @@ def connect(store: dist.Store, program: Program, place: RankPlace) -> Meter:
     torch_private.require("a group of real processes")
     crew, rank, num_ranks = place.crew, place.rank, place.crew.num_workers
     if crew.backend == "nccl" and crew.is_on_loopback:
-        os.environ.setdefault("NCCL_SOCKET_IFNAME", "=lo")  # otherwise it listens on the host's outer interface
+        os.environ.setdefault("NCCL_SOCKET_IFNAME", "=lo")  # otherwise NCCL listens on the host's external interface
     peers, common = num_ranks - program.data.servers(), (crew.timeout_s, place.device, crew.backend, crew.address(rank))
     if rank >= peers:
         meter = init_metered_group(dist.PrefixStore(f"alone {rank}", store), 0, 1, *common)
     else:
-        # Torch keeps what creates a backend until the process ends, and the place would keep its store's port open.
+        # Torch keeps a backend's factory until the process ends. A strong reference to `place` would keep its store's
+        # port open.
         untimed = partial(RankPlace.untimed, weakref.proxy(place))
         meter = init_metered_group(store, rank, peers, *common, Connections(program.preflight.direct_pairs, untimed))
     if peers < num_ranks:
@@ -214,7 +215,7 @@ def connect(store: dist.Store, program: Program, place: RankPlace) -> Meter:
 
 
 def train(program: Program, place: RankPlace, meter: Meter) -> Ledger:
-    """Train from the moment at which all ranks start; return the times that this rank recorded."""
+    """Start training together with all other ranks; return the times that this rank recorded."""
     worker, on_device = Worker(place, program), place.device.type == "cuda"
     RandomStream.of_rank(program.seed, place.rank).resume()
     if place.loaders is not None:

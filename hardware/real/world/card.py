@@ -51,7 +51,7 @@ class Card:
 
 
 def own_card(world: World) -> Card:
-    """Return this rank's card."""
+    """Return the host, cores and device of this rank."""
     require_linux("hardware=torchrun")
     boot = BOOT_ID.read_text().strip()
     found = cuda.devices()
@@ -72,7 +72,7 @@ def own_card(world: World) -> Card:
 
 
 def address_towards(host: str) -> str:
-    """Return the address that this host uses towards another.
+    """Return the address from which this host reaches another host.
 
     Raises:
         UserError: if it cannot reach the other host.
@@ -87,7 +87,7 @@ def address_towards(host: str) -> str:
 
 
 def _address_of(interface: str | None) -> str | None:
-    """Return the address of the network interface that the user has chosen for gloo; of a list, the first."""
+    """Return the address of the network interface that the user has chosen for gloo, or of the first of several."""
     if not interface:
         return None
     with closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as probe:
@@ -110,7 +110,7 @@ def addresses(cards: Sequence[Card]) -> list[str]:
 
 
 def seats(cards: Sequence[Card], threads: int, policy: str) -> list[tuple[int, ...]]:
-    """Return the hardware threads of each rank: ranks of one machine divide them, unless the launcher has done so."""
+    """Return the hardware threads of each rank. The ranks of a machine divide them, unless the launcher has done so."""
     assigned: dict[int, tuple[int, ...]] = {}
     for ranks in together(card.machine for card in cards):
         cores = {cards[rank].cores for rank in ranks}

@@ -1,6 +1,6 @@
-"""Runs every rank of a world except the first: it reports itself, does its part of the job, and ends as rank 0 does.
+"""Runs every rank but rank 0: the rank registers, does its part of the job, and exits with rank 0's status.
 
-Its results and errors go to rank 0. It prints one sentence only if there is no rank 0 to tell.
+Its results and errors go to rank 0. It prints one sentence only if it cannot reach rank 0.
 """
 
 import os
@@ -22,22 +22,22 @@ from hardware.real.world.world_store import store_of
 from harness.core.worker.program import Program
 from harness.errors import TwinclockError
 
-LOOK_S = 0.1  # how often it checks for messages of rank 0
-GRACE_S = 2.0  # the wait after SIGTERM, so that rank 0, which also receives it, sees an interrupt and not a dead rank
+LOOK_S = 0.1  # seconds between two checks for messages from rank 0
+GRACE_S = 2.0  # seconds to wait after SIGTERM, so that rank 0, which gets it too, sees an interrupt and not a dead rank
 
 
 def follow(world: World, own: Callable[[Job], Program]) -> int:
-    """Run a rank other than 0; return the exit status. It waits for the job as long as the store is there.
+    """Run a rank other than 0, and return its exit status. The rank waits for the job as long as the store exists.
 
     Args:
         own: returns this rank's program for the job, with components that do not come from the store.
     """
-    deadlines_s: list[float] = []  # the time at which to end, after SIGTERM
+    deadlines_s: list[float] = []  # the time at which to exit after SIGTERM
 
     def terminate(number: int, frame: FrameType | None) -> None:
         deadlines_s.append(time.monotonic() + GRACE_S)
 
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches all ranks; rank 0 decides
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches all ranks; rank 0 handles it
     try:
         store = store_of(world)
         signal.signal(signal.SIGTERM, terminate)

@@ -23,7 +23,7 @@ from harness.problems.base import Problem
 
 COMPONENTS = ("algorithm", "problem", "data")
 SENT = {each.name: each.type for each in fields(Program) if each.name not in (*COMPONENTS, "savings", "timed_as")}
-HIDDEN = "#"  # begins the hash of a text, which may be a secret
+HIDDEN = "#"  # the prefix of a hashed string; strings are hashed since they may be secrets
 ALIKE = "give all ranks the same command line, environment variables, YAML files and data"
 
 _PROGRAM = Decoder(*SENT.values())
@@ -36,7 +36,7 @@ class Job:
     Args:
         crew: the ranks of the run.
         names: the names of the ranks, for errors.
-        settings: those of rank 0's components, see `_described`.
+        settings: the settings of rank 0's components, see `_described`.
         num_samples: the size of rank 0's training set.
         rest: the other fields of the program, encoded.
         trials: each of `Problem.findings` with its key, encoded.
@@ -89,7 +89,7 @@ class Job:
                     found["_trials"][key] = result
                 elif key != "loss_terms" or self._has_same_files(result.sites):
                     found[key] = result
-        # the round trip sets no attributes but the findings
+        # the round trip through `findings` keeps every other attribute from being set
         return problem.with_findings(problem.with_findings(found).findings())
 
     def program(self, rank: int, **components: Any) -> Program:
@@ -115,7 +115,7 @@ class Job:
 
 
 def _described(value: Any, key: str) -> dict[str, str]:
-    """Return the settings in a value by their dotted keys, each as a text that is equal for equal values.
+    """Flatten the settings in `value` to dotted keys, with strings that are equal for equal values.
 
     >>> _described({"rate": 0.5, "token": "secret"}, "problem")
     {'problem.rate': '0.5', 'problem.token': '#2bb80d537b1da3e3'}

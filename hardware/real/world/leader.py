@@ -32,17 +32,17 @@ from harness.core.contract.spool import spooled
 from harness.core.worker.program import Program
 from harness.errors import LostConnection, UserError, WorkerFailed
 
-SETTLE_S = 1.0  # the wait after a first failure, which may be only the consequence of another
-FAREWELL_S = 3.0  # the time for the others to learn how the run ended
-ARRIVAL_S = 60.0  # the time for ranks that have not reached the store yet, since the store ends with this process
+SETTLE_S = 1.0  # seconds to wait after a first failure, which may be only the consequence of another failure
+FAREWELL_S = 3.0  # seconds that the other ranks get to learn how the run ended
+ARRIVAL_S = 60.0  # seconds to wait for ranks that have not reached the store yet, which ends with this process
 LOOPBACK_ONLY = "; for ranks on other hosts, set MASTER_ADDR to an address of this host that they reach"
 
 
 def cards_of(world: World, timeout_s: float) -> list[Card]:
-    """Return the cards of all ranks, once all have reported.
+    """Return the host, cores and device of every rank, once all ranks have reported.
 
     Raises:
-        UserError: if some do not report in time.
+        UserError: if some ranks do not report in time.
     """
     store, deadline_s = store_of(world), time.monotonic() + timeout_s
     store.put("card 0", own_card(world))
@@ -65,7 +65,7 @@ def cards_of(world: World, timeout_s: float) -> list[Card]:
 def lead(
     world: World, crew: Crew, cards: Sequence[Card], program: Program, progress: Callable[[int], None]
 ) -> Execution:
-    """Run a program on all ranks of the world, of which this process is the first; see `Hardware.execute`."""
+    """Run a program on all ranks of the world, with this process as rank 0; see `Hardware.execute`."""
     return _Leader(store_of(world), crew, cards, program, Monitor.of(progress)).run()
 
 
@@ -82,7 +82,7 @@ class _Leader:
         self._program = program
         self._failures: list[Failed] = []
         self._timeout_s = crew.timeout_s
-        self._beats: dict[int, tuple[int, float]] = {}  # each rank's count of reports, and when it last changed
+        self._beats: dict[int, tuple[int, float]] = {}  # each rank's number of heartbeats, and when it last changed
         self._watched_s = 0.0
 
     def run(self) -> Execution:
@@ -101,7 +101,7 @@ class _Leader:
                 self._watch()
             self._settle()
         except KeyboardInterrupt as interrupt:
-            # torchrun also interrupts after a rank's death, which then counts first
+            # torchrun also sends an interrupt after a rank's death; the death then takes precedence
             self._failures.append(Failed(interrupt, time.perf_counter()))
         except WorkerFailed as failure:
             self._failures.append(Failed(failure, float("-inf")))
@@ -163,7 +163,7 @@ class _Leader:
         return execution
 
     def _messages(self, rank: int) -> list:
-        """Return the messages of a rank, as far as they have arrived."""
+        """Return the messages that have arrived from a rank so far."""
         try:
             keys = (f"said {rank}/{number}" for number in range(self._store.add(f"claimed {rank}", 0)))
             return [self._store.get(key) for key in keys if self._store.has(key)]
@@ -173,7 +173,7 @@ class _Leader:
             return [Failed(error, float("-inf"))]
 
     def _explained(self, error: BaseException) -> BaseException:
-        """Explain a lost connection by the rank that has ended, as far as this host can determine it."""
+        """Add the rank that has ended to a lost-connection error, if this host can identify the rank."""
         if not isinstance(error, LostConnection):
             return error
         here = [(rank, card) for rank, card in enumerate(self._cards) if card.machine == self._cards[0].machine]
@@ -194,7 +194,7 @@ def dismiss(world: World, status: int) -> None:
     """Send the exit status to the other ranks, and wait until they have received it."""
     if world.size == 1:
         return
-    with suppress(WorkerFailed, dist.DistError):  # there is no store, which has been reported
+    with suppress(WorkerFailed, dist.DistError):  # the store is gone, and that failure has been reported
         store, begin_s = store_of(world), time.monotonic()
         store.put("end", status)
         while store.add("left", 0) < world.size - 1:
@@ -205,8 +205,8 @@ def dismiss(world: World, status: int) -> None:
 
 
 def _timed(seen: list[Observation], messages: Sequence[Message]) -> list[Observation]:
-    """Return the observations of one rank, with corrected host times once it has finished."""
+    """Return the snapshots of one rank, with corrected host times once the rank has finished."""
     observed_s = [time_s for each in messages if isinstance(each, Finished) for time_s in each.observed_s]
-    if len(observed_s) != len(seen):  # it has not finished, or the run has failed since
+    if len(observed_s) != len(seen):  # the rank has not finished, or the run has failed since
         return seen
     return [replace(each, host_s=host_s) for each, host_s in zip(seen, observed_s, strict=True)]

@@ -9,7 +9,7 @@
     end                             ->                            the exit status of all
                                     <-  left                      so that rank 0, whose store it may be, can end
 
-Rank 0 keeps its own messages. Snapshots and pauses take the ways of snapshots.py.
+Rank 0 keeps its own messages. Snapshots and pauses go through snapshots.py.
 """
 
 import sys
@@ -41,14 +41,14 @@ from harness.core.worker.program import Program
 from harness.environment.system import pin
 from harness.errors import UserError
 
-BEAT_S = 2.0  # how often a rank reports that it runs
+BEAT_S = 2.0  # seconds between two heartbeats of a rank
 
 
 class StoreLine:
     """A rank's connection to rank 0, through the store.
 
     Args:
-        send_snapshot: sends a snapshot to rank 0, or keeps it there.
+        send_snapshot: sends a snapshot to rank 0, or keeps it if this is rank 0.
         flag: tells the rank to stop for an evaluation.
 
     Attributes:
@@ -65,7 +65,7 @@ class StoreLine:
         self.clock = WorldClock(store, rank, job.clocks)
 
     def say(self, message: Message) -> None:
-        """Put a message where rank 0 finds it, even if this process is killed next."""
+        """Send a message to rank 0, which gets it even if this process is killed next."""
         if self._rank == 0:
             self.sent.append(message)
         else:
@@ -75,7 +75,7 @@ class StoreLine:
             self._store.add("failures", 1)
 
     def ask(self, arrived: Arrived, timeout_s: float | None = None) -> Any:
-        """Wait until all have arrived; see `Line.ask`. At the start, return when the run starts."""
+        """Wait until all ranks have arrived; see `Line.ask`. For "start", return the time at which the run starts."""
         number = self._arrived[arrived.place]
         self._arrived[arrived.place] += 1
         key = f"{arrived.place} {number}"
@@ -89,7 +89,7 @@ class StoreLine:
 
 
 class WorldPlace(RankPlace):
-    """The services for a rank of a world, which exchanges all data with others through the store."""
+    """The `Place` of a rank under a launcher. It reaches the other ranks through the store."""
 
     def __init__(self, rank: int, name: str, crew: Crew, line: StoreLine, store: WorldStore) -> None:
         super().__init__(
@@ -97,22 +97,22 @@ class WorldPlace(RankPlace):
         )
         self._clock, self._store = line.clock, store
         self._send, self._sending = line.send_snapshot, Lock()
-        self.observed_s: list[float] = []  # the host times of its observations, on its own clock
+        self.observed_s: list[float] = []  # the host times of this rank's snapshots, on its own clock
 
     @property
     def hosts(self) -> list[str]:
-        """The machine of every rank, as its card names it."""
+        """The machine of every rank, as its `Card` names it."""
         return [self._store.get(f"card {rank}").machine for rank in range(self.num_workers)]
 
     def shared(self, name: str, tensor: torch.Tensor, node: int | None) -> torch.Tensor:
-        """Return a tensor in the memory of the host, for ranks on its GPUs."""
+        """Return a tensor in host memory that the ranks on this host's GPUs share."""
         if self.device.type == "cuda":
             return share(self._store, self.rank, name, tensor, lambda: self.meet(self.num_workers))
         what = f"worker.memory.shared({name!r}) needs memory that all workers share"
         raise UserError(f"{what}, which hardware=torchrun does not have: use hardware=cpu")
 
     def report(self, observation: Observation) -> None:
-        """Send the observation to rank 0, with the time on its clock as far as it is determined before the end."""
+        """Send a snapshot to rank 0, with a provisional time on rank 0's clock."""
         with self._sending:
             self.observed_s.append(observation.host_s)
             self._send(replace(observation, host_s=float(self._clock.of_rank_0(np.array(observation.host_s)))))
@@ -139,14 +139,14 @@ def work(job: Job, rank: int, line: StoreLine, store: WorldStore, own: Callable[
 
 def _work(job: Job, program: Program, rank: int, line: StoreLine, store: WorldStore) -> None:
     hook, crew = sys.excepthook, job.crew
-    pin(crew.cpus[rank])  # applies to this thread
+    pin(crew.cpus[rank])  # pins only this thread
     torch.set_num_threads(crew.intra_op_threads)
     place = WorldPlace(rank, job.names[rank], crew, line, store)
     with prepared(program, place):
         import_optimizers()
         touch(program, crew.devices is None)
         program = moved(program, place.device)
-        place.ask(Arrived("ready"))  # all ranks have arrived, so that the library's time-out cannot pass
+        place.ask(Arrived("ready"))  # wait for all ranks first, so that the library's rendezvous cannot time out
         meter = connect(store.group("ranks"), program, place)
         ledger = train(program, place, meter)
     line.clock.compare()
@@ -155,4 +155,4 @@ def _work(job: Job, program: Program, rank: int, line: StoreLine, store: WorldSt
     place.ask(Arrived("end"))
     gloo_threads.release()
     dist.destroy_process_group()
-    sys.excepthook = hook  # torch has wrapped it
+    sys.excepthook = hook  # undo torch's wrapper of the hook

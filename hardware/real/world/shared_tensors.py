@@ -1,4 +1,4 @@
-"""Shares a tensor among the ranks of a world on one host: the others open rank 0's memory through /proc."""
+"""Shares a tensor among the ranks of a world on one host: the other ranks open rank 0's memory through /proc."""
 
 import mmap
 import os
@@ -14,7 +14,7 @@ from harness.errors import UserError, require
 
 
 def share(store: WorldStore, rank: int, name: str, tensor: torch.Tensor, barrier: Callable[[], None]) -> torch.Tensor:
-    """Return a tensor in the host's memory that all ranks see, with the values of rank 0's."""
+    """Return a tensor in host memory that all ranks share, with the values of rank 0's tensor."""
     key, kind, size_bytes = f"shared {name}", (tuple(tensor.shape), tensor.dtype), max(tensor.nbytes, 1)
     if rank == 0:
         with closing(Segment(size_bytes)) as segment:

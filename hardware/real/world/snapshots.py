@@ -1,4 +1,4 @@
-"""Carries snapshots from the ranks of a world to rank 0, and its pauses to them, through the store.
+"""Carries snapshots from the ranks to rank 0, and pauses from rank 0 to the ranks, through the store.
 
 a rank                                  rank 0
 snapshot <n>, snapshot <n> chunk <i> -> writes the chunks to disk and deletes them
@@ -35,7 +35,7 @@ class SnapshotSender:
         self._store, self._rank, self._packer = store, rank, Packer()
 
     def send(self, observation: Observation) -> None:
-        """Send a snapshot. It waits for rank 0 only if the snapshot has many chunks."""
+        """Send a snapshot. The call waits for rank 0 only if the snapshot has many chunks."""
         packed, tensors = self._packer.pack(observation)
         key = f"snapshot {self._store.add('snapshots', 1) - 1}"
         self._store.put(key, (self._rank, packed, [(each.shape, each.dtype) for each in tensors]))
@@ -48,7 +48,7 @@ class SnapshotSender:
 
 
 def wait_for_snapshots(store: WorldStore) -> None:
-    """Wait until rank 0 has all snapshots that are on their way, so that ranks which paused together go on together."""
+    """Wait until rank 0 has all snapshots in flight, so that ranks that paused together continue together."""
     waited = 0
     while (sent := store.add("snapshots", 0)) > waited:
         store.wait(f"snapshot {sent - 1} done")
@@ -75,7 +75,7 @@ class SnapshotReceiver:
         self._thread.start()
 
     def close(self, timeout_s: float | None) -> None:
-        """Take the snapshots that were sent, and end. A rank that died in the middle of one needs a timeout."""
+        """Receive the snapshots that were sent, and stop. The timeout covers a rank that died while sending."""
         with suppress(dist.DistError):
             self._store.put(f"snapshot {self._store.add('snapshots', 1) - 1}", None)
             self._thread.join(timeout_s)
@@ -105,7 +105,7 @@ class SnapshotReceiver:
 
 
 class LeadingFlag(PauseFlag):
-    """Rank 0's flag, which the other ranks' flags follow."""
+    """Rank 0's pause flag, which the other ranks' flags follow."""
 
     def __init__(self, store: WorldStore) -> None:
         super().__init__()
@@ -124,7 +124,7 @@ class LeadingFlag(PauseFlag):
 
 
 def following_flag(store: WorldStore) -> PauseFlag:
-    """Return a flag that follows rank 0's, by a thread that lives as long as the store."""
+    """Return a pause flag that follows rank 0's flag. A thread updates it for as long as the store exists."""
     flag = PauseFlag()
 
     def follow() -> None:

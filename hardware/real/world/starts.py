@@ -1,4 +1,4 @@
-"""Lets the ranks on several hosts agree on the number of their start, under which they keep their keys in the store.
+"""Lets the ranks on several hosts agree on a number for this start, which prefixes their keys in the store.
 
 torchrun's store outlives a restart, with all its keys. TORCHELASTIC_RESTART_COUNT cannot tell the starts apart on
 several hosts, since an agent does not count a restart that another agent has caused.
@@ -16,7 +16,7 @@ def agreed_start(store: dist.Store, rank: int, size: int, timeout_s: float) -> i
     """Return a number that no earlier start has had. Rank 0 sends it to each rank that asks, until all have it.
 
     Raises:
-        dist.DistError: on other ranks, if rank 0 does not answer in time. Rank 0 later reports the ranks that it lacks.
+        dist.DistError: on other ranks, if rank 0 does not answer in time. Rank 0 later reports the missing ranks.
     """
     if rank:
         key = f"answer {rank} {store.add(f'questions {rank}', 1)}"

@@ -15,7 +15,7 @@ from pathlib import Path
 
 TORCHRUN, SRUN = "torchrun", "srun"
 LOOPBACK = "127.0.0.1"
-FIRST_PORT, PORTS = 20_000, 10_000  # below the ports that the kernel assigns
+FIRST_PORT, PORTS = 20_000, 10_000  # below the kernel's range of ephemeral ports
 
 
 @dataclass(frozen=True)
@@ -28,7 +28,7 @@ class World:
         size: the number of ranks.
         local_rank: its number on its host.
         address, port: the address of the store that all ranks can reach.
-        hosts_store: whether rank 0 has to open the store, which torchrun's agent may have done.
+        hosts_store: whether rank 0 has to open the store, which is unnecessary if torchrun's agent has opened it.
         attempt: how often torchrun has started this world before.
         is_one_host: whether the launcher says that all ranks share a host.
         is_in_agent: whether the store is torchrun's own.
@@ -56,10 +56,10 @@ def find_world(environment: Mapping[str, str]) -> World | None:
 
 
 def joined_world(environment: Mapping[str, str], arguments: Sequence[str]) -> World | None:
-    """Return the world if this process is to be one of its ranks.
+    """Return the world if this process should join it as a rank.
 
-    A process of torchrun always is; a task of Slurm is if it chooses hardware=torchrun, since it may also be a run of
-    its own.
+    A process of torchrun always joins. A Slurm task joins only with hardware=torchrun, since it may also be a separate
+    run.
 
     Args:
         environment: the environment variables.
@@ -71,7 +71,7 @@ def joined_world(environment: Mapping[str, str], arguments: Sequence[str]) -> Wo
 
 
 def explain_end(environment: Mapping[str, str], reason: str) -> None:
-    """Write the reason for this process's failure to the file that torchrun reads, which it prints at the end."""
+    """Write the reason for this process's failure to the error file that torchrun prints at the end."""
     if path := environment.get("TORCHELASTIC_ERROR_FILE"):
         report = {"message": {"message": reason, "extraInfo": {"timestamp": str(int(time.time()))}}}
         with suppress(OSError):  # the reason is also on stderr

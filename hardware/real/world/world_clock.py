@@ -19,8 +19,8 @@ from hardware.real.timing.breakdown import Ledger
 from hardware.real.world.card import together
 from hardware.real.world.world_store import WorldStore
 
-QUESTIONS = 25  # the number of questions to rank 0, of which the one answered most quickly counts
-LEAD_S = 0.02  # from rank 0's decision to the start of the clock, so that it reaches all ranks in time
+QUESTIONS = 25  # the number of time requests to rank 0; the one with the shortest round trip counts
+LEAD_S = 0.02  # seconds from rank 0's decision until the clock starts, so that all ranks learn the time first
 
 
 class WorldClock:
@@ -32,7 +32,7 @@ class WorldClock:
         clocks: the name of the clock that each rank reads; equal names are one clock.
 
     Attributes:
-        readings: for each comparison the own time, the offset to add to it, and its largest error, in seconds.
+        readings: for each comparison this rank's time, the offset to add, and the offset's largest error, in seconds.
     """
 
     def __init__(self, store: WorldStore, rank: int, clocks: Sequence[str]) -> None:
@@ -44,7 +44,7 @@ class WorldClock:
         self.readings: list[tuple[float, float, float]] = []
 
     def compare(self) -> None:
-        """Compare this clock with rank 0's; all ranks do so together."""
+        """Compare this clock with rank 0's; all ranks must call this together."""
         number = len(self.readings)
         if self._rank == 0:
             for other in self._askers:
@@ -56,13 +56,13 @@ class WorldClock:
         self.readings.append(reading)
 
     def start_s(self) -> float:
-        """Return when the run starts, on the own clock; rank 0 decides."""
+        """Return the time at which the run starts, on this rank's clock. Rank 0 chooses the time."""
         if self._rank == 0:
             self._store.put("start", time.perf_counter() + LEAD_S)
         return float(self._store.get("start")) - self.readings[-1][1]
 
     def of_rank_0(self, own_s: np.ndarray) -> np.ndarray:
-        """Return own times on rank 0's clock."""
+        """Convert times of this rank's clock to rank 0's clock."""
         at_s, offset_s, _ = np.array(self.readings).T
         return own_s + np.interp(own_s, at_s, offset_s)
 

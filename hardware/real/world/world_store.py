@@ -1,7 +1,7 @@
 """The TCPStore through which the ranks of a world communicate outside of `torch.distributed`.
 
-If torchrun started the ranks, it is torchrun's own; otherwise rank 0 opens it. Counters, locks, barriers and messages
-go through it. Each takes a round trip over the network, but an algorithm's collectives do not use the store.
+If torchrun started the ranks, the store is torchrun's own; otherwise rank 0 opens one. Counters, locks, barriers and
+messages go through it. Each takes a round trip over the network, but an algorithm's collectives do not use the store.
 
 The store has no authentication, so its values are data (`harness.core.contract.codec`), and never pickles.
 """
@@ -28,11 +28,11 @@ from harness.core.contract.measures import Conclusion
 from harness.errors import TwinclockError, WorkerFailed
 
 CHUNK_BYTES = 4 * 2**20  # the store accepts values of up to 8 MiB
-JOIN_S = 600.0  # the wait for rank 0 to open the store, which it does before it prepares the run
-KNOCK_S = 0.05  # between two attempts to reach it
+JOIN_S = 600.0  # seconds to wait for rank 0 to open the store, which it does before it prepares the run
+KNOCK_S = 0.05  # seconds between two attempts to reach the store
 FOREVER_S = 1e6
-UPDATE_BITS = 30  # one counter has samples above these bits, and updates in them, so that both are counted at once
-FIRST_WAIT_S, LONGEST_WAIT_S = 2e-4, 2e-2  # between two attempts to take a lock
+UPDATE_BITS = 30  # one counter holds updates in its low bits and samples above them, so that one `add` counts both
+FIRST_WAIT_S, LONGEST_WAIT_S = 2e-4, 2e-2  # seconds between two attempts to take a lock
 
 MESSAGES = Decoder(Card, Job, Message, Conclusion, TwinclockError)
 
@@ -46,11 +46,11 @@ class WorldStore:
     """
 
     def __init__(self, store: dist.Store) -> None:
-        self._store: Any = store  # torch's stubs lack `clone`, and values of bytes
+        self._store: Any = store  # torch's stubs lack `clone`, and do not accept bytes as values
         self._own = threading.local()
 
     def group(self, name: str) -> dist.Store:
-        """Return a connection for a process group."""
+        """Return a new connection to the store, for a process group."""
         return dist.PrefixStore(name, self._store.clone())
 
     def add(self, key: str, amount: int) -> int:
@@ -73,7 +73,7 @@ class WorldStore:
         """Return the value of a key, after waiting until there is one.
 
         Raises:
-            TimeoutError: if it takes longer.
+            TimeoutError: if the wait exceeds `timeout_s`.
             NoData: if the value is not one that `put` writes.
         """
         self.wait(key, timeout_s)
@@ -97,7 +97,7 @@ class WorldStore:
         """Wait until a key has a value.
 
         Raises:
-            TimeoutError: if it takes longer.
+            TimeoutError: if the wait exceeds `timeout_s`.
         """
         try:
             self._mine.wait([key], timedelta(seconds=timeout_s))
@@ -105,11 +105,11 @@ class WorldStore:
             raise TimeoutError(key) from error
 
     def swap(self, key: str, expected: str, desired: str) -> bool:
-        """Write a word if the present one is `expected`, "" for none; return whether it is there now."""
+        """Set a key to `desired` if its value is `expected` ("" for unset); return whether it is `desired` now."""
         return self._mine.compare_set(key, expected, desired).decode() == desired
 
     def swap_number(self, key: str, expected: int, desired: int) -> int:
-        """Set a number of `add` if it has the expected value; return its value afterwards."""
+        """Set a counter made by `add` if it has the expected value; return its value afterwards."""
         if not expected:
             self._mine.add(key, 0)  # creates the key
         return int(self._mine.compare_set(key, str(expected), str(desired)))
@@ -125,10 +125,11 @@ class WorldStore:
 def store_of(world: World) -> WorldStore:
     """Return the store of a world, connected once per process.
 
-    If rank 0 has opened it, it lives until that process ends, and listens only on loopback if all ranks share a host.
+    If rank 0 has opened it, the store lives until rank 0's process ends, and listens only on loopback if all ranks
+    share a host.
 
     Raises:
-        WorkerFailed: if it cannot be opened, or is not reachable for long.
+        WorkerFailed: if it cannot be opened, or stays unreachable for a long time.
     """
     is_private = world.is_one_host and not world.is_in_agent
     address = LOOPBACK if is_private else world.address
@@ -177,23 +178,23 @@ class StoreCounters:
         self._store = store
 
     def add(self, counter: str, amount: int) -> int:
-        """Add to a counter; return its value before."""
+        """Add to a counter; return its previous value."""
         if counter in ("samples", "updates"):
             return self.count(*((amount, 0) if counter == "samples" else (0, amount)))[int(counter == "updates")]
         return self._store.add(f"counter {counter}", amount) - amount
 
     def count(self, samples: int, updates: int, alone: bool = False) -> tuple[int, int]:
-        """Add to `samples` and `updates` at once; return their values before, whatever `alone` says."""
+        """Add to `samples` and `updates` atomically, and return their previous values. `alone` is ignored."""
         amount = (samples << UPDATE_BITS) + updates
         before = self._store.add("counters", amount) - amount
         return before >> UPDATE_BITS, before & ((1 << UPDATE_BITS) - 1)
 
     def swap(self, counter: str, expected: int, desired: int) -> int:
-        """Set a counter other than `samples` and `updates` if it has the expected value; return its value then."""
+        """Set a counter other than `samples` and `updates` if it has the expected value; return its new value."""
         return self._store.swap_number(f"counter {counter}", expected, desired)
 
     def value(self, counter: str) -> int:
-        """Return the present value of a counter."""
+        """Return the current value of a counter."""
         return self.add(counter, 0)
 
 
@@ -210,14 +211,14 @@ class StoreLocks:
         self._store, self._rank, self._timeout_s = store, rank, timeout_s
 
     def try_acquire(self, name: str) -> bool:
-        """Take the lock if it is free; return whether it was."""
+        """Take the lock if it is free; return whether it was taken."""
         return self._store.swap(f"lock {name}", "", self._me)
 
     def acquire(self, name: str, who: str) -> None:
         """Wait for the lock, and take it.
 
         Raises:
-            WorkerFailed: if that takes too long.
+            WorkerFailed: if the wait exceeds the timeout.
         """
         deadline_s, wait_s = time.perf_counter() + self._timeout_s, FIRST_WAIT_S
         while not self.try_acquire(name):
