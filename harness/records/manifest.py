@@ -26,19 +26,19 @@ class RunInfo:
     """The identity of a run.
 
     Args:
-        id: unique; names the run in the index and in W&B.
-        name: for people, such as `sim-hogwild(locking=atomic)-numa2-w4-s0`.
+        id: a unique id, which names the run in the index and in W&B.
+        name: a readable name, such as `sim-hogwild(locking=atomic)-numa2-w4-s0`.
         kind: "real" or "simulated".
         clock_kind: "wall" or "virtual".
         pair_id: equal for a simulated run and its real twin.
         problem_id: equal for runs that can be compared: the same problem, data, order of samples and seed.
-        group: the sweep that it belongs to, or None.
-        tags: marks to filter by.
+        group: the sweep that the run belongs to, or None.
+        tags: tags by which runs can be filtered.
         config: the composed configuration, in plain types.
-        varied: the settings that its sweep varies, with this run's values, such as {"algorithm": "ddp",
+        varied: the settings that the run's sweep varies, with this run's values, such as {"algorithm": "ddp",
             "hardware.network.latency_s": 0.01}.
-        changes: what was changed in mid-run when it was resumed, in words.
-        mixes_clocks: whether one part of it was real and another simulated, so that it has no run time.
+        changes: descriptions of the settings that were changed when the run was resumed.
+        mixes_clocks: whether one part of the run was real and another simulated, so that it has no run time.
     """
 
     id: str
@@ -66,7 +66,7 @@ class RunInfo:
 def new_run_id() -> str:
     """Return ten random hexadecimal digits from the operating system: seeds repeat, run ids must not.
 
-    The first one is a letter other than e: as a setting, `baseline=8805666e00` would be a number.
+    The first digit is a letter other than e, since Hydra would read `baseline=8805666e00` as a number.
     """
     return secrets.choice("abcdf") + secrets.token_hex(5)[1:]
 
@@ -85,8 +85,8 @@ def run_name(
 
     Args:
         kind: "real" or "simulated".
-        algorithm: name of its YAML file.
-        hardware: name of its YAML file.
+        algorithm: the name of the algorithm's YAML file.
+        hardware: the name of the hardware's YAML file.
         settings: the algorithm's settings that differ from its YAML file.
         hardware_settings: the hardware's settings that a sweep varies.
         more: other options and settings that a sweep varies, such as the problem.
@@ -112,7 +112,7 @@ def pair_id(algorithm: Any, problem: Any, data: Any, num_workers: int, seed: int
     """Return the id that a simulated run shares with its real twin. It depends on everything but the hardware.
 
     Args:
-        algorithm, problem, data: their configurations, resolved, in plain types.
+        algorithm, problem, data: the resolved configurations of these components, in plain types.
     """
     return digest({"algorithm": algorithm, "problem": problem, "data": data, "num_workers": num_workers, "seed": seed})
 
@@ -121,7 +121,7 @@ def manifest(info: RunInfo, notices: Sequence[str]) -> dict[str, Any]:
     """Return the content of `manifest.json`.
 
     Args:
-        notices: one line for each difference from what was asked for.
+        notices: one line for each way in which the run differs from what the user asked for.
     """
     return {
         "id": info.id,
@@ -151,7 +151,7 @@ def versions() -> dict[str, str]:
 
 @lru_cache(1)
 def _versions(stamps: str) -> dict[str, str]:
-    """Read the versions, once for each state of the folders: installing a package changes its folder's time stamps."""
+    """Read the versions. The cache is keyed by the folders' time stamps, which installing a package changes."""
     found = {"python": platform.python_version()}
     for package in PACKAGES:
         try:
@@ -168,7 +168,7 @@ def folder_stamps(folders: Sequence[str]) -> str:
 
 
 def host() -> dict[str, Any]:
-    """Return name, processor, cores, those that this process may use, and NUMA nodes and limits if there are any."""
+    """Return this host's name, processor, total and usable cores, and its NUMA nodes and limits if it has any."""
     found = {
         "name": platform.node(),
         "cpu": processor(),

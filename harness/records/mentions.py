@@ -1,4 +1,4 @@
-"""Finds the paths that settings, objects and source code mention, since native code opens files unseen."""
+"""Finds the paths that settings, objects and source code mention, since opens by native code cannot be traced."""
 
 import ast
 import glob
@@ -9,8 +9,8 @@ from functools import cache
 from pathlib import Path, PurePath
 from types import ModuleType
 
-_MOST_OBJECTS = 200_000  # the limit of the breadth-first search
-_LONGEST = 1024  # characters of a path
+_MOST_OBJECTS = 200_000  # the most objects that the breadth-first search visits
+_LONGEST = 1024  # the most characters in a path
 
 
 def texts_in(root: object) -> set[str]:
@@ -30,7 +30,8 @@ def texts_in(root: object) -> set[str]:
             found.add(str(value))
         elif isinstance(value, dict | list | tuple | set):
             queue.extend(value.values() if isinstance(value, dict) else value)
-        elif kind.__dictoffset__ and not kind.__module__.startswith("logging"):  # loggers know the run's log
+        # Loggers hold the path of the run's log.
+        elif kind.__dictoffset__ and not kind.__module__.startswith("logging"):
             queue.extend(vars(value).values())
     return found
 
@@ -50,7 +51,7 @@ def texts_in_source(file: str) -> set[str]:
 
 
 def existing(texts: Iterable[str], folders: Iterable[Path]) -> Iterator[str]:
-    """Yield those texts that name or match something, relative to one of the folders, as absolute paths."""
+    """Yield the absolute paths of the texts that name or glob-match an existing file, relative to any folder."""
     names = [
         os.path.expanduser(text) for text in texts if text.strip("/*") and len(text) < _LONGEST and text.isprintable()
     ]

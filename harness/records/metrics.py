@@ -34,13 +34,13 @@ def history(
     num_samples: int,
     start_host_s: float,
 ) -> list[Row]:
-    """Return one row per observation, each with all axes.
+    """Return one row per observation, with its epoch, sample count, update count and times.
 
-    A rate is that of the interval since the row before. Values that are not finite are left out.
+    Rates are measured over the interval since the previous row. Values that are not finite are left out.
 
     Args:
         observations: in the order of `samples`; the first is the initial model, at 0 samples and 0 seconds.
-        evaluations: `Problem.evaluate` of each.
+        evaluations: the result of `Problem.evaluate` for each observation.
         num_samples: size of the training set.
         start_host_s: `time.perf_counter()` when the run began.
     """
@@ -67,9 +67,9 @@ def next_row(
 
 
 class SteadyRates:
-    """The rates in the rows of an asynchronous run, whose workers may report at nearly the same moment.
+    """Computes the rates in the rows of an asynchronous run, whose workers may report at nearly the same moment.
 
-    A rate is that since the latest row which lies at least half the mean distance of rows before.
+    A rate is measured from the latest earlier row that is at least half the mean row spacing away.
 
     Args:
         marks: the time, samples and updates of the rows so far.
@@ -108,13 +108,13 @@ def summarise(
     target_loss: Target | float | None,
     probes: Sequence[Row] = (),
 ) -> Summary:
-    """Return the whole run in one row: final losses, rates, the division of time, traffic, and the way to the target.
+    """Return a run's summary: final losses, rates, the breakdown of time, traffic, and the time to the target.
 
     Args:
-        rows: from `history`.
+        rows: the result of `history`.
         num_samples: size of the training set.
         target_loss: the target, or a value of `train/loss` to reach, or None.
-        probes: the evaluations that have located it.
+        probes: the evaluations that have located the target.
     """
     # A failed run has no reports; its last observation is the best estimate of its length.
     run_s = execution.run_s or rows[-1]["time/run_s"]
@@ -144,7 +144,7 @@ def retarget(summary: Summary, rows: Sequence[Row], target_loss: Target | float 
     """Return the same summary for another target, so that an old run can be the baseline of a new one.
 
     Args:
-        rows: all evaluations of the run. They are not needed if it has probed for this very target.
+        rows: all evaluations of the run. They are not needed if the summary already has this target.
     """
     found = to_target(rows, target_loss)
     is_own = bool(found) and all(
@@ -156,9 +156,9 @@ def retarget(summary: Summary, rows: Sequence[Row], target_loss: Target | float 
 def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None = None) -> Summary:
     """Return how much faster the run was than its baseline, and why.
 
-    If both reached the target, throughput is samples to the target per second to the target, so that the identity above
-    holds exactly; otherwise it is that of the whole runs, and the keys of the target are absent.
-    `speedup/throughput_over` says which: "target" or "run".
+    If both reached the target, throughput is samples to the target per second to the target, so that the identity in
+    this module's docstring holds exactly; otherwise it is measured over the whole runs, and the keys of the target are
+    absent. `speedup/throughput_over` says which: "target" or "run".
 
     Args:
         baseline: summary of the sequential run, as recorded (with `run/id`, `run/name` and `run/kind`).
@@ -189,7 +189,7 @@ def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None =
 
 
 def baseline_entries(baseline: Summary) -> Summary:
-    """Return the entries of a summary that name its baseline, and tell how much other programs disturbed that run."""
+    """Return the summary entries that name a run's baseline, and say how much other programs disturbed it."""
     found: Summary = {f"speedup/baseline_{key}": baseline[f"run/{key}"] for key in ("id", "name", "kind")}
     if "perf/disturbed_frac" in baseline:
         found["speedup/baseline_disturbed_frac"] = baseline["perf/disturbed_frac"]
@@ -199,7 +199,7 @@ def baseline_entries(baseline: Summary) -> Summary:
 def time_to_best(rows: Sequence[Row], baseline: Sequence[Row]) -> Summary:
     """Return how much earlier than its baseline a search reached the best `train/loss` that both found.
 
-    Rows are not interpolated: between two rows the best model is that of the first.
+    Rows are not interpolated: between two rows, the earlier row's loss counts.
     """
     seen = [
         [(row["train/loss"], row["time/run_s"]) for row in each if "train/loss" in row] for each in (rows, baseline)
@@ -241,7 +241,7 @@ def _interval_rates(before: Row, row: Row) -> Row:
 
 
 def rates(samples: int, updates: int, run_s: float, num_samples: int) -> Summary:
-    """Return the throughput of a run of this length; nothing if it has processed no sample."""
+    """Return the throughput of a run; {} if it has processed no sample."""
     if run_s <= 0 or samples == 0:
         return {}
     return {

@@ -20,14 +20,14 @@ class Outcome:
 
     Args:
         facts: what the machine actually did, for the manifest.
-        tags: marks that belong on every record of this run.
+        tags: tags that belong on every record of this run.
         failure: why the run did not finish, or None; rows and summary hold what was observed until then.
-        timeline: writes a file of every worker's activities; None if they are unknown.
-        interleavings: the decisions that timing made, by rank; empty if the run cannot be replayed from them.
-        unevaluated: the number of last rows without losses, because the run ended while they were evaluated.
+        timeline: writes a file of every worker's activities; None if there is no timeline.
+        interleavings: the timing-dependent decisions, by rank; empty if the run cannot be replayed from them.
+        unevaluated: the number of final rows without losses, because the run was stopped during their evaluation.
         weights: writes the final model into a folder; None if it is not to be kept, or only the workers had it.
-        was_told_to_stop: whether SIGTERM came during a run with checkpoints, which may have finished all the same.
-        notices: the differences from what was asked for that became known during the run, for the manifest.
+        was_told_to_stop: whether SIGTERM came during a run with checkpoints. The run may still have finished.
+        notices: notes that arose during the run on how it differs from what was asked for, for the manifest.
         probes: the evaluations that located the target, with the keys of `rows`.
         are_weights_saved: whether the run's folder has the final model already.
     """
@@ -48,7 +48,7 @@ class Outcome:
 
     @property
     def status(self) -> Status:
-        """The status, as summary.json has it."""
+        """The run's status, as written to summary.json."""
         if self.failure is None:
             return "finished"
         if isinstance(self.failure, KeyboardInterrupt):

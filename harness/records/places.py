@@ -1,4 +1,4 @@
-"""Where a run and its project were, and where the project's files are after it was moved or copied."""
+"""Records where a run and its project were, and finds the project's files after it was moved or copied."""
 
 import glob
 import os
@@ -18,12 +18,12 @@ MOST_FILES = 20  # the most files of each kind that a record lists
 
 
 def places_entry(folder: Path, option_folders: Sequence[Path], *mentioned: Iterable[str]) -> dict[str, Any]:
-    """Return the entry by which a record finds its project again.
+    """Return the manifest entry with which a record finds its project again.
 
     Args:
         folder: the folder of the record.
         option_folders: the user's own folders of options.
-        mentioned: texts, of which some may name files that the run needs.
+        mentioned: groups of strings, some of which may name files that the run needs.
     """
     kinds = [map(str, each.absolute().glob("*/*.yaml")) for each in option_folders]
     kinds += [iter(sorted(existing(texts, [Path()]))) for texts in mentioned]  # type: ignore[misc]
@@ -33,13 +33,13 @@ def places_entry(folder: Path, option_folders: Sequence[Path], *mentioned: Itera
 
 @dataclass(frozen=True)
 class Places:
-    """The absolute paths of a record.
+    """The absolute paths that a record has stored, and the record's current location.
 
     Args:
-        now: the folder of the record.
-        folder: where that folder was.
-        working: the working directory of its command.
-        files: some files that it needed.
+        now: the current folder of the record.
+        folder: the folder of the record when it was written.
+        working: the working directory of the recorded command.
+        files: some files that the recorded command needed.
     """
 
     now: Path
@@ -49,7 +49,7 @@ class Places:
 
     @classmethod
     def of(cls, directory: Path, content: Mapping[str, Any]) -> Self:
-        """Return the places in the content of a record. Those of an earlier version's run are in Hydra's files."""
+        """Read the paths from a record's content, or from Hydra's files for a run of an earlier version."""
         now = Path(os.path.abspath(directory))
         try:
             if KEY in content:
@@ -65,7 +65,7 @@ class Places:
     def found(self, recorded: str | Path) -> Path:
         """Return where a recorded path is now: relative to the record, in the working directory, or unchanged.
 
-        Of several folders that exist, the one with most of the needed files counts; of equal ones, the first.
+        If several candidates exist, the one with the most needed files wins, and the first one on a tie.
         """
         path = Path(os.path.abspath(self.working / os.path.expanduser(recorded)))
         needed = [each.relative_to(path) for each in self.files if each.is_relative_to(path) and each != path]
@@ -74,7 +74,7 @@ class Places:
             return sum(_exists(folder / each) for each in needed)
 
         beside, candidates = Path(os.path.abspath(self.now / os.path.relpath(path, self.folder))), []
-        if self.folder.is_relative_to(path):  # any moved record has some folder above it
+        if self.folder.is_relative_to(path):  # a parent of the record always exists, so require more evidence
             if beside / self.folder.relative_to(path) == self.now or files_in(beside) > 0:
                 candidates.append(beside)
         elif self.now != self.folder or self.folder.is_relative_to(self.working):

@@ -28,7 +28,8 @@ FILES: tuple[str, ...] = (
 )
 PROBES = "probes.jsonl"
 FILES += ("model.safetensors", "model.rest.safetensors", "adapter_model.safetensors", "adapter_config.json", PROBES)
-SENTENCES = ("notices", "changes", "run/error", "run/warning")  # the entries that may quote a setting
+# The entries whose text may quote a setting, and so is scrubbed.
+SENTENCES = ("notices", "changes", "run/error", "run/warning")
 Status = Literal["running", "finished", "failed", "diverged", "interrupted"]
 
 
@@ -37,7 +38,7 @@ class Record:
     """The files of one run.
 
     Args:
-        directory: created by `start` or `refuse`.
+        directory: the run's folder, which `start` or `refuse` creates.
     """
 
     directory: Path
@@ -59,7 +60,7 @@ class Record:
         self.finish({}, "running")
 
     def reopen(self, changes: dict[str, Any]) -> None:
-        """Let a run that was cut short go on: its status is "running" again, and its unfinished files are deleted.
+        """Reopen an interrupted run: set its status to "running" again, and delete its unfinished files.
 
         Args:
             changes: the entries of the manifest to replace.
@@ -85,25 +86,25 @@ class Record:
             self._path(name).unlink(missing_ok=True)
 
     def amend(self, changes: dict[str, Any]) -> None:
-        """Add to the manifest what became known later (`facts`, `tags`, `notices`)."""
+        """Update the manifest with entries that became known later, such as `facts`, `tags` and `notices`."""
         self._write("manifest.json", self.manifest() | changes)
 
     def append(self, row: Row) -> None:
-        """Add one row to the history. If the disk is full, nothing of it is written."""
+        """Append one row to the history. If the disk is full, no partial row is left."""
         line = (to_json(row) + "\n").encode()
         path = self._path("history.jsonl")
         with _explained(path), path.open("ab", buffering=0) as file:
             end = file.seek(0, os.SEEK_END)
             try:
                 rest = line
-                while rest:  # after a partial write the next one raises the reason
+                while rest:  # after a partial write, the next write raises the error
                     rest = rest[file.write(rest) :]
             except OSError:
                 file.truncate(end)
                 raise
 
     def rewrite(self, rows: Sequence[Row], name: str = "history.jsonl") -> None:
-        """Replace the history, or the probes."""
+        """Replace the rows in the history file, or in the file `name`."""
         text = "".join(to_json(row) + "\n" for row in rows)
         self.attach(name, lambda path: path.write_text(text, encoding="utf-8"))
 
@@ -137,7 +138,7 @@ class Record:
         """Return the manifest, as written.
 
         Raises:
-            UserError: if it cannot be read.
+            UserError: if the manifest cannot be read.
         """
         return self._read("manifest.json")
 
@@ -145,7 +146,7 @@ class Record:
         """Return the summary, as written.
 
         Raises:
-            UserError: if it cannot be read.
+            UserError: if the summary cannot be read.
         """
         return self._read("summary.json")
 
@@ -153,15 +154,15 @@ class Record:
         """Return the history so far, without a last line that was cut short when the run was killed.
 
         Raises:
-            UserError: if it cannot be read.
+            UserError: if the history cannot be read.
         """
         return self._lines(self._path("history.jsonl"))
 
     def probes(self) -> list[Row]:
-        """Return the evaluations that located the target, with the keys of `rows`; none if the run made none.
+        """Return the evaluations that located the target, with the keys of `rows`; [] if the run made none.
 
         Raises:
-            UserError: if they cannot be read.
+            UserError: if the probes cannot be read.
         """
         return self._lines(self._path(PROBES))
 

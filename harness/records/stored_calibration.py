@@ -1,8 +1,8 @@
 """The calibration of this machine, which `hardware=sim_here` reads: a YAML file in the user's cache.
 
-It is named after the processor, the CPUs that this process may use and the version of torch, so that a change of one of
-them needs a new calibration. The environment variable TWINCLOCK_CALIBRATION may name another file instead, such as that
-of another machine.
+The file is named after the processor, the CPUs that this process may use and the version of torch, so that a change of
+one of them needs a new calibration. The environment variable TWINCLOCK_CALIBRATION may name another file instead, such
+as another machine's calibration.
 """
 
 import math
@@ -25,7 +25,7 @@ from harness.terminal.commands import typed
 
 VARIABLE = "TWINCLOCK_CALIBRATION"
 FORMAT = 6  # increase it when earlier files lack a constant, or when workers have become faster
-REFERENCE = "${calibrated:"  # how settings refer to the constants
+REFERENCE = "${calibrated:"  # the prefix with which settings refer to the constants
 
 
 def path() -> Path:
@@ -37,7 +37,7 @@ def path() -> Path:
 
 @contextmanager
 def at(file: Path) -> Iterator[None]:
-    """Let another file be this machine's calibration in this block."""
+    """Use another file as this machine's calibration within this block."""
     before = os.environ.get(VARIABLE)
     os.environ[VARIABLE] = str(file)
     try:
@@ -59,7 +59,7 @@ def value(name: str, default: Any = None) -> Any:
     """Return a constant, or a mapping of several, by its dotted name, such as "compute.operator_overhead_s".
 
     Raises:
-        UserError: if there is none and no default, or this machine has not been calibrated.
+        UserError: if the constant is missing and has no default, or this machine has not been calibrated.
     """
     file = path()
     if not file.is_file():

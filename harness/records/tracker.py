@@ -9,27 +9,27 @@ from harness.records.metrics import Row, Summary
 
 
 class Tracker(ABC):
-    """Reports one run. Used as a context manager it always ends the report, as failed unless `finish` was called."""
+    """Reports one run. As a context manager it ends the report on exit, as failed unless `finish` was called."""
 
     @property
     @abstractmethod
     def hint(self) -> str:
-        """How to look at the run, in one line; "" if there is nothing to look at."""
+        """One line that tells the user how to view the run; "" if there is nothing to view."""
 
     @abstractmethod
     def log(self, rows: Sequence[Row]) -> None:
-        """Report new rows of the history. It is called while the run goes on, so it must not wait for a server."""
+        """Report new rows of the history. It is called during training, so it must not wait for a server."""
 
     def catch_up(self, rows: Sequence[Row]) -> None:  # noqa: B027 - optional
-        """Take the rows from before a run was resumed. A tracker that may have lost some of them reports those."""
+        """Receive the rows from before a resume, and report those that the service may be missing."""
 
     @abstractmethod
     def finish(self, summary: Summary, exit_code: int, tags: Sequence[str] = ()) -> None:
-        """Report the summary and end. A second call does nothing.
+        """Report the summary and end the report. A second call does nothing.
 
         Args:
             exit_code: 0 for a run that finished.
-            tags: marks that became known during the run.
+            tags: tags that became known during the run.
         """
 
     def __enter__(self) -> Self:

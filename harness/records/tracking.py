@@ -74,7 +74,7 @@ class Nothing(Tracking):
         return _Silent()
 
 
-MODES = {  # W&B's name of a mode -> the mode of a run that one process reports
+MODES = {  # maps W&B's names of modes to the three that a single reporting process uses
     "offline": "offline",
     "online": "online",
     "disabled": "disabled",
@@ -82,7 +82,7 @@ MODES = {  # W&B's name of a mode -> the mode of a run that one process reports
     "run": "online",
     "shared": "online",
 }
-MAX_TAG = 64  # W&B's limit
+MAX_TAG = 64  # W&B's limit on the characters of a tag
 NOT_IN_IDS = "/\\#?%:"
 
 
@@ -93,7 +93,7 @@ class WandB(Tracking):
     Args:
         project: W&B project.
         entity: user or team; None for the default one.
-        mode: "offline", "online", "disabled", or another name that W&B has for one of these.
+        mode: "offline", "online", "disabled", or one of W&B's aliases for these.
         directory: W&B's own files go to `<directory>/wandb`, the same for all runs.
         name, notes, group, id: these fields of the run on W&B; None for the defaults.
         tags: further tags, as a list or separated by commas.
@@ -122,14 +122,14 @@ class WandB(Tracking):
             require(not set(value) & set(NOT_IN_IDS), f"tracking.{field}", rule, value)
 
     def run_id(self, own: str) -> str:
-        """Return the id on W&B of the run whose own id is `own`."""
+        """Return the run's id on W&B, given its id in Twinclock."""
         return self.id or own
 
     @classmethod
     def of_run(cls, config: Mapping[str, Any]) -> "WandB":
         """Return the W&B project of a run with this configuration, or the default if it was not tracked there.
 
-        WANDB_MODE decides whether to use W&B online now, whatever the run did.
+        The current WANDB_MODE decides whether W&B is used online, whatever mode the run had.
         """
         usual = {"project": "twinclock", "entity": None, "id": None, "directory": config.get("runs_dir", "runs")}
         found = usual | {key: value for key, value in config.get("tracking", {}).items() if key in usual}

@@ -1,4 +1,4 @@
-"""Hashes of the user's own modules, by which a resumed run says that its code has changed."""
+"""Hashes the user's own modules, so that a resumed run can report that its code has changed."""
 
 import os
 import sys
@@ -13,7 +13,7 @@ def hashes(earlier: Mapping[str, str] | None = None) -> dict[str, str]:
     """Return the hashes of the modules that this process and its workers have imported so far.
 
     Args:
-        earlier: recorded hashes. Their modules are included as they are now, even if not imported yet.
+        earlier: the recorded hashes. Their modules are hashed again, even if they are not imported yet.
     """
     later = {name: stamp(file)[:16] for name in earlier or () if (file := _on_path(name))}
     return later | {name: content[:16] for name, (_, content) in _imported().items()}

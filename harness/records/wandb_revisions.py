@@ -24,7 +24,7 @@ class Revision:
     """The new summary of a run.
 
     Args:
-        settings: those with which the run was tracked.
+        settings: the W&B settings with which the run was tracked.
         removed: keys of the earlier summary that the new one lacks.
     """
 
@@ -40,17 +40,17 @@ class Revision:
 
 
 def revise(revisions: Sequence[Revision]) -> Iterator[str]:
-    """Write new summaries, offline where the server lacks the run or refuses; yield what is left for the user to do.
+    """Write new summaries, offline if the server lacks the run or refuses. Yield instructions for the user.
 
     Raises:
-        UserError: if they cannot be written offline either.
+        UserError: if the summaries cannot be written offline either.
     """
     known = [each for each in revisions if wandb_runs.folders(each.settings, each.id)]
     online = [
         each for each in known if each.settings.mode == "online" and not wandb_runs.unsent(each.settings, each.id)
     ]
     done: set[str] = set()
-    with suppress(UserError):  # after the first failure the others do not wait for the server
+    with suppress(UserError):  # stop at the first failure, so that the others do not wait for the server
         _write(online, done)
     offline = [replace(each, settings=replace(each.settings, mode="offline")) for each in known if each.id not in done]
     _write(offline, done)
@@ -60,7 +60,7 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
 
 
 def _write(revisions: Sequence[Revision], done: set[str]) -> None:
-    """Write revisions of one mode with one service, and add their ids to `done`."""
+    """Write revisions that share one mode through one W&B service, and add their ids to `done`."""
     if not revisions:
         return
     with wandb_runs.uploading(revisions[0].settings, "the new summaries"):

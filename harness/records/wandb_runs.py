@@ -1,6 +1,6 @@
 """Runs and comparisons on Weights & Biases. This is the only module that imports `wandb` (0.31).
 
-W&B gets a copy of the rows and the summary in a run's files, from the parent process alone.
+W&B gets a copy of the rows and the summary that are in a run's files. Only the parent process sends them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from harness.records.tracking import WandB
 
-MAX_ROWS = 2000  # W&B draws no more points, and each costs it 0.1 ms; the limit of one call of `log`
+MAX_ROWS = 2000  # the most rows per call of `log`: W&B draws no more points, and each takes 0.1 ms
 INIT_TIMEOUT_S = 10.0
 FINISH_TIMEOUT_S = 15.0  # rows are sent during the run, so that little is left at its end
 UPLOAD_TIMEOUT_S = 60.0  # for the figures of a comparison
@@ -35,10 +35,10 @@ BY_TIME = "by_time/"  # prefix of these copies, since W&B draws a key over one a
 
 @contextmanager
 def contained(mode: str) -> Iterator[None]:
-    """Let wandb work in this block, and undo what it changes in this process.
+    """Run a block that uses wandb, and undo wandb's changes to this process afterwards.
 
-    Its telemetry is off only if the environment says so before the import. It replaces `sys.exit` and `sys.excepthook`
-    and leaves variables behind.
+    wandb's telemetry is off only if the environment says so before the import. wandb also replaces `sys.exit` and
+    `sys.excepthook`, and leaves environment variables behind.
 
     Args:
         mode: "offline" or "online".
@@ -75,10 +75,10 @@ def upload_comparison(
     Args:
         config: what was compared, such as the ids of the runs.
         summary: errors, intervals and other values that become columns in W&B's table.
-        figures: by title.
+        figures: the figures, keyed by title.
 
     Returns:
-        how to look at the comparison, in one line.
+        one line that tells the user how to view the comparison.
 
     Raises:
         UserError: if W&B cannot be reached or refuses the comparison.
@@ -107,7 +107,7 @@ def uploading(settings: WandB, what: str) -> Iterator[None]:
             end_service()
     except UserError:
         raise
-    except Exception as error:  # wandb raises errors of many modules
+    except Exception as error:  # wandb's errors have no common base class
         raise UserError(f"W&B did not take {what} ({reason(error)}): set WANDB_MODE=offline") from error
 
 
@@ -118,7 +118,7 @@ def default_entity() -> str:
 
 @contextmanager
 def _service(settings: WandB) -> Iterator[None]:
-    """Check that there is a key if W&B is online; end W&B's service if there is none or this block fails."""
+    """Require an API key if W&B is online. End W&B's service if the key is missing or this block fails."""
     try:
         if settings.mode == "online":
             _require_key()
@@ -139,7 +139,7 @@ def start_service(settings: WandB) -> None:
 
 
 def begin(settings: WandB, finish_timeout_s: float | None = None, on_gpus: bool = False, **who: Any) -> wandb.Run:
-    """Begin a run, with further arguments of `wandb.init`. One on real GPUs gets W&B's charts of the system."""
+    """Begin a run, passing `who` on to `wandb.init`. A run on real GPUs also gets W&B's system charts."""
     Path(settings.directory).mkdir(parents=True, exist_ok=True)
     return wandb.init(
         project=settings.project,
@@ -155,14 +155,14 @@ def begin(settings: WandB, finish_timeout_s: float | None = None, on_gpus: bool 
             init_timeout=INIT_TIMEOUT_S,
             save_code=False,
             silent=True,
-            x_disable_stats=not on_gpus,  # its sampling of the machine would disturb workers on CPUs
+            x_disable_stats=not on_gpus,  # W&B's system monitor would disturb workers on CPUs
         ),
         **who,
     )
 
 
 def _require_key() -> None:
-    """Refuse to continue without a key, for which wandb would ask the user."""
+    """Raise a UserError if there is no API key, since wandb would prompt for one."""
     try:
         from wandb.sdk.lib.wbauth import authenticate_session  # noqa: PLC0415 - private, and needed only online
     except ImportError:
@@ -192,7 +192,7 @@ def finishing(run: wandb.Run, exit_code: int) -> Iterator[None]:
 
 def end_service() -> None:
     """End the process that writes and uploads runs."""
-    if wandb.run is not None:  # a run that is not ours, in the same program, still needs it
+    if wandb.run is not None:  # another W&B run in this program still needs the service
         return
     try:
         wandb.teardown()

@@ -1,4 +1,4 @@
-"""Reports one run to Weights & Biases while it goes on. No row is lost, and training never waits for the server.
+"""Reports one run to Weights & Biases during training. No row is lost, and training never waits for the server.
 
     the server                            the tracker
     does not answer at the start          keeps the rows, and writes them as an offline run at the end
@@ -29,11 +29,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-START_WAIT_S = 3.0  # a usual start takes less, and then does not compete with training for the cores
+START_WAIT_S = 3.0  # most starts finish within this wait, and so do not compete with training for cores
 
 
 def begin_run(settings: "WandB", info: RunInfo, resumes: bool) -> Any:
-    """Begin a run on W&B with its name, settings and axes, or a further part of it."""
+    """Begin a run on W&B, or a further part of a resumed one, and set its name, config and chart axes."""
     config = plain(info.config) | {"pair_id": info.pair_id}
     run = wandb_runs.begin(
         settings,
@@ -66,7 +66,7 @@ def _is_on_gpus(info: RunInfo) -> bool:
 
 
 class RunTracker(Tracker):
-    """A run on W&B. An error there costs one warning, never the run."""
+    """Tracks a run on W&B. An error of W&B gives one warning, and never fails the run."""
 
     def __init__(self, settings: "WandB") -> None:
         self._settings = settings
@@ -74,7 +74,7 @@ class RunTracker(Tracker):
         self._starter: threading.Thread | None = None
         self._early_rows: list[Row] = []  # rows from before W&B's run has begun
         self._recorded_rows: Sequence[Row] = ()  # rows from before the run was resumed
-        self._refused: RunInfo | None = None  # the run, if the server has not taken it
+        self._refused: RunInfo | None = None  # the run's identity, if the server has not accepted it
         self._lock = threading.Lock()
         self._has_warned = self._is_resumed = False
         self._hint = ""
@@ -85,7 +85,7 @@ class RunTracker(Tracker):
         return self._hint
 
     def start(self, info: RunInfo) -> None:
-        """Begin the run, or continue the one with its id. A slow start goes on in the background.
+        """Begin the W&B run, or resume the one with the same id. A slow start continues in the background.
 
         Raises:
             UserError: if W&B would have to ask the user for a key.
@@ -134,7 +134,7 @@ class RunTracker(Tracker):
     def _start(self, info: RunInfo) -> None:
         try:
             run = begin_run(self._settings, info, self._is_resumed)
-        except Exception as error:  # wandb raises errors of many modules
+        except Exception as error:  # wandb's errors have no common base class
             self._refused = info if self._settings.mode == "online" else None
             what = "is kept offline" if self._refused else "goes on without it"
             self._warn(f"W&B could not start, the run {what}: {reason(error)}")
@@ -145,18 +145,18 @@ class RunTracker(Tracker):
             self._send(self._early_rows)
 
     def _start_offline(self, info: RunInfo) -> None:
-        """Begin again with a new service, since the old one keeps the run's id. That takes processor time."""
+        """Start again offline with a new service, since the old one keeps the run's id. This uses CPU time."""
         self._settings = replace(self._settings, mode="offline")
         with self._guarded("start"), contained("offline"):
             wandb_runs.end_service()
             self._start(info)
 
     def _send_missing(self) -> None:
-        """Send the recorded rows that a killed run had not uploaded, unless `wandb sync` is to upload its rows."""
+        """Send the recorded rows that a killed run had not uploaded, unless `wandb sync` will upload them."""
         if self._recorded_rows and self._settings.mode == "online":
             with self._guarded("log"):
                 if not wandb_runs.unsent(self._settings, self._run.id):
-                    uploaded = self._run.summary.get("progress/sample", -1)  # of the last row that the server has
+                    uploaded = self._run.summary.get("progress/sample", -1)  # the server's last row
                     self._send([row for row in self._recorded_rows if row["progress/sample"] > uploaded])
 
     def _send(self, rows: Sequence[Row]) -> None:
@@ -171,7 +171,7 @@ class RunTracker(Tracker):
             yield
         except UserError:
             raise
-        except Exception as error:  # wandb raises errors of many modules, and none of them is worth the run
+        except Exception as error:  # wandb's errors have no common base class, and none should fail the run
             follows = "so that it may lack the last rows" if what == "finish" else "the run goes on without it"
             self._warn(f"W&B could not {what}, {follows}: {reason(error)}")
 

@@ -95,7 +95,7 @@ class Live(Monitor):
         return dict(self._initial_metrics or {})
 
     def stop(self) -> None:
-        """Let the workers go on at once and for good, since they are to save a checkpoint. Called on a signal."""
+        """Cancel all evaluation pauses from now on, so that workers can save a checkpoint. Called on a signal."""
         self._is_stopping, self._due_s = True, math.inf
         self._cancelling.cancel()
 

@@ -153,7 +153,7 @@ class Setup:
 
     @property
     def step_samples(self) -> int:
-        """The samples of a step: the global batch of a synchronous algorithm, else the batch of one worker."""
+        """The samples in a step: the global batch if the algorithm is synchronous, else one worker's batch."""
         return self._step_samples(self.preflight)
 
     @property

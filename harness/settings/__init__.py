@@ -1,1 +1,1 @@
-"""From YAML files and the command line to components."""
+"""Builds components from YAML files and the command line."""

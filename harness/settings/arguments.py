@@ -1,4 +1,4 @@
-"""The arguments of a sweep's command line, and those that Hydra needs to compose the sweep itself."""
+"""Inspects a sweep's command line, and selects the arguments that Hydra needs to compose the sweep itself."""
 
 from collections.abc import Sequence
 
@@ -32,7 +32,7 @@ def without_settings_of_swept(arguments: Sequence[str]) -> list[str]:
     """Return the arguments without settings that exist only for some values of a swept choice.
 
     Hydra composes a sweep itself with the default of each swept choice, which may lack such a setting. Jobs get all
-    arguments: `harness.commands.run.callbacks` adds them to what each is composed with.
+    arguments: `harness.commands.run.callbacks` adds them back for each job.
 
     >>> without_settings_of_swept(["-m", "algorithm=ddp,fsdp", "algorithm.linear_scaling=true", "problem.seed=1"])
     ['-m', 'algorithm=ddp,fsdp', 'problem.seed=1']

@@ -1,4 +1,4 @@
-"""From composed YAML to frozen dataclasses.
+"""Builds frozen dataclasses from composed YAML.
 
 `_target_` names the class and the class is the schema: its annotations say which settings there are, of which types and
 with which rules (`harness/rules.py`).
@@ -34,7 +34,7 @@ def build(node: DictConfig, field: str) -> Any:
         node: a mapping with `_target_` and one key per field of that dataclass; nested mappings with a `_target_` of
             their own are components too. An algorithm's optimizer may also name a
             subclass of `torch.optim.Optimizer`, and its schedule a scheduler of torch.
-        field: its name in messages, such as "algorithm".
+        field: the component's name in messages, such as "algorithm".
 
     Raises:
         UserError: naming the field, if a key is unknown or missing, a type is wrong or a value is refused.
@@ -51,7 +51,7 @@ def build(node: DictConfig, field: str) -> Any:
 
 
 def torch_part(name: str, arguments: Mapping[str, Any]) -> tuple[type, dict[str, Any]]:
-    """Return the class that wraps a `_target_` of torch.optim, and its settings; no settings for another `_target_`.
+    """Return the class that wraps a `_target_` of torch.optim, and its settings, which are {} for other targets.
 
     Args:
         name: the algorithm's field, such as "optimizer".
@@ -65,7 +65,7 @@ def torch_part(name: str, arguments: Mapping[str, Any]) -> tuple[type, dict[str,
 
 
 def setting_names(cls: type) -> dict[str, str]:
-    """Return the fields of a dataclass by their keys in YAML. If `loss` is a method, that key means `loss_`."""
+    """Map each YAML key of a dataclass to its field. If `loss` is a method, the key `loss` maps to `loss_`."""
     names = [each.name for each in fields(cls)]
     return {name[:-1] if name.endswith("_") and callable(getattr(cls, name[:-1], 0)) else name: name for name in names}
 
@@ -74,7 +74,7 @@ def instantiate(cls: type, values: Mapping[str, Any], field: str) -> Any:
     """Return an instance of a dataclass, made of plain values that are checked against its annotations.
 
     Raises:
-        UserError: like `build`.
+        UserError: for the same reasons as `build`.
     """
     names, hints = setting_names(cls), hints_of(cls)
     given = {}
@@ -101,7 +101,7 @@ def instantiate(cls: type, values: Mapping[str, Any], field: str) -> Any:
 
 
 def converted(value: Any, hint: Any, field: str) -> Any:
-    """Return a plain value in the type that is asked for.
+    """Convert a plain value to the annotated type.
 
     >>> converted({"3": {5: 1}}, dict[int, dict[float, float]], "hardware.slowdowns")
     {3: {5.0: 1.0}}
@@ -134,9 +134,9 @@ def converted(value: Any, hint: Any, field: str) -> Any:
 
 
 def _scalar(value: Any, kind: Any, field: str, rule: str = "must be {}") -> Any:
-    """Return a number, a truth value, a text or the like in the type that is asked for."""
+    """Convert a scalar, such as a number, a bool or a string, to the type `kind`."""
     truths = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
-    # the types that are converted to each type
+    # for each type, the types that may be converted to it
     kinds = {int: (int, str), float: (int, float, str), str: (str, int, float, bool)}
     words = {int: "a whole number", float: "a number", bool: "true or false", str: "a text"}
     try:
@@ -170,7 +170,7 @@ def target_class(node: DictConfig, field: str) -> type:
     """Return the dataclass that `node._target_` names.
 
     Raises:
-        UserError: if there is none, or if it is not complete.
+        UserError: if it names no dataclass, or the class lacks an abstract method or a class attribute.
     """
     path = str(node.get("_target_"))
     module, _, name = path.rpartition(".")
@@ -206,7 +206,7 @@ def _unset(cls: type) -> list[str]:
 
 
 def _no_field(cls: type, key: str, field: str) -> str:
-    """Return what to do about a setting in a YAML file that its class does not have; "" if no file has it.
+    """Return advice on a key that a YAML file sets and its class lacks; "" if no file sets the key.
 
     The user has forgotten the field, or the decorator that makes it a setting.
     """
@@ -221,10 +221,10 @@ def _no_field(cls: type, key: str, field: str) -> str:
 
 
 def _require_own_name(module: str, field: str) -> None:
-    """Refuse a user's module that is never imported, because another one has its name.
+    """Refuse a user's module that is shadowed by another module of the same name.
 
     Raises:
-        UserError: naming both files.
+        UserError: if the module is shadowed; the message names both files.
     """
     name = module.partition(".")[0]
     own = found(f"{name}.py") + found(f"{name}/__init__.py")
@@ -255,7 +255,7 @@ def _value(node: DictConfig, key: str, field: str, hint: Any) -> Any:
 
 
 def _part_rule(field: str, kind: str, option: str, settings: Sequence[str] = ()) -> str:
-    """Return the rule of a component inside another one: how to choose its option, or to change its settings.
+    """Return advice on a nested component: how to choose its option, or to change its settings.
 
     >>> _part_rule("algorithm.server", "Optimizer", "adam")
     'has settings of its own, and is chosen with a slash: algorithm/optimizer@algorithm.server=adam'
@@ -273,7 +273,7 @@ def _part_rule(field: str, kind: str, option: str, settings: Sequence[str] = ())
 
 
 def group_with(parent: str, name: str, option: str) -> str:
-    """Return the group of parts that has an option: the named one, or else another one that has it.
+    """Return the group under `parent` that has this option: `name` if it does, or else another group.
 
     >>> group_with("algorithm", "schedule", "cosine"), group_with("algorithm", "schedule", "gpipe")
     ('schedule', 'pipeline_schedule')
@@ -283,7 +283,7 @@ def group_with(parent: str, name: str, option: str) -> str:
 
 
 def unknown_key(path: str, key: str, names: list[str]) -> str:
-    """Return a sentence about a key that does not exist, which names a similar one.
+    """Return an error message for an unknown key, which suggests a similar one.
 
     >>> unknown_key("hardware.num_wrokers", "num_wrokers", ["num_workers", "strict"])
     'hardware.num_wrokers is not a setting: did you mean num_workers? (num_workers, strict)'

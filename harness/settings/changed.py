@@ -36,8 +36,8 @@ def changed_settings(algorithm: Algorithm, problem: Problem, option: str, source
 def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str, Any]) -> dict[str, Any]:
     """Return the nearest option for a component of an algorithm, and the settings that differ from its file.
 
-    The option is one of the group algorithm/`key`, or of any group if there is none of this name: `optimizer@server` is
-    a `server`.
+    The option comes from the group algorithm/`key`. If there is no such group, as for the `server` of
+    `optimizer@server`, all groups are searched.
     """
     files = [*option_files(sources, f"algorithm/{key}")] or [*option_files(sources, "algorithm/*")]
     options = {file.stem: plain(file) for file in sorted(files)}
@@ -50,7 +50,7 @@ def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str,
         return min(kin, key=lambda name: len(_differing(wanted, options[name])), default=wanted["_target_"])
 
     name = nearest(part)
-    if name not in options:  # it belongs to no group, such as a mesh
+    if name not in options:  # the component belongs to no group, as a mesh does not
         return {f"{key}.{field}": value for field, value in _differing(part, {**part, **(usual or {})}).items()}
     usual_name = nearest(usual) if usual is not None else ""
     chosen = {} if usual_name == name else {key: name}
@@ -60,7 +60,7 @@ def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str,
 
 
 def _changed_inner(sources: Any, inner: Any, found: dict[str, Any]) -> dict[str, Any]:
-    """Return what `_changed_part` has found of an inner step, with the changes of its own parts in their place."""
+    """Return `found`, with each component of the inner step replaced by its own changed settings."""
     files = [each for each in option_files(sources, "algorithm/inner") if each.stem == found.get("inner")]
     usual = with_parts(files[0], "algorithm/inner") if files and is_dataclass(inner) else OmegaConf.create()
     for key in map(str, usual):
@@ -78,5 +78,5 @@ def _differing(values: dict[str, Any], usual: dict[str, Any]) -> dict[str, Any]:
 def _usual(node: DictConfig, key: str) -> Any:
     try:
         return OmegaConf.to_container(node[key], resolve=True) if OmegaConf.is_config(node[key]) else node[key]
-    except OmegaConfBaseException:  # it refers to other settings than the problem's
+    except OmegaConfBaseException:  # the value refers to settings outside the problem
         return None

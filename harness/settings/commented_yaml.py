@@ -13,9 +13,9 @@ class Setting(NamedTuple):
     """One setting of a file.
 
     Args:
-        name: its keys, joined by dots, such as "network.latency_s".
-        value: as it is typed on the command line; None for a group of settings, whose members follow.
-        comment: what the file says beside it, or else in the lines above it.
+        name: the setting's keys, joined by dots, such as "network.latency_s".
+        value: the value as typed on the command line; None for a group of settings, whose members follow.
+        comment: the trailing comment on the setting's line, or else the comment above it.
     """
 
     name: str
@@ -49,13 +49,13 @@ def _members(node: yaml.MappingNode, prefix: str, lines: list[str]) -> Iterator[
 
 
 def _comment(lines: list[str], first: int, end: yaml.Mark) -> str:
-    """Return the comment that follows `end` in its line, or that of the lines above the line `first`."""
+    """Return the trailing comment after `end`, or else the comment lines above the line `first`."""
     if beside := re.match(r":?\s*#\s*(.*)", lines[end.line][end.column :]):
         return beside[1].strip()
     start = first
     while start > 0 and lines[start - 1].lstrip().startswith("#"):
         start -= 1
-    above = lines[start:first] if start > 0 else []  # the first lines of a file are about the whole of it
+    above = lines[start:first] if start > 0 else []  # a file's first lines describe the whole file
     return " ".join(line.strip("# ") for line in above)
 
 

@@ -28,7 +28,7 @@ def composed(overrides: Sequence[str], config_dir: Path | None = None, as_hydra:
 
     Raises:
         UserError: if there is no such folder.
-        HydraException, OmegaConfBaseException: `MISTAKES`, for `sentence`.
+        HydraException, OmegaConfBaseException: for a mistake in the overrides; `mistakes.sentence` explains it.
     """
     chosen = [quoted(override) for override in overrides]
     if config_dir is not None:

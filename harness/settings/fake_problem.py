@@ -1,4 +1,4 @@
-"""Builds a problem, and gives the setting `fake` a meaning for classes that have no such field."""
+"""Builds a problem, and supports the setting `fake` also for classes that have no such field."""
 
 import re
 from dataclasses import fields, is_dataclass

@@ -1,4 +1,4 @@
-"""Where options are: in conf/, and in a user's own folders that the command line names, whose options win.
+"""Finds the folders of options: conf/, and a user's own folders on the command line, which take precedence.
 
 Hydra knows these folders only after composing, but they are also needed to explain why composing failed.
 """
@@ -57,12 +57,12 @@ def folders(arguments: Sequence[str]) -> list[Path]:
 
 def found(pattern: str) -> list[Path]:
     """Return the files in all folders of options that match a pattern such as "algorithm/*.yaml", a user's own last."""
-    if not pattern or pattern.startswith("/"):  # made of a name that the user left empty
+    if not pattern or pattern.startswith("/"):  # the user left a name in the pattern empty
         return []
     return [path for folder in folders(sys.argv[1:]) for path in sorted(folder.glob(pattern))]
 
 
 def shown(directory: Path) -> str:
-    """Return a folder as a user would type it here."""
+    """Return a folder relative to where the command was typed, or unchanged if it lies outside."""
     here = typed_in()
     return str(directory.relative_to(here) if directory.is_relative_to(here) else directory)

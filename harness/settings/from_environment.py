@@ -1,4 +1,4 @@
-"""Finds the settings that take their values from environment variables, and what records hold in their place.
+"""Finds the settings that read environment variables, and keeps their values out of records.
 
 A record has the setting as it was written and a hash of its value, such as `https://${oc.env:TOKEN}@host #5d41402a`.
 Numbers, truth values and choices among fixed words are recorded as they are, since comparisons compute with them.
@@ -20,9 +20,9 @@ from harness.errors import UserError
 from harness.records.canonical import digest, plain
 from harness.rules import hints_of
 
-# The variables that W&B reads itself, for names that it shows. conf/tracking/wandb.yaml has them too.
+# The variables that W&B reads itself and displays, so they are not hidden. conf/tracking/wandb.yaml has them too.
 OF_WANDB = re.compile(r"WANDB_(PROJECT|ENTITY|MODE|NAME|NOTES|TAGS|RUN_GROUP|RUN_ID)\b")
-# readers of records need the values of these settings, and of `_target_`
+# These settings and `_target_` are never hidden, since readers of records need their values.
 NAMING = ("baseline", "objective", "target.metric", "problem.dtype")
 _HIDDEN = re.compile(r"(.*\$\{.*) #([0-9a-f]{8})", re.DOTALL)
 
@@ -34,9 +34,9 @@ class FromEnvironment:
     """A setting whose value depends on environment variables.
 
     Args:
-        value: its value in the resolved configuration.
-        recorded: what records hold for it.
-        variables: the variables that it has read, with their values.
+        value: the setting's value in the resolved configuration.
+        recorded: the value that records store for the setting.
+        variables: the variables that the setting has read, with their values.
     """
 
     key: Key
@@ -63,23 +63,23 @@ def settings_from_environment(config: DictConfig) -> list[FromEnvironment]:
 
 
 def with_types(settings: Sequence[FromEnvironment], built: Mapping[str, Any]) -> list[FromEnvironment]:
-    """Return the settings as they are recorded, and keep those that stay hidden out of this process's messages.
+    """Decide by type which settings stay hidden, and scrub their values from this process's messages.
 
     Args:
-        built: the components and other top-level settings by their keys, whose types tell numbers from texts.
+        built: the components and other top-level settings by their keys, whose types distinguish numbers from strings.
     """
     typed = [_with_type(each, built) for each in settings]
     for each in (each for each in typed if is_hidden(each.recorded)):
         for variable, value in each.variables.items():
             hide(value, variable)
         for text in (text for _, text in leaves(each.value) if isinstance(text, str)):
-            if not any(value in text for value in each.variables.values()):  # a resolver has changed it
+            if not any(value in text for value in each.variables.values()):  # a resolver changed the value
                 hide(text, next(iter(each.variables)))
     return typed
 
 
 def recorded_config(config: Any, settings: Sequence[FromEnvironment], key: Key = ()) -> Any:
-    """Return a resolved configuration in plain types as records hold it. A hidden text is replaced under any key."""
+    """Return a resolved configuration as records store it. A hidden string is replaced under whichever key it has."""
     for each in settings:
         is_distinct = is_hidden(each.recorded) and isinstance(config, str) and len(config) >= SHORTEST
         if (key == each.key or (is_distinct and not _is_naming(key))) and plain(config) == each.value:
@@ -92,7 +92,7 @@ def recorded_config(config: Any, settings: Sequence[FromEnvironment], key: Key =
 
 
 def read_again(config: Mapping[str, Any], section: str) -> Any:
-    """Return a section of a recorded configuration, with its hidden values as this process's environment has them.
+    """Return a section of a recorded configuration, with its hidden values read from the current environment.
 
     Raises:
         UserError: if a variable is not set.
@@ -117,7 +117,7 @@ def with_tracking(config: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def unless_read(texts: Any) -> list[str]:
-    """Return a list of the configuration, resolved, but with its items that read a variable as they were written."""
+    """Resolve a list from the configuration, but leave the items that read an environment variable as written."""
     found = as_written(texts)
     for index in (index for index, text in enumerate(found) if "${" in text):
         with _noting() as read, suppress(OmegaConfBaseException):
@@ -127,17 +127,17 @@ def unless_read(texts: Any) -> list[str]:
 
 
 def as_written(texts: Any) -> list[str]:
-    """Return a list of the configuration without resolving it, as reading its items would."""
+    """Return a list from the configuration with its interpolations unresolved."""
     return [*map(str, OmegaConf.to_container(texts) or ())]
 
 
 def is_hidden(recorded: Any) -> bool:
-    """Return whether a value in a record stands for one from the environment."""
+    """Return whether a recorded value is the placeholder for a value from the environment."""
     return isinstance(recorded, str) and _HIDDEN.fullmatch(recorded) is not None
 
 
 def stands_for(recorded: Any, value: Any) -> bool:
-    """Return whether a hidden value in a record was this one."""
+    """Return whether `recorded` is the placeholder for `value`, judged by its hash."""
     return is_hidden(recorded) and recorded.endswith(f" #{_hash(value)}")
 
 

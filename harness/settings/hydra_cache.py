@@ -24,8 +24,8 @@ from typing_extensions import override
 
 from harness.environment.sizes import FILES
 
-MOST_KEPT = 256  # entries of each cache; a merged configuration takes about 0.3 MB
-_RESOLVER = re.compile(r"\$\{[^}]*:")  # such as ${oc.env:NAME}, whose value no file shows
+MOST_KEPT = 256  # the most entries in each cache; a merged configuration takes about 0.3 MB
+_RESOLVER = re.compile(r"\$\{[^}]*:")  # matches resolvers such as ${oc.env:NAME}, whose values are in no file
 
 SearchPath = tuple[tuple[str, str, str], ...]  # the scheme, path and provider of each source
 Lookup = tuple[SearchPath, str]  # where Hydra looks for a file, and its name
@@ -35,7 +35,7 @@ _merge = ConfigLoaderImpl._compose_config_from_defaults_list
 
 @dataclass
 class _Composition:
-    """The defaults list of some options, the contents that it comes from, and the merged files once they are known."""
+    """A cached composition: its defaults list, the file contents behind it, and the merged files once known."""
 
     defaults: DefaultsList
     contents: dict[Lookup, list[object]]
@@ -54,10 +54,10 @@ def cache_compositions() -> None:
 
 
 class _Repository(CachingConfigRepository):
-    """The files of one composition. It notes the contents of each file that Hydra asks for, before Hydra reads it."""
+    """Loads the files of one composition, and records the content of each before Hydra reads it."""
 
     def __init__(self, delegate: IConfigRepository) -> None:
-        self.delegate = copy.copy(delegate)  # Hydra replaces its list of sources, and changes none of them
+        self.delegate = copy.copy(delegate)  # shallow, since Hydra replaces the list of sources but changes none
         self.loaded: dict[str, ConfigResult | None] = {}
         self.contents: dict[Lookup, list[object]] = {}
         self.composition: _Composition | None = None
@@ -123,7 +123,7 @@ def _contents(search_path: SearchPath, config_path: str) -> list[object]:
 
 
 def _content(scheme: str, path: str, name: str) -> object:
-    """Return a value that is equal for as long as a source has the same file of this name, or none."""
+    """Return a value that changes whenever a source's file of this name changes, appears or disappears."""
     try:
         if scheme in ("file", "pkg"):
             return (Path(path) if scheme == "file" else resources.files(path)).joinpath(name).read_bytes()

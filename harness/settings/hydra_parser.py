@@ -13,7 +13,7 @@ from typing_extensions import override
 
 
 class _Parser(argparse.ArgumentParser):
-    """An argument parser that attaches the help to an argument after argparse has checked the argument."""
+    """An argument parser that attaches an argument's help text only after argparse has checked the argument."""
 
     @override
     def add_argument(self, *names: Any, **options: Any) -> argparse.Action:

@@ -49,16 +49,16 @@ class Invocation:
 
     @property
     def has_own_directory(self) -> bool:
-        """Whether Hydra has made the folder for this run alone: not for a sweep, and not for an earlier attempt."""
+        """Whether Hydra has created the folder for this run alone, not for a sweep or an earlier attempt."""
         return not self.is_job and self.hydra.output_subdir is not None
 
     @property
     def has_new_directory(self) -> bool:
-        """Whether the name of the folder has the time in it, so that the same command never gets it again."""
+        """Whether the folder's name contains the time, so that repeating the command gives a new folder."""
         return not self.is_job and "${now:" in str(OmegaConf.to_container(self.hydra.run))
 
     def move_to(self, directory: Path) -> None:
-        """Make the folder of an earlier attempt the run's."""
+        """Switch the run to the folder of an earlier attempt."""
         with read_write(self.hydra):
             self.hydra.runtime.output_dir, self.hydra.output_subdir = str(directory), None
 
@@ -101,18 +101,18 @@ class Invocation:
 
     @property
     def direction(self) -> object:
-        """The direction in which the sweeper optimises; None for one that only runs its jobs."""
+        """The direction in which the sweeper optimises; None for a sweeper that only runs its jobs."""
         return self.hydra.sweeper.get("direction")
 
 
 def make_current(config: DictConfig) -> None:
-    """Let a configuration with Hydra's own section describe the current run."""
+    """Make a configuration, which includes Hydra's own section, the current run's."""
     HydraConfig.instance().set_config(config)
 
 
 @contextmanager
 def restored() -> Iterator[None]:
-    """Undo the calls of `make_current` in this block at its end."""
+    """Restore Hydra's global configuration when the block ends, undoing any `make_current`."""
     before = HydraConfig.instance().cfg
     try:
         yield

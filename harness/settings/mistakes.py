@@ -1,4 +1,4 @@
-"""Mistakes of a user in one sentence, whichever library has noticed them."""
+"""Explains a user's mistake in one sentence, whichever library has detected it."""
 
 import os
 import re
@@ -22,10 +22,10 @@ MISTAKES = (TwinclockError, HydraException, OmegaConfBaseException, *UNREADABLE)
 
 
 def say(sentence: str, details: str = "") -> None:
-    """Print a mistake, and let the launcher that has started this rank, if one has, repeat it as the cause of its own.
+    """Print an error, and pass it to the launcher of this rank, if any, which reports it as the cause.
 
     Args:
-        details: what to print before it.
+        details: text to print before the error.
     """
     print(scrubbed(f"{details}error: {sentence}"), file=sys.stderr)
     explain_end(os.environ, scrubbed(f"error: {sentence}"))
@@ -35,7 +35,7 @@ def sentence(error: BaseException, overrides: Sequence[str] = ()) -> str:
     """Return an error of ours, Hydra's or OmegaConf's as one sentence that names the field, the value and the fix.
 
     Args:
-        overrides: those of a sweep's job; without them, those of the command line.
+        overrides: the overrides of a sweep's job; by default, the command line's.
     """
     if isinstance(error, TwinclockError):
         return str(error)
@@ -56,7 +56,7 @@ def sentence(error: BaseException, overrides: Sequence[str] = ()) -> str:
         hint = f"did you mean {close}? ({others})" if close else f"use one of {others}"
         own = "" if folders(sys.argv[1:])[1:] else "; options of your own need --config-dir DIR"
         return f"{group}={option} is unknown: {hint}{own}"
-    text = str(error) or str(error.__cause__)  # Hydra passes on an interpolation that cannot be parsed without a text
+    text = str(error) or str(error.__cause__)  # Hydra's error for an unparsable interpolation has no text
     override = re.search(r"Could not override '([^']+)'", text)
     if override and "No match in the defaults list" in text:
         if override[1].partition("@")[0] in GROUPS:
@@ -77,7 +77,7 @@ def sentence(error: BaseException, overrides: Sequence[str] = ()) -> str:
 
 
 def _of_its_kind(key: str, given: str, overrides: Sequence[str]) -> str:
-    """Return how to write a mapping that a user gave as something else, with the given values or those of its file."""
+    """Return how to write a mapping that the user gave as another type, using the given or the default values."""
     group, *names = key.split(".")
     option = next((each.partition("=")[2] for each in overrides if each.startswith(f"{group}=")), "")
     files = found(f"{group}/{option}.yaml") if option and names else []
@@ -132,7 +132,7 @@ def _unknown_override(key: str, cause: BaseException | None) -> str:
 
 
 def _unknown_name(key: str, config: DictConfig) -> str:
-    """Return a sentence about a name without a dot; the user may mean a setting of an option, such as budget.epochs."""
+    """Return a message for an unknown key without a dot, which may mean a nested setting such as budget.epochs."""
     top = [str(name) for name in config if name != "hydra"]
     paths = {name: name for name in top}
     for group in top:

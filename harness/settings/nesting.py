@@ -1,7 +1,7 @@
-"""Refuses settings that are short as text and huge as values: nested aliases, interpolations and brackets.
+"""Refuses settings whose short text expands to a huge value: nested aliases, interpolations and brackets.
 
-Nine lines that each repeat the one before nine times stand for 387 million values, and OmegaConf would make each. The
-checks count them without making them.
+Nine lines that each repeat the one before nine times stand for 387 million values, and OmegaConf would create them all.
+The checks count the values without creating them.
 """
 
 import re
@@ -17,7 +17,7 @@ from omegaconf import DictConfig, OmegaConf, _utils
 from harness.environment.sizes import LEVELS, REPEATED_VALUES
 from harness.errors import UserError
 
-LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # ten times as fast, where PyYAML was built with it
+LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # the C loader is ten times as fast, if PyYAML has it
 ENDLESS_DEFAULTS = "the `defaults` of an option lead back to that option: remove the entry"
 _REFERENCE = re.compile(r"(?<!\\)\$\{\s*(?:oc\.(?:select|dict\.values):\s*['\"]?)?(\.*)([\w.\[\]-]+)['\"]?\s*[},]")
 _CHARACTERS = 100  # this many characters of a text count as one value
@@ -40,8 +40,8 @@ def check_yaml(text: str, name: str) -> None:
     Args:
         name: the file, for messages.
     """
-    anchors: dict[str | None, tuple[int, int]] = {}  # the values and the levels of each anchor
-    opened: list[list[Any]] = [[None, 0, 0]]  # the anchor, values and levels of each collection that has not ended
+    anchors: dict[str | None, tuple[int, int]] = {}  # (number of values, depth) of each anchor
+    opened: list[list[Any]] = [[None, 0, 0]]  # [anchor, number of values, depth] of each open collection
     repeated = 0
     with suppress(yaml.YAMLError):
         for event in yaml.parse(text, LOADER):
@@ -75,7 +75,7 @@ def check_interpolations(settings: dict[Any, Any]) -> None:
     nodes, counted = dict(_nodes(settings, ())), dict[_Keys, tuple[int, int]]()
 
     def size(keys: _Keys, trail: tuple[_Keys, ...]) -> tuple[int, int]:
-        """Return the values of a resolved setting, and how many of them are repeated."""
+        """Return the number of values in a resolved setting, and how many of them are repeated."""
         if keys in trail:
             raise UserError(f"{'.'.join(keys)} refers to itself through {'.'.join(trail[-1])}: give one a value")
         if keys not in counted:

@@ -15,7 +15,7 @@ def speed_up() -> None:
 
 
 def _copied(metadata: Metadata, memo: dict[int, Any]) -> Metadata:
-    """Return a deep copy. All fields but the flags and the resolvers' cache are types, keys and truth values."""
+    """Return a fast deep copy. Only the flags and the resolvers' cache are mutable, so only they are copied."""
     copied, resolved = object.__new__(type(metadata)), metadata.resolver_cache
     resolved = copy.deepcopy(resolved, memo) if resolved else copy.copy(resolved)
     vars(copied).update(vars(metadata), flags=copy.copy(metadata.flags), resolver_cache=resolved)

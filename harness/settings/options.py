@@ -1,4 +1,4 @@
-"""The options of the groups in conf/ and in a user's own folder, as they are in their files."""
+"""Reads the options of the groups in conf/ and in a user's own folders from their YAML files."""
 
 import copy
 import functools
@@ -37,11 +37,11 @@ def option_files(sources: Any, group: str) -> Iterator[Path]:
 
 
 def with_parts(path: Path, group: str) -> DictConfig:
-    """Return the YAML of an option, with that of the options and parts in its defaults list.
+    """Return the YAML of an option, merged with the options and parts in its defaults list.
 
     Args:
         path: the file of the option.
-        group: its group. For "hardware", `- compute: h100` in the defaults list is hardware/compute/h100.yaml.
+        group: the option's group. For "hardware", `- compute: h100` in the defaults list is hardware/compute/h100.yaml.
     """
     node, parts = _inherited(path, group)
     for name, option in parts.items():
@@ -53,11 +53,11 @@ def with_parts(path: Path, group: str) -> DictConfig:
 
 
 def _inherited(path: Path, group: str) -> tuple[DictConfig, dict[str, Any]]:
-    """Return the settings of an option on top of those that it extends, and the option of each of its parts."""
+    """Return an option's settings merged over the options that it extends, and the option of each of its parts."""
     node, bases, parts = _loaded(path), [], dict[str, Any]()
     for entry in node.pop("defaults", []):
         if isinstance(entry, DictConfig):
-            parts |= {str(name).split()[-1]: option for name, option in entry.items()}  # without "override"
+            parts |= {str(name).split()[-1]: option for name, option in entry.items()}  # drop "override"
         elif entry != "_self_" and (file := _file(group, entry)) and file != path:
             base, its_parts = _inherited(file, group)
             bases.append(base)
@@ -66,7 +66,7 @@ def _inherited(path: Path, group: str) -> tuple[DictConfig, dict[str, Any]]:
 
 
 def _file(group: str, option: object) -> Path | None:
-    folder, _, name = str(option).removesuffix("@_here_").rpartition("/")  # settings that several options share
+    folder, _, name = str(option).removesuffix("@_here_").rpartition("/")  # @_here_ marks settings that options share
     files = option_files(Invocation.current().sources, f"{group}/{folder}".rstrip("/"))
     return next((file for file in files if name in (file.stem, file.name)), None)
 

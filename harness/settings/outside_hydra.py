@@ -1,4 +1,4 @@
-"""Configurations that no `hydra.main` has composed. One of `hydra.compose` lacks a folder and its options' names."""
+"""Supports configurations composed without `hydra.main`, as by `hydra.compose`, which lack a folder and choices."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -27,7 +27,7 @@ GROUPS = ("algorithm", "hardware", "problem", "data", "tracking")
 
 @contextmanager
 def as_hydra_run(config: DictConfig) -> Iterator[None]:
-    """Set Hydra's own configuration in this block, as `hydra.main` would, unless it is set.
+    """Set Hydra's global configuration within this block, as `hydra.main` would, unless it is already set.
 
     Raises:
         UserError: if a component is not of a class that conf/ names.
@@ -48,7 +48,7 @@ def as_hydra_run(config: DictConfig) -> Iterator[None]:
 
 
 def composed_as_typed(arguments: Sequence[str]) -> DictConfig | None:
-    """Return the result of `composed_command`; None for a mistake."""
+    """Return the result of `composed_command`; None if the command line has a mistake."""
     try:
         return composed_command(arguments)
     except (*MISTAKES, ValueError):
@@ -56,7 +56,7 @@ def composed_as_typed(arguments: Sequence[str]) -> DictConfig | None:
 
 
 def composed_command(arguments: Sequence[str]) -> DictConfig:
-    """Return the configuration of a single run's command line, and import nothing that it names."""
+    """Return the configuration of a single run's command line, without importing the code that it names."""
     given = get_args_parser().parse_known_args(sorted(arguments, key=is_override))[0]
     path = create_config_search_path(str(CONF.parent / (given.config_path or CONF)))
     if given.config_dir is not None:

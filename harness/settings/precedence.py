@@ -1,4 +1,4 @@
-"""Lets a user's option win over one of the same name in conf/, so that a new option of ours changes no study.
+"""Lets a user's option shadow ours of the same name, so that a new option in conf/ changes no existing study.
 
 Hydra searches conf/ before the folders of --config-dir and hydra.searchpath, and has no setting for this order. A
 search path plugin is not told these folders, and would let a user's unrelated config.yaml replace ours.

@@ -1,4 +1,4 @@
-"""What `${name:...}` means in settings, beyond what OmegaConf knows."""
+"""The custom OmegaConf resolvers that settings can use as `${name:...}`."""
 
 from typing import Any
 
@@ -25,7 +25,7 @@ def unless_limited(epochs: float, *, _parent_: Any) -> float | None:
 
 
 def folder(name: str) -> str:
-    """Return the name of a folder, if there is one: an empty one would be the root of the file system.
+    """Return a folder's name, and refuse an empty one, which would mean the root of the file system.
 
     Raises:
         UserError: if the name is empty.
@@ -35,24 +35,24 @@ def folder(name: str) -> str:
 
 
 def if_recorded(value: str, otherwise: str | None, *, _root_: Any) -> str | None:
-    """Return a value for runs that leave files, and another one for those with `tracking=none`."""
+    """Return `value` for a run that writes files, and `otherwise` for one with `tracking=none`."""
     return otherwise if _root_.hydra.runtime.choices.tracking == "none" else value
 
 
 def of_device(name: str, default: Any, *, _root_: Any) -> Any:
-    """Return what the device's file (`hardware/compute`) says of itself, or a default where it says nothing."""
+    """Return a setting of `hardware.compute`, or a default if it is missing or null."""
     said = OmegaConf.select(_root_, f"hardware.compute.{name}")
     return default if said is None else said
 
 
 def of_algorithm(name: str, default: Any, *, _root_: Any) -> Any:
-    """Return a setting of the algorithm, or a default if it has none or leaves it open."""
+    """Return a setting of the algorithm, or a default if it is missing or null."""
     said = OmegaConf.select(_root_, f"algorithm.{name}")
     return default if said is None else said
 
 
 def workers_together(default: int, *, _root_: Any) -> int:
-    """Return the workers of a simulated site or host, if the run has several of them, else a default."""
+    """Return the number of workers per simulated site or host if the run spans several, else a default."""
     host, hosts = (
         OmegaConf.select(_root_, f"hardware.network.{key}") for key in ("devices_per_host", "hosts_per_site")
     )
@@ -61,13 +61,13 @@ def workers_together(default: int, *, _root_: Any) -> int:
 
 
 def per_rack(gpus: int, *, _root_: Any) -> int:
-    """Return how many GPUs of each rack a run takes: a power of two if that divides its GPUs evenly, else all."""
+    """Return the GPUs to use per rack: the largest power of two if the workers fit it evenly, else all."""
     workers, even = OmegaConf.select(_root_, "hardware.num_workers"), 2 ** (gpus.bit_length() - 1)
     return even if isinstance(workers, int) and (workers <= even or workers % even == 0) else gpus
 
 
 def calibrated(name: str, default: Any = None) -> Any:
-    """Return a constant of this machine that `twinclock calibrate` has measured, or a default without it.
+    """Return a constant that `twinclock calibrate` has measured, or a default if the calibration lacks it.
 
     Raises:
         UserError: if this machine has not been calibrated; a run of `hardware=sim_here` does so first.
@@ -78,7 +78,7 @@ def calibrated(name: str, default: Any = None) -> Any:
 
 
 def register() -> None:
-    """Make OmegaConf know these names."""
+    """Register these resolvers with OmegaConf."""
     for resolver in (
         per_worker,
         unless_limited,

@@ -1,6 +1,7 @@
-"""The command line that a folder of a run, a sweep or a tuning has saved. Repeating it runs the code that it names.
+"""Reads the command line saved in the folder of a run, sweep or tuning. Repeating it runs the code that it names.
 
-So the user is told where that code is before any is imported, and code inside the folder itself must be asked for.
+So the user is told where that code is before it is imported. Code inside the folder itself runs only if the user names
+it with --config-dir.
 """
 
 import json
@@ -31,7 +32,7 @@ _KNOWN = ("algorithms.", "harness.", "hardware.", "torch.nn.", "torch.optim.")
 
 @dataclass(frozen=True)
 class SavedCommand:
-    """The arguments in a record, and the places that they refer to."""
+    """The arguments stored in a record, and the paths that they refer to."""
 
     arguments: Sequence[str]
     places: Places
@@ -46,14 +47,14 @@ class SavedCommand:
             return None
 
     def entered(self, given: Sequence[str], says: bool = True) -> tuple[list[str], list[str]]:
-        """Go to the command's working directory, wherever its project is now, and name the code that it will import.
+        """Change to the command's working directory, even if the project has moved, and say what it will import.
 
         Args:
             given: the arguments that the user has typed beside `resume=`. Their --config-dir replaces the saved one.
             says: whether to print the notes.
 
         Returns:
-            the saved arguments and the given ones, for that working directory.
+            the saved arguments and the given ones, with paths that are valid in that working directory.
 
         Raises:
             UserError: if the saved arguments name code inside the record's own folder, or have an unknown flag.
@@ -85,7 +86,7 @@ class SavedCommand:
         return saved, given
 
     def _moved(self, argument: str) -> str:
-        """Return an override whose absolute paths lead into the project as it is now."""
+        """Return an override with its absolute paths updated to the project's current location."""
 
         def moved(path: re.Match[str]) -> str:
             found = self.places.found(path[0])
@@ -96,7 +97,7 @@ class SavedCommand:
 
 
 def _with_folders(arguments: Sequence[str], place: Callable[[str], object]) -> Iterator[str]:
-    """Yield the arguments, with each folder of options as a word of its own, and at the path that `place` returns."""
+    """Yield the arguments, with each folder of options split from its flag and mapped through `place`."""
     for before, argument in zip(["", *arguments], arguments, strict=False):
         flag, _, value = argument.partition("=")
         if before in CONFIG_DIR or (before in CONFIG_PATH and os.path.isabs(argument)):
@@ -108,14 +109,14 @@ def _with_folders(arguments: Sequence[str], place: Callable[[str], object]) -> I
 
 
 def _code_folders(arguments: Sequence[str], working: Path) -> list[Path]:
-    """Return the folders from which a command line takes options, and so the names of code to import."""
+    """Return the folders from which a command line takes options, whose files name the code to import."""
     main = [CONF.parent / each for flag, each in pairwise(arguments) if flag in CONFIG_PATH]
     names = [each for flag, each in pairwise(arguments) if flag in CONFIG_NAME and "/" in each]
     return [*main, *((CONF / each).parent for each in names), *(working / each for each in folders(arguments)[1:])]
 
 
 def _objects(arguments: Sequence[str], working: Path) -> Iterator[Path]:
-    """Yield the paths in overrides that hold code: pickled objects, models with their own, and a search path."""
+    """Yield the paths in overrides that hold code: pickles, models with `trust_remote_code`, and search paths."""
     has_own_code = any("trust_remote_code" in each for each in arguments)
     for key, _, value in (each.partition("=") for each in filter(is_override, arguments)):
         names = re.findall(r"""path['"]?\s*:\s*['"]?([^'",}]+\.pt)""", value) if "_target_" in value else []

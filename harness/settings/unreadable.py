@@ -1,4 +1,4 @@
-"""Options whose YAML cannot be read: which file, which line, and what to do about it."""
+"""Explains why an option's YAML cannot be read: the file, the line, and the fix."""
 
 import re
 from pathlib import Path
@@ -9,7 +9,7 @@ from omegaconf import OmegaConf
 from harness.errors import UserError
 from harness.settings.folders import found
 
-UNREADABLE = (yaml.YAMLError, UnicodeDecodeError)  # what Hydra and OmegaConf raise then, mostly without the file's name
+UNREADABLE = (yaml.YAMLError, UnicodeDecodeError)  # the errors for such a file, mostly without its name
 
 
 def explain() -> str:
@@ -19,7 +19,7 @@ def explain() -> str:
             OmegaConf.load(path)
         except UNREADABLE as error:
             return _sentence(path, error)
-        except UserError as error:  # it is beyond a limit
+        except UserError as error:  # the file exceeds a size limit
             return str(error)
     return "an option's YAML file cannot be read: save it as UTF-8, and indent it with spaces"
 
@@ -33,7 +33,7 @@ def misnamed(group: str, option: str) -> str:
 
 
 def odd_blank() -> str:
-    """Return a sentence about the first blank that YAML takes for a letter, as copied text may have; or nothing."""
+    """Return a message about the first no-break space in an option's file, as pasted text may have; else ""."""
     for path in reversed(found("**/*.yaml")):
         before, blank, _ = path.read_text("utf-8", "replace").partition("\xa0")
         if blank:

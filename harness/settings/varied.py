@@ -15,9 +15,9 @@ from harness.environment.sizes import JOBS
 from harness.records.canonical import digest
 from harness.settings.from_environment import unless_read
 
-LONG = 40  # characters of a value that a name can show in full
-LONGEST_FOLDER = 120  # characters of its name, of which file systems take 255 bytes
-NAMED = ("algorithm", "hardware", "seed")  # every name has these anyway
+LONG = 40  # the longest value, in characters, that a name shows in full
+LONGEST_FOLDER = 120  # the most characters in a folder's name; file systems allow 255 bytes
+NAMED = ("algorithm", "hardware", "seed")  # every run's name shows these anyway
 BY_OPTION = ("problem", "data")  # groups whose options are clear without the group's name
 
 
@@ -32,7 +32,7 @@ def _parsed(override: str) -> Override:
 
 
 def settings_of(overrides: Iterable[Override]) -> dict[str, Any]:
-    """Return the value of every setting and every choice that overrides name; the last one counts.
+    """Return the value of every setting and choice in the overrides. A later override of a key wins.
 
     >>> settings_of(parsed(["seed=1", "algorithm/optimizer@algorithm.outer=adam", "++hardware.stragglers={3: 4.0}"]))
     {'seed': 1, 'algorithm/optimizer@algorithm.outer': 'adam', 'hardware.stragglers': {3: 4.0}}
@@ -52,7 +52,7 @@ def varying(overrides: Iterable[Override]) -> dict[str, int]:
 
 
 def num_values(override: Override) -> int:
-    """Return the number of values of a range or a list of choices, without making them; else 1.
+    """Return the number of values in a range or a list of choices, without expanding it; 1 for other overrides.
 
     >>> [*map(num_values, parsed(["seed=range(0,1000000000,2)", "x=range(0,1,0.25)", "seed=1,2", "seed=1"]))]
     [500000000, 4, 2, 1]
@@ -111,7 +111,7 @@ def for_name(varied: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any],
 def folder_name(number: int, choices: Mapping[str, str], seed: object, varied: Mapping[str, Any]) -> str:
     """Return the name of a job's folder: its number, which makes it unique, and its varied settings.
 
-    All its characters are literal to shells and to Hydra (`replay=...`).
+    The name needs no quoting in a shell or in Hydra (`replay=...`).
 
     >>> choices = {"algorithm": "ddp", "hardware": "sim_ethernet"}
     >>> folder_name(3, choices, 0, {"algorithm": "ddp", "problem": "cnn", "hardware.network.latency_s": 0.001})
@@ -127,7 +127,7 @@ def folder_name(number: int, choices: Mapping[str, str], seed: object, varied: M
 
 
 def _brief(value: Any) -> Any:
-    """Return a value; a long one is cut and gets a digest, so that different values keep different names."""
+    """Return a value for a name. A long one is truncated and gets a hash, so that names stay distinct."""
     text = str(value)
     return value if len(text) <= LONG else f"{text[: LONG - 9]}~{digest(value)[:8]}"
 

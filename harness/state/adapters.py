@@ -1,7 +1,7 @@
-"""The adapters of peft, such as LoRA, in peft's files.
+"""Saves and merges the adapters of peft, such as LoRA, in peft's file format.
 
-They are saved beside their base model. A merged model is right only if no adapted layer is tied to another, and if it
-has at least 32 bits: in 16 bits merging would round much of the training away.
+Adapters are saved next to their base model. A merged model is correct only if no adapted layer is tied to another, and
+if its dtype has at least 32 bits: in 16 bits merging would round much of the training away.
 """
 
 import copy
@@ -21,7 +21,8 @@ from harness.state.pretrained import base_of, is_a, quiet, uncompiled
 from harness.state.tensor_files import write
 
 CONFIG, FILE = "adapter_config.json", "adapter_model.safetensors"
-_SCALING = ("peft_type", "r", "lora_alpha", "alpha_pattern", "use_rslora")  # what the shapes of weights do not show
+# Settings that the weights' shapes do not show.
+_SCALING = ("peft_type", "r", "lora_alpha", "alpha_pattern", "use_rslora")
 _CHANGES_THE_BASE = ("pissa", "olora", "corda", "loftq", "lora_ga")  # values of `init_lora_weights`
 
 
@@ -31,7 +32,7 @@ def configs_of(model: nn.Module) -> dict[str, Any]:
 
 
 def active_adapter(model: nn.Module) -> str | None:
-    """Return the name of the adapter that a model computes with; None unless there is exactly one, not merged."""
+    """Return the name of a model's active adapter; None unless exactly one is active and it is not merged."""
     layers: list[Any] = [each for each in model.modules() if is_a(each, "BaseTunerLayer")]
     if any(each.merged or each.disable_adapters for each in layers):
         return None
@@ -43,9 +44,9 @@ def save_adapter(model: nn.Module, name: str, base: Any, folder: Path, home: Pat
     """Write an adapter as `PeftModel.save_pretrained` does.
 
     Args:
-        base: the model of transformers that it adapts, or None.
-        home: the folder in which the saved base will be. The adapter names it unless the original base is as good.
-        is_original: whether the base's frozen weights and buffers are known to be those of the model that it names.
+        base: the transformers model that the adapter belongs to, or None.
+        home: the folder of the saved base model. The adapter refers to it unless the original base is unchanged.
+        is_original: whether the base's frozen weights and buffers are known to equal those of the pretrained model.
     """
     model, config = uncompiled(model), copy.deepcopy(configs_of(model)[name])
     state = import_module("peft").get_peft_model_state_dict(model, adapter_name=name, save_embedding_layers=False)
@@ -67,7 +68,7 @@ def save_adapter(model: nn.Module, name: str, base: Any, folder: Path, home: Pat
 
 
 def is_scaled_alike(model: nn.Module, folder: Path) -> bool:
-    """Return whether equal weights mean the same in a model's adapter as in the adapter of a folder."""
+    """Return whether a model's adapter has the same type, rank and scaling as the adapter saved in a folder."""
     if (name := active_adapter(model)) is None:
         return False
     saved, own = json.loads((folder / CONFIG).read_bytes()), configs_of(model)[name].to_dict()
@@ -75,12 +76,12 @@ def is_scaled_alike(model: nn.Module, folder: Path) -> bool:
 
 
 def merged_state(base: Any, folder: Path, adapter: dict[str, torch.Tensor], named: str) -> dict[str, torch.Tensor]:
-    """Return the `state_dict` of a result of `base_of` with the adapter of a folder merged. No tensor is changed.
+    """Return the `state_dict` of `base` with a folder's adapter merged in. The original tensors are not changed.
 
     Raises:
-        UserError: that begins with `named`, if peft is missing or cannot merge this kind of adapter.
+        UserError: if peft is missing or cannot merge this kind of adapter. The message begins with `named`.
     """
-    for module in base.modules():  # peft freezes the parameters that it finds
+    for module in base.modules():  # wrap the parameters anew, since peft freezes those that it finds
         module._parameters |= {name: nn.Parameter(each.data, False) for name, each in _own_parameters(module)}
     try:
         with quiet(), warnings.catch_warnings(action="ignore"):
@@ -94,7 +95,7 @@ def merged_state(base: Any, folder: Path, adapter: dict[str, torch.Tensor], name
 
 
 def merged_copy(model: nn.Module) -> nn.Module | None:
-    """Return a model's base with its adapter merged, sharing all other tensors; None unless both compute the same."""
+    """Return the base model with its adapter merged, sharing other tensors; None if merging would change outputs."""
     if not active_adapter(model) or any(each.itemsize < 4 for each in model.parameters()):
         return None
     uses = Counter(id(each) for _, each in model.named_parameters(remove_duplicate=False))
@@ -123,7 +124,7 @@ def merge_adapters_(module: nn.Module) -> None:
 
 
 def _readable(key: str) -> str:
-    """Return a name that both peft and transformers read. The latter skips DoRA's magnitudes as peft names them."""
+    """Return a key that both peft and transformers load. transformers skips DoRA's magnitudes under peft's name."""
     return key.replace("_orig_mod.", "") + (".weight" if key.endswith("lora_magnitude_vector") else "")
 
 

@@ -9,14 +9,14 @@ from torch import nn
 
 from harness.state.stateful import load_, state_of
 
-Counters = Mapping[tuple[str, str], float]  # by the path of a module and the name of its attribute
+Counters = Mapping[tuple[str, str], float]  # keyed by the module's path and the attribute's name
 
 
 class ModuleAttributes:
-    """The numbers, tensors and generators that the modules of a new model get later, and their `get_extra_state`."""
+    """Tracks changes to the number, tensor and generator attributes of a model's modules, and their extra state."""
 
     def __init__(self, model: nn.Module) -> None:
-        # a pipeline stage frees the modules of other stages
+        # The references are weak, since a pipeline stage frees the modules of other stages.
         self._modules = weakref.WeakValueDictionary(dict(model.named_modules()))
         self._initial = {path: _versions(module) for path, module in self._modules.items()}
 
@@ -43,7 +43,7 @@ class ModuleAttributes:
 
 
 def counters(modules: Iterable[tuple[str, nn.Module]]) -> Counters:
-    """Return what a model may count its passes in: the numbers and scalar buffers of modules, except BatchNorm's."""
+    """Return the values that may count a model's passes: number attributes and scalar buffers, except BatchNorm's."""
     found: dict[tuple[str, str], float] = {}
     for path, module in modules:
         found |= {(path, name): each for name, each in vars(module).items() if type(each) in (bool, int, float)}
@@ -58,7 +58,7 @@ def counters(modules: Iterable[tuple[str, nn.Module]]) -> Counters:
 
 
 def set_counters_(model: nn.Module, values: Counters) -> None:
-    """Give a model what `counters` has returned of another one."""
+    """Set a model's counters to the values that `counters` has returned for another model."""
     modules = dict(model.named_modules())
     for (path, name), value in values.items():
         if path in modules and (buffer := modules[path]._buffers.get(name)) is not None:
@@ -68,14 +68,14 @@ def set_counters_(model: nn.Module, values: Counters) -> None:
 
 
 def _fits(present: object, value: object) -> bool:
-    """Return whether a tensor can be restored in place, for all who refer to it."""
+    """Return whether a tensor can be restored in place, so that all references to it see the new values."""
     if not (isinstance(present, torch.Tensor) and isinstance(value, torch.Tensor)):
         return False
     return (present.shape, present.dtype) == (value.shape, value.dtype) and present.is_contiguous()
 
 
 def _versions(module: nn.Module) -> dict[str, object]:
-    """Return for each attribute that can be saved a value that changes when the attribute does."""
+    """Return a version for each attribute that can be saved: a value that changes when the attribute does."""
     found: dict[str, object] = {}
     for name, value in vars(module).items():
         if type(value) in (bool, int, float):

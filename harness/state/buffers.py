@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import torch
 from torch import nn
 
-Buffers = Mapping[str, torch.Tensor]  # by their names in the model
+Buffers = Mapping[str, torch.Tensor]  # keyed by the buffer's name in the model
 
 
 class ChangedBuffers:
@@ -36,7 +36,7 @@ class ChangedBuffers:
         return changed | {name: _copy(each) for name, (each, then) in self._frozen.items() if checksum(each) != then}
 
     def load_(self, copies: Buffers, device: torch.device) -> None:
-        """Restore what `copies` has returned: in place, or on a device if a buffer has another shape now."""
+        """Restore the result of `copies` in place. A buffer whose shape or dtype differs is replaced, on `device`."""
         for name, copy in copies.items():
             path, dot, attribute = name.rpartition(".")
             table = self._tables[path + dot]
@@ -48,7 +48,7 @@ class ChangedBuffers:
 
 
 def load_buffers_(model: nn.Module, buffers: Buffers) -> None:
-    """Give a model copies of these buffers."""
+    """Copy these buffers into a model."""
     for name, buffer in buffers.items():
         path, _, attribute = name.rpartition(".")
         module = model.get_submodule(path)
@@ -62,7 +62,7 @@ def load_buffers_(model: nn.Module, buffers: Buffers) -> None:
 def kept_buffers(model: nn.Module, frozen: Collection[str] = ()) -> Iterator[None]:
     """Run a block whose forward passes update copies of the model's buffers, and of these frozen parameters.
 
-    Attributes of modules are restored too, since they may say what a buffer has cached.
+    Attributes of modules are restored too, since they may describe what a buffer has cached.
     """
     tables = [(module._buffers, dict(module._buffers)) for module in model.modules()]
     attributes = [(vars(module), dict(vars(module))) for module in model.modules()]
@@ -82,19 +82,19 @@ def kept_buffers(model: nn.Module, frozen: Collection[str] = ()) -> Iterator[Non
 
 
 def dtype_for(present: torch.Tensor, value: torch.Tensor) -> torch.dtype:
-    """Return the dtype in which a model's tensor takes a value: its own, unless that would drop a fraction."""
+    """Return the dtype in which to store `value` in `present`: its own dtype, unless the cast would truncate."""
     return present.dtype if torch.can_cast(value.dtype, present.dtype) else value.dtype
 
 
 def joined_buffers(of_workers: Sequence[Buffers], are_averaged: bool) -> dict[str, torch.Tensor]:
-    """Return the means of the workers' buffers, or of each buffer that of the lowest rank that has changed it."""
+    """Return the mean of the workers' buffers, or else each buffer from the lowest rank that has changed it."""
     if are_averaged:
         return mean_buffers(of_workers)
     return {name: each[name] for each in of_workers[::-1] for name in each}
 
 
 def mean_buffers(of_workers: Sequence[Buffers]) -> dict[str, torch.Tensor]:
-    """Return the mean of each floating-point buffer over the workers that have changed it, else the first one's."""
+    """Average each floating-point buffer over the workers that changed it. Others come from the first such worker."""
     means = {}
     for name in dict.fromkeys(name for buffers in of_workers for name in buffers):
         values = [buffers[name] for buffers in of_workers if name in buffers]
@@ -115,6 +115,6 @@ def _equal(one: torch.Tensor, other: torch.Tensor | None) -> bool:
 
 
 def checksum(parameter: torch.Tensor) -> int:
-    """Return the sum of a tensor's bit patterns. A copy to compare with would double the memory of a frozen model."""
+    """Return the sum of a tensor's bit patterns, which detects changes without keeping a copy of the tensor."""
     words = {1: torch.uint8, 2: torch.int16}.get(parameter.element_size(), torch.int32)
     return int(parameter.detach().reshape(-1).view(words).sum())

@@ -26,7 +26,7 @@ from harness.state.weights import load_weights_
 
 
 class BuiltModels:
-    """The buffers of the models that one rank has built.
+    """Watches the buffers and attributes of the models that one rank has built.
 
     Args:
         off_the_clock: returns a context that takes no run time.
@@ -41,15 +41,15 @@ class BuiltModels:
         self._device = torch.device("cpu")
         self._off_the_clock, self._frozen_too = off_the_clock, frozen_too
         self._by_seed: dict[int, list[ChangedBuffers]] = {}
-        self.contents: ModelContents | None = None  # of the first model, for checkpoints
+        self.contents: ModelContents | None = None  # the first model's tensors, for checkpoints
         self.elsewhere: set[str] = set()  # the paths of the modules that only other stages of a pipeline run
 
     def watching(self) -> AbstractContextManager[None]:
-        """Return a context in which the models that this thread builds are added."""
+        """Return a context in which every model that this thread builds is watched."""
         return _set(_of_this_rank, self)
 
     def add(self, model: nn.Module, seed: int, device: torch.device | None = None) -> None:
-        """Watch the buffers of a new model. Give its device if the parameters are not there yet."""
+        """Watch the buffers of a new model. Pass `device` if the parameters are not on their device yet."""
         watched = self._by_seed.setdefault(seed, [])
         if self._attributes is not None:
             self._attributes.append(ModuleAttributes(model))
@@ -61,14 +61,14 @@ class BuiltModels:
                 watched.append(ChangedBuffers(model, self._frozen_too))
 
     def changed(self) -> dict[int, Buffers]:
-        """Return copies of the changed buffers by seed. Of several models with one seed, the first one counts."""
+        """Return copies of the changed buffers, by seed. If several models share a seed, the first one wins."""
         return {
             seed: {name: copy for each in reversed(watched) for name, copy in each.copies().items()}
             for seed, watched in self._by_seed.items()
         }
 
     def changed_in_first(self) -> Buffers:
-        """Return what `changed` has for the seed of the first model."""
+        """Return copies of the changed buffers for the seed of the first model."""
         return next(iter(self.changed().values()), {})
 
     def attributes_of_first(self) -> dict[str, Any]:
@@ -81,7 +81,7 @@ class BuiltModels:
         return {"buffers": buffers, "attributes": [self._own(each.state_dict()) for each in self._attributes or ()]}
 
     def merged(self, states: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-        """Return this rank's `state_dict`, given those of ranks in another layout. The first with a value counts."""
+        """Build this rank's `state_dict` from the states of ranks in another layout. The first with a value wins."""
         buffers: dict[int, list[dict[str, Any]]] = {}
         attributes: dict[str, dict[str, Any]] = {"changed": {}, "extra": {}}
         for state in reversed(states):
@@ -116,7 +116,7 @@ def changed_buffers() -> dict[int, Buffers]:
 
 
 def run_elsewhere(paths: Iterable[str]) -> None:
-    """Note the modules of the calling rank's model that only other stages of a pipeline run."""
+    """Record which modules of the calling rank's model only other pipeline stages run."""
     if (models := _of_this_rank.get()) is not None:
         models.elsewhere.update(paths)
 
@@ -127,11 +127,11 @@ def unwatched() -> AbstractContextManager[None]:
 
 
 def seeded_and_watched(build_model: Callable[..., nn.Module]) -> Callable[..., nn.Module]:
-    """Return a problem's method `build_model` with the steps of this module around it."""
+    """Wrap a problem's `build_model` in the steps that this module's docstring lists."""
 
     @wraps(build_model)
     def build(problem: Any, device: torch.device, seed: int, *more: Any, **options: Any) -> nn.Module:
-        if _is_building.get():  # called through `super()`
+        if _is_building.get():  # a nested call through `super()`
             return build_model(problem, device, seed, *more, **options)
         with _set(_is_building, True), forked_generators(seed):
             model = build_model(problem, device, seed, *more, **options)
@@ -148,7 +148,7 @@ def seeded_and_watched(build_model: Callable[..., nn.Module]) -> Callable[..., n
 
 
 def watch(model: nn.Module, seed: int, device: torch.device | None = None) -> None:
-    """Let the calling rank watch a new model. Give its device if the parameters are not there yet."""
+    """Let the calling rank watch a new model. Pass `device` if the parameters are not on their device yet."""
     if (models := _of_this_rank.get()) is not None:
         models.add(model, seed, device)
         if (watched := watched_parameters()) is not None:
@@ -156,7 +156,7 @@ def watch(model: nn.Module, seed: int, device: torch.device | None = None) -> No
 
 
 def building_unwatched(loss: Callable[..., torch.Tensor]) -> Callable[..., torch.Tensor]:
-    """Return a problem's method `loss`, such that a model that it builds, such as a teacher, is in no snapshot."""
+    """Wrap a problem's `loss`, so that a model built inside it, such as a teacher, stays out of snapshots."""
 
     @wraps(loss)
     def unwatched_loss(*arguments: Any, **options: Any) -> torch.Tensor:
@@ -167,7 +167,7 @@ def building_unwatched(loss: Callable[..., torch.Tensor]) -> Callable[..., torch
 
 
 def _leave_parameters() -> None:
-    """Stand in for `RNNBase.flatten_parameters`."""
+    """Do nothing. This replaces `RNNBase.flatten_parameters`."""
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""The names in a new model's `state_dict`, and what a rank holds later of the tensors that no optimizer updates."""
+"""Lists the keys of a new model's `state_dict`, and later finds a rank's pieces of the untrained tensors."""
 
 import weakref
 from collections.abc import Collection, Iterator
@@ -11,12 +11,12 @@ from harness.state.parameters import layout_of
 from harness.state.pieces import Piece, pieces_of
 from harness.state.tensor_files import is_dense
 
-SHARDS = "_frozen_shards"  # an attribute of a module: how tensor or expert parallelism has cut its parameters
+SHARDS = "_frozen_shards"  # the module attribute that says how tensor or expert parallelism sharded its parameters
 _WRAPPERS = ("_orig_mod", "_checkpoint_wrapped_module")
 
 
 def plain_name(name: str) -> str:
-    """Return the name of a tensor as it is without `torch.compile` and activation checkpointing."""
+    """Return a tensor's name without the wrappers of `torch.compile` and activation checkpointing."""
     return ".".join(part for part in name.split(".") if part not in _WRAPPERS)
 
 
@@ -27,10 +27,10 @@ class ModelContents:
         is_split: whether the rank frees parts of the model, which this object then must not keep alive.
 
     Attributes:
-        length: the elements of all parameters.
+        length: the number of elements in all parameters.
         layout: the slots of the trainable parameters in the flat model.
-        full_layout: their slots in a vector that has the frozen parameters too.
-        names: each key of the `state_dict` that is a dense tensor, and the first name of that tensor.
+        full_layout: the parameters' slots in a vector that has the frozen parameters too.
+        names: maps each key of a dense tensor in the `state_dict` to that tensor's first name, which differs if tied.
     """
 
     def __init__(self, model: nn.Module, seed: int, is_split: bool) -> None:
@@ -53,7 +53,7 @@ class ModelContents:
             ]
             if first[id(each)] in kept
         }
-        # keep the model alive: a native kernel's algorithm drops it
+        # Keep the model alive, since an algorithm with a native kernel drops it.
         self._model = model if self._untrained and not is_split else None
 
     def untrained(self, elsewhere: Collection[str]) -> Iterator[tuple[str, torch.Size, list[Piece]]]:
@@ -71,7 +71,7 @@ class ModelContents:
 
 
 def _pieces(tensor: Any, shape: torch.Size, shard: Any) -> list[Piece]:
-    """Return the pieces of a tensor that tensor parallelism and then FSDP may have sharded; else none."""
+    """Return the pieces of a tensor that tensor parallelism and FSDP may have sharded; [] for any other layout."""
     indices = [[range(size)] for size in shape]
     if shard is not None:
         indices[shard.dim] = shard.take_ranges(indices[shard.dim])

@@ -1,5 +1,5 @@
-"""Runs a model's constructor without computing its large tensors, and computes any part of them later, to the bit.
+"""Runs a model's constructor without computing its large tensors, and computes any slice later, bit for bit.
 
-The idea is that of torchdistx's `deferred_init` (Zhao et al., VLDB 2023, section 3.1). `recording` notes the operators,
-`memory` replays them, `draws` jumps over random numbers, and `mapped` reads tensors that come from files.
+The idea comes from torchdistx's `deferred_init` (Zhao et al., VLDB 2023, section 3.1). `recording` records the
+operators, `memory` replays them, `draws` jumps over random numbers, and `mapped` reads tensors that come from files.
 """

@@ -1,4 +1,4 @@
-"""Draws a part of a random tensor without drawing what comes before it.
+"""Draws a slice of a random tensor without drawing the elements before it.
 
 Torch's generator for CPUs is MT19937, whose words follow a linear recurrence over GF(2). So the state after n words is
 a sum of the first 19,937 states, chosen by the remainder of t^n by the recurrence's polynomial (Haramoto et al.,
@@ -15,14 +15,14 @@ import torch
 Draw = Callable[..., torch.Tensor]  # fills a tensor, and takes the keyword `generator`
 
 _N, _M, _A, _DEGREE = 624, 397, 0x9908B0DF, 19937  # Matsumoto and Nishimura, ACM TOMACS 1998
-_WORDS = slice(3, 3 + _N)  # where torch's state has the generator's words, as 64-bit numbers
-_GROUP = 16  # `normal_` transforms this many numbers together, and draws a last, shorter group again
+_WORDS = slice(3, 3 + _N)  # the generator's words within torch's state, as 64-bit integers
+_GROUP = 16  # `normal_` transforms elements in groups of this size, and redraws a shorter last group
 _WORTH_A_JUMP, _DIGIT = 2**19, 4
 
 
 @cache
 def can_skip(draw: Draw, dtype: torch.dtype) -> bool:
-    """Return whether this torch draws as the functions of this module assume."""
+    """Return whether the installed torch draws random numbers in the way that this module assumes."""
     if not dtype.is_floating_point:
         return False
     whole, parts = (torch.Generator().manual_seed(1) for _ in range(2))
@@ -38,7 +38,7 @@ def skip_(generator: torch.Generator, draw: Draw, dtype: torch.dtype, count: int
 
 
 def draw_part_(part: torch.Tensor, first: int, count: int, draw: Draw, generator: torch.Generator) -> None:
-    """Fill a vector with the elements from `first` on of a draw of `count` elements."""
+    """Fill `part` with the elements that a draw of `count` elements has from index `first` on."""
     last_group = max(0, count // _GROUP - 1) * _GROUP
     start, stop = min(first - first % _GROUP, last_group), -(-(first + len(part)) // _GROUP) * _GROUP
     stop = count if stop > last_group else stop
@@ -57,7 +57,7 @@ def _words(dtype: torch.dtype) -> int:
 
 
 def _jump_(generator: torch.Generator, count: int) -> None:
-    """Advance by at least 624 words. The last ones are drawn, since a jump leaves 31 bits of the state undefined."""
+    """Advance a generator by `count` >= 624 words. The last are drawn, since a jump leaves 31 bits undefined."""
     state, jumped = generator.get_state(), (count // _N - 1) * _N
     words = state.numpy().view(np.uint64)[_WORDS]
     words[:] = np.frombuffer(_jumped(words.astype(np.uint32).tobytes(), jumped), np.uint32)
@@ -67,7 +67,7 @@ def _jump_(generator: torch.Generator, count: int) -> None:
 
 @lru_cache(2048)  # trials build the same model several times
 def _jumped(words: bytes, count: int) -> bytes:
-    """Return the words of a later state. The states are summed `_DIGIT` at a time, from a table of all such sums."""
+    """Return the state `count` words later. States are summed `_DIGIT` at a time, from a table of all such sums."""
     sequence, length = _continued(np.frombuffer(words, np.uint32)), _N + _DEGREE
     sums = np.zeros((2**_DIGIT, length), np.uint32)
     for bit in range(_DIGIT):
@@ -85,7 +85,7 @@ def _places(count: int) -> list[np.ndarray]:
 
 
 def _continued(words: np.ndarray) -> np.ndarray:
-    """Return the words of a state, and more than `_DEGREE + _DIGIT` that follow."""
+    """Return the words of a state, followed by at least `_DEGREE + _DIGIT` more words of the sequence."""
     step = _N - _M
     found = np.empty(_N + _DEGREE + step, np.uint32)
     found[:_N] = words
@@ -97,10 +97,10 @@ def _continued(words: np.ndarray) -> np.ndarray:
 
 @cache
 def _power(exponent: int) -> int:
-    """Return the remainder of t^exponent. A polynomial is an integer with a bit for each coefficient."""
+    """Return t^exponent modulo the recurrence's polynomial, as an integer with one bit per coefficient."""
     if exponent < _DEGREE:
         return 1 << exponent
-    value = int(f"{_power(exponent // 2):b}", 4) << exponent % 2  # a square has twice the exponents
+    value = int(f"{_power(exponent // 2):b}", 4) << exponent % 2  # squaring doubles the exponents
     *lower, _ = _characteristic()
     while (excess := value.bit_length() - _DEGREE) > 0:
         shift = max(0, excess - (_DEGREE - lower[-1]))
