@@ -5,9 +5,9 @@
     w_s(t + 1) = w_s(t) - eta grad_s f(w_0(t - n + 1), w_1(t - n + 2), ..., w_{n-1}(t))
 
 Whole batches follow each other through the pipeline, which is filled once and never flushed. A stage with n - s batches
-in flight takes one backward, makes a step, and takes the next one forward (1F1B). A batch goes backward through the
-weights that it went forward with, so that a stage stashes n - s versions. A gradient at stage s is n - 1 - s steps old
-when it is applied; those of the first batches are of the initial weights.
+in flight runs one backward pass, takes a step, and runs the next forward pass (1F1B). A batch's backward pass uses the
+weights of its forward pass, so that a stage stashes n - s versions. A gradient at stage s is n - 1 - s steps old when
+it is applied; the first batches' gradients are computed at the initial weights.
 
 As by default in the paper there is no vertical sync: a batch goes through the newest weights of each stage. Stages that
 several workers replicate (section 3.1) are not offered. The newest weights of all stages are observed, after equally
@@ -98,9 +98,9 @@ class PipeDream(GradientAlgorithm):
         for _ in worker.state.intervals():  # the pipeline drains before each checkpoint
             for forward, batch in one_f_one_b(self._expected(worker, problem, stage, dropped), stage.depth):
                 if forward:
-                    stage.forward(batch, local.weights, steps)  # with the newest weights, which it stashes
+                    stage.forward(batch, local.weights, steps)  # uses the newest weights, and stashes them
                     continue
-                stage.backward(batch)  # with the weights that were stashed for this batch
+                stage.backward(batch)  # uses the weights that were stashed for this batch
                 local.step(batch.learning_rate)  # updates the newest weights
                 stage.await_next()
                 worker.measure("async/staleness", steps - batch.version)
@@ -117,7 +117,7 @@ class PipeDream(GradientAlgorithm):
         for samples in worker.batches(problem, self.batch_size):
             if self.micro_batches_of(problem, samples):
                 yield stage.expect(samples, self.learning_rate * self.schedule.at(worker))
-            else:  # a last single sample, which BatchNorm refuses
+            else:  # a final single sample, which BatchNorm refuses
                 dropped.append(len(samples))
 
 
@@ -125,7 +125,7 @@ def one_f_one_b(batches: Iterable[Batch], depth: int) -> Iterator[tuple[bool, Ba
     """Yield the passes of a stage: forward until `depth` batches are in flight, then backward and forward in turns.
 
     Yields:
-        whether it is a forward pass, and the batch.
+        whether the pass is a forward pass, and its batch.
 
     >>> "".join(f"{'BF'[forward]}{batch} " for forward, batch in one_f_one_b(range(4), 2))
     'F0 F1 B0 F2 B1 F3 B2 B3 '

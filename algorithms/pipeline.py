@@ -5,11 +5,11 @@
         backward:  receive their gradient from s + 1;  add to g_s;  send the gradient of the inputs to s - 1
     w_s <- w_s - eta g_s
 
-(GPipe: Huang et al., NeurIPS 2019, section 2.2.) A worker works on one micro-batch while the others work on those
-before and after it. Gradients of a batch's micro-batches are summed before its step, so that P workers do what one
-would do with the same batch: minibatch SGD. Stages, schedules and messages are torch.distributed.pipelining's.
+(GPipe: Huang et al., NeurIPS 2019, section 2.2.) A worker works on one micro-batch while the others work on earlier and
+later micro-batches. Gradients of a batch's micro-batches are summed before its step, so that P workers do what one
+would do with the same batch: minibatch SGD. Stages, schedules and messages come from torch.distributed.pipelining.
 
-With one micro-batch it is model parallelism (`model_parallel.py`): at any time one worker works, and the others wait.
+With one micro-batch this is model parallelism (`model_parallel.py`): at any time one worker works, and the others wait.
 """
 
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Measures how long the primitives of communication take, by size of the message.
+"""Measures how long communication primitives take, for several message sizes.
 
     push             every other worker sends to worker 0, which stands for a server
     pull             worker 0 sends to every other worker that has asked for it
@@ -9,10 +9,10 @@
     reduce_scatter   a part of the sum of all messages, to each
     barrier          no data; returns once all workers have arrived
 
-Each is timed in two ways: as a call that blocks (sync), and as one that is begun (`issue`) and then waited for
-(`wait`). In a pull worker 0 answers once it has received the requests of all others. All workers wait at a barrier
-before each primitive, so that waiting for a late worker is not timed. A worker reports the median of its repetitions.
-Nothing is trained.
+Each primitive is timed in two ways: as a blocking call (sync), and as an asynchronous call that is started (`issue`)
+and then waited for (`wait`). In a pull worker 0 answers once it has received the requests of all others. All workers
+wait at a barrier before each primitive, so that waiting for a late worker is not timed. A worker reports the median of
+its repetitions. Nothing is trained.
 """
 
 from collections.abc import Callable, Iterator
@@ -39,7 +39,7 @@ class Buffers:
     """The tensors that primitives send and receive, float32.
 
     Args:
-        size_bytes: the size of the message; that of reduce_scatter is rounded up to equal parts.
+        size_bytes: the size of the message; for reduce_scatter it is rounded up to equal parts.
     """
 
     def __init__(self, worker: Worker, size_bytes: int) -> None:
@@ -51,7 +51,7 @@ class Buffers:
         )
 
     def of(self, rank: int) -> torch.Tensor:
-        """Return the tensor for the message of a worker."""
+        """Return the buffer for the message of worker `rank`."""
         return self.all.view(-1, len(self.message))[rank]
 
     def question(self, rank: int) -> torch.Tensor:
@@ -72,7 +72,7 @@ def push(rank: int, buffers: Buffers, blocks: bool) -> Works:
 
 
 def pull(rank: int, buffers: Buffers, blocks: bool) -> Works:
-    """Send the message of worker 0 to every other worker, once that has asked for it."""
+    """Send the message of worker 0 to every other worker, after the worker has requested it."""
     if blocks:
         _pull_in_turn(rank, buffers)
         return []
@@ -127,7 +127,7 @@ MESSAGES: tuple[Primitive, ...] = (push, pull, broadcast, reduce, all_reduce, al
 
 @dataclass(frozen=True)
 class Primitives(Algorithm):
-    """Time every primitive, with messages of some sizes.
+    """Times every primitive with messages of several sizes.
 
     Args:
         sizes_bytes: the sizes of the message that a worker sends (with `pull`, receives), multiples of 4.
@@ -137,8 +137,8 @@ class Primitives(Algorithm):
     synchronous: ClassVar[bool] = True
     is_sgd: ClassVar[bool] = False
     compared_with: ClassVar[Baseline] = "nothing"
-    learning_rate: ClassVar[float] = 1.0  # type: ignore[misc]  # no settings here: there are no steps,
-    batch_size: ClassVar[int] = 1  # type: ignore[misc]  # and no batches
+    learning_rate: ClassVar[float] = 1.0  # type: ignore[misc]  # not a setting here, since nothing is trained
+    batch_size: ClassVar[int] = 1  # type: ignore[misc]  # not a setting here either
 
     sizes_bytes: list[int]
     repetitions: Count
@@ -169,7 +169,7 @@ class Primitives(Algorithm):
 
 
 def timed(worker: Worker, primitive: Primitive, buffers: Buffers) -> dict[str, float]:
-    """Return the seconds of one call that blocks, and of one that is begun and then waited for."""
+    """Return the seconds of one blocking call, and of the start and the wait of one asynchronous call."""
     begin_s = _after_barrier(worker)
     primitive(worker.rank, buffers, True)
     worker.timing.synchronize()

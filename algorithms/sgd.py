@@ -2,8 +2,8 @@
 
     w <- w - eta * gradient of the mean loss over the batch, or another step along it (parts/optimizers/built_in.py)
 
-With one sample per update, a problem that has a native kernel runs it: the best sequential code there is. With all
-samples in every update it is gradient descent (Cauchy 1847).
+With one sample per update, the problem's native kernel is used if it has one, as that is the fastest sequential code.
+With all samples in every update this is gradient descent (Cauchy 1847).
 """
 
 from dataclasses import dataclass

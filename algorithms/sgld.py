@@ -40,7 +40,7 @@ class SGLD(SharedModelAlgorithm, GradientAlgorithm):
     """Every worker takes noisy steps on the shared model.
 
     Args:
-        temperature: T.
+        temperature: T, which scales the variance of the noise; 1 samples the posterior.
     """
 
     is_sgd: ClassVar[bool] = False

@@ -40,17 +40,17 @@ class StreamingDiLoCo(OuterAlgorithm):
     """Synchronize one fragment of the model after the other, concurrently with the inner steps.
 
     Args:
-        period: the steps between two synchronizations of a fragment, H.
+        period: H, the number of steps between two synchronizations of a fragment.
         fragments: the number of fragments, P.
-        strided: whether a fragment has every P-th block of the model, and not successive ones.
-        delay: the steps during which an average is in flight, tau.
+        strided: whether a fragment takes every P-th block of the model instead of consecutive blocks.
+        delay: tau, the number of steps during which an average is in flight.
         mixing: the fraction of its own weights that a replica keeps, alpha.
-        evaluate: whether the outer weights are evaluated, or the mean of the replicas.
+        evaluate: which model is evaluated: the outer weights, or the mean of the replicas.
         compression: how pseudogradients are compressed.
         optimizer: updates the model of each replica.
-        schedule: the learning rate schedule of these steps.
-        outer: updates x with the average pseudogradient.
-        outer_learning_rate: its learning rate.
+        schedule: the learning rate schedule of the inner steps.
+        outer: the optimizer that updates x with the average pseudogradient.
+        outer_learning_rate: the learning rate of `outer`.
     """
 
     synchronous: ClassVar[bool] = True
@@ -108,7 +108,7 @@ class StreamingDiLoCo(OuterAlgorithm):
             late += ", whose outer weights stay the initial ones" if self.evaluate == "outer" else ""
             notes.append(f"algorithm.period={self.period}: {late}")
         axes = [Axis(self.num_replicas(num_workers), alike=True)]
-        queues = self.delay >= self.period // count  # averages that overlap each other take a period to settle
+        queues = self.delay >= self.period // count  # overlapping averages need one period to reach a steady state
         startup_steps = 1 + self.period * queues
         return Preflight(axes, notes=notes, period=self.period, startup_steps=startup_steps, parts={"fragments": count})
 

@@ -42,7 +42,7 @@ class SVRG(SharedModelAlgorithm, GradientAlgorithm):
     """Every worker updates the shared model by gradients of reduced variance.
 
     Args:
-        inner_epochs: the epochs of updates after each full gradient (the paper's m / n).
+        inner_epochs: the number of epochs of updates after each full gradient (the paper's m / n).
     """
 
     is_sgd: ClassVar[bool] = False
@@ -65,14 +65,14 @@ class SVRG(SharedModelAlgorithm, GradientAlgorithm):
                 replica.merge()
                 worker.barrier()  # from here on no worker updates the model
                 gradients.take_snapshot()  # w~ <- w
-                for samples in batches:  # this worker's terms of mu, in the order of storage
+                for samples in batches:  # this worker's terms of mu, in storage order
                     first = worker.sampler.position
                     gradients.gather(torch.arange(first, first + len(samples), dtype=torch.int32))
                     replica.processed(len(samples), updates=0)
                 gradients.share()  # mu <- the sum over all workers
             else:
                 for samples in batches:
-                    updates = gradients.descend(samples, self.step(worker))  # `_ByTorch` below has the update
+                    updates = gradients.descend(samples, self.step(worker))  # see `_ByTorch` for the update
                     replica.processed(len(samples), updates)
         replica.finish()
 

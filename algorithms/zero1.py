@@ -6,13 +6,13 @@ SC 2020, section 5.1).
     w[own] <- w[own] - eta g[own]                  the tensors that this worker owns
     w      <- every worker's w[own]                broadcasts
 
-Every worker has the whole model and its whole gradient, but takes the steps of only some tensors. It keeps the
-optimizer state of these, and then broadcasts them. Torch assigns whole tensors, the largest first, to the worker that
-has the least so far, so that a model with one large tensor is not balanced.
+Every worker has the whole model and its whole gradient, but updates only some tensors. It keeps their optimizer state,
+and broadcasts them after each step. Torch assigns whole tensors, the largest first, to the worker that has the fewest
+elements so far, so that a model with one large tensor is not balanced.
 
 Gradients are all-reduced whole. Together with the broadcasts, 1.5 times as many bytes are sent as with `all_reduce`;
-`zero1_plain` needs no more than `all_reduce`. Each worker has other tensors, so that a prediction simulates every
-worker, where one rank stands for all of `zero1_plain`.
+`zero1_plain` needs no more than `all_reduce`. Each worker owns different tensors, so a prediction has to simulate every
+worker; with `zero1_plain` one rank stands for all.
 """
 
 from dataclasses import dataclass

@@ -5,9 +5,9 @@
     w[own] <- w[own] - eta g[own]
     w      <- every worker's w[own]                all-gather
 
-Every worker has the whole model and its whole gradient, but takes the step of only its own 1/P of the parameters, and
-keeps the optimizer state of these. The two collectives (section 7.1) are the halves of an all-reduce, so that as many
-bytes are sent as with `all_reduce`. The model is one vector, padded with zeros to P equal shards.
+Every worker has the whole model and its whole gradient, but updates only its own 1/P of the parameters, and keeps only
+their optimizer state. The two collectives (section 7.1) are the halves of an all-reduce, so that as many bytes are sent
+as with `all_reduce`. The model is one vector, padded with zeros to P equal shards.
 """
 
 from dataclasses import dataclass

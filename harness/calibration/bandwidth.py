@@ -12,15 +12,15 @@ from harness.calibration.core import warm_s
 from harness.calibration.memory import cache_size
 
 LEVELS = {2: "second", 3: "third"}  # the names of cache levels
-AT_LEAST = 1 << 22  # elements to move for one measured time
-LARGE, PASSES = 1 << 25, 8  # the elements of all cores together, and each core's passes over its own
+AT_LEAST = 1 << 22  # the fewest elements to move in one measurement
+LARGE, PASSES = 1 << 25, 8  # the total number of elements over all cores; each core's passes over its part
 
 
 def constants(cpus: Sequence[int]) -> Iterator[Constant]:
     """Measure `cached_bytes_per_s` and `host_bytes_per_s` once.
 
     Args:
-        cpus: a hardware thread of each core.
+        cpus: one hardware thread of each core.
     """
     for level, name in LEVELS.items():
         if size := cache_size(cpus[0], level):
@@ -29,9 +29,9 @@ def constants(cpus: Sequence[int]) -> Iterator[Constant]:
 
 
 def _cached(cpu: int, size: int, name: str) -> Iterator[Constant]:
-    """Measure a cache of this size, half filled: a program keeps more in it than the operands of one operator."""
+    """Measure the bandwidth of a half-filled cache, since programs cache more than one operator's operands."""
     seconds: list[float] = []
-    length = size // 16  # float32, as many read as written
+    length = size // 16  # float32 input and output together fill half of the cache
     probes.on_cores([cpu], [lambda: seconds.extend((_negative_s(length), _negative_s(1)))])
     moved_s = max(seconds[0] - seconds[1], 1e-9)
     how = f"torch.neg of a tensor that fills half of the {name} level cache"

@@ -1,4 +1,4 @@
-"""A measured constant of this machine, as files of `conf/hardware` have it."""
+"""A measured constant of this machine, in the form in which files of `conf/hardware` store it."""
 
 import statistics
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -8,11 +8,11 @@ import numpy as np
 
 from harness.errors import UserError
 
-LOW = 0.25  # the quantile of trials that counts; slower ones were interrupted by the system
-NOISY = 0.3  # spread beyond which a constant is not to be trusted
+LOW = 0.25  # the quantile of trial times that is used; slower trials were interrupted by the system
+NOISY = 0.3  # a constant with a larger spread is not trusted
 NAMED = 6  # the most constants that a warning names
 TRIES = 20  # attempts before a measurement with impossible results is given up
-UNFIT = 0.15  # error of a fit beyond which its constants are not to be trusted
+UNFIT = 0.15  # the constants of a fit with a larger error are not trusted
 
 
 @dataclass(frozen=True)
@@ -21,11 +21,11 @@ class Constant:
 
     Args:
         name: the name of the field, as dotted keys.
-        value: in its unit.
-        how: how it was measured, in a few words.
-        spread: the range in which half of its repetitions lie, over their median; None if it was not repeated, or is
-            usually 0.
-        misfit: the usual relative error of the fit that it comes from; None if it was not fitted.
+        value: the value, in the field's unit.
+        how: how the constant was measured, in a few words.
+        spread: the interquartile range of the repetitions, divided by their median; None if the measurement was not
+            repeated, or is usually 0.
+        misfit: the median relative error of the fit that gave the constant; None if it was not fitted.
     """
 
     name: str
@@ -55,7 +55,7 @@ def _listed(names: Sequence[str]) -> str:
 
 
 class Repetitions:
-    """The repetitions of a measurement. Those that raise UserError for an impossible result are dropped."""
+    """Repeats a measurement, and drops repetitions that raise UserError for an impossible result."""
 
     def __init__(self, measure: Callable[[], Iterable[Constant]]) -> None:
         self._measure, self._rounds, self._refused = measure, list[list[Constant]](), list[UserError]()
@@ -71,7 +71,7 @@ class Repetitions:
         """Return the `medians` of the repetitions.
 
         Raises:
-            UserError: if none counts, of `TRIES` at least.
+            UserError: if no repetition was valid after at least `TRIES` attempts.
         """
         while not self._rounds and len(self._refused) < TRIES:
             self.add()
@@ -91,8 +91,8 @@ def repeated(measure: Callable[[], Iterable[Constant]], times: int) -> Iterator[
 def medians(rounds: Iterable[Iterable[Constant]]) -> Iterator[Constant]:
     """Yield each constant with the median of its values.
 
-    Disturbances make some constants larger and others, which are differences and ratios of times, smaller, so that
-    neither end of the range is right.
+    Disturbances make some constants larger and others, which are differences and ratios of times, smaller, so neither
+    the minimum nor the maximum is right.
     """
     for same in zip(*rounds, strict=True):
         values = [constant.value for constant in same]

@@ -1,4 +1,4 @@
-"""The constants of the simulator's `Roofline`, and what kernels add to `SharedMemory`, measured on one core.
+"""Measures on one core the constants of the simulator's `Roofline`, and the kernels' constants of `SharedMemory`.
 
 The kernel is the sparse logistic one, in float32, on rows with the shape of RCV1. The rows are larger than a core's own
 caches, and the model is smaller.
@@ -19,11 +19,11 @@ from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.problems.synthetic import sparse_rows
 
 SAMPLES, FEATURES, NONZEROS = 200_000, 47_236, 75.0  # rows of 120 MB, a model of 189 KB
-FEWER = 40_000  # samples, for models that are larger than a cache
-CHUNK = 8192  # samples in a call, as in a usual run
+FEWER = 40_000  # the number of samples for models that are larger than a cache
+CHUNK = 8192  # samples per kernel call, as in a usual run
 TRIALS, REPETITIONS = 3, 15
 SIDE = 1024  # rows and columns of the matrices whose matmul is timed
-LITTLE, LITTLES = 8, 2000  # elements of the smallest operator, and how many of them are timed
+LITTLE, LITTLES = 8, 2000  # the elements of the smallest operator; the number of its calls that are timed
 LARGE = 1 << 25  # elements of the largest operator that is timed
 
 
@@ -31,7 +31,7 @@ def constants(cpu: int) -> Iterator[Constant]:
     """Measure all constants of one core, in a few seconds.
 
     Yields:
-        the constants of Roofline, then those of SharedMemory.
+        the constants of `Roofline`, then the constants of `SharedMemory`.
     """
     yield from repeated(partial(peaks, cpu), TRIALS)
     yield from repeated(kernels(cpu), REPETITIONS)
@@ -43,7 +43,7 @@ def peaks(cpu: int) -> list[Constant]:
 
 
 def kernels(cpu: int) -> Callable[[], list[Constant]]:
-    """Make rows, and return a function that measures the cost of native kernels on them."""
+    """Generate a dataset, and return a function that measures the cost of native kernels on it."""
     return partial(_on, cpu, partial(_passes, *_cases()))
 
 
@@ -107,10 +107,10 @@ def throughput_together(cpus: Sequence[int]) -> float:
 
 
 def forgotten_s(cpu: int, cache_bytes: int, line_bytes: int) -> float:
-    """Return the seconds by which a pass is longer for each line of the model that has left the core's own cache.
+    """Return the extra seconds of a pass for each line of the model that was evicted from the core's own cache.
 
     Args:
-        cache_bytes: the size of that cache. It holds one model, an eighth of its size, and half of another one.
+        cache_bytes: the size of that cache. Two models are timed: an eighth of this size, and twice this size.
     """
     order = torch.from_numpy(np.random.default_rng(0).permutation(FEWER).astype(np.int32))
     seconds, misses = [], []

@@ -1,7 +1,7 @@
-"""Gives each measurement a deadline. One that misses it is killed and repeated, once.
+"""Gives each measurement a deadline. A measurement that misses it is killed, and repeated once.
 
 A measurement may take `FIRST_S` the first time, when it compiles, and after that `MARGIN` times as long as it has ever
-taken. On a slow or busy machine, seconds count less.
+taken. On a slow or busy machine the deadlines are longer.
 """
 
 import math
@@ -16,7 +16,7 @@ from typing import Any
 from harness.calibration.measuring_process import MeasuringProcess, temporary_folder
 from harness.errors import UserError, WorkerFailed, require
 
-VARIABLE = "TWINCLOCK_CALIBRATION_PATIENCE"  # its value multiplies all deadlines
+VARIABLE = "TWINCLOCK_CALIBRATION_PATIENCE"  # this environment variable multiplies all deadlines
 FIRST_S = 90.0  # the longest measurement takes about 10 s
 FIT_S = 600.0  # the longest fit takes about 30 s with two cores; it simulates more workers if there are more
 # the limit and the usual time for importing torch, which shows how slow this machine is
@@ -44,20 +44,20 @@ class Deadlines:
         self.say = say or partial(print, file=sys.stderr)
         self._patience, self._slowness = _patience(), 1.0
         self._process: MeasuringProcess | None = None
-        self._longest_s: dict[str, float] = {}  # the longest time of each measurement in the present process
+        self._longest_s: dict[str, float] = {}  # the longest time of each measurement in the current process
         self._missed: set[str] = set()
 
     def call(self, name: str, measure: Callable[[], Any], first_s: float | None = None) -> Any:
-        """Return the result of a measurement; of one that yields, a list.
+        """Run a measurement, and return its result. The items of a generator are returned as a list.
 
         Args:
-            name: what is done, such as "measuring mutexes".
-            measure: is pickled.
-            first_s: its deadline the first time; None for `FIRST_S`.
+            name: a description for messages, such as "measuring mutexes".
+            measure: the measurement, which must be picklable.
+            first_s: the deadline of the first call; None for `FIRST_S`.
 
         Raises:
-            Overdue: if it misses its deadline, or its process dies, for the second time.
-            TwinclockError: what the measurement has raised.
+            Overdue: if the measurement misses its deadline, or its process dies, for the second time.
+            TwinclockError: if the measurement raises one.
         """
         try:
             if self._process is None:
@@ -73,7 +73,7 @@ class Deadlines:
             self._missed.add(name)
             self.say(f"note: {name} {reason}, and is repeated")
         except BaseException as error:
-            if not isinstance(error, UserError):  # a thread may still spin
+            if not isinstance(error, UserError):  # a thread of the failed measurement may still be spinning
                 self.close()
             raise
         return self.call(name, measure, first_s)
@@ -96,7 +96,7 @@ class Deadlines:
         return result
 
     def _answer(self, function: Callable[[], Any], limit_s: float) -> tuple[Any, float]:
-        """Return a function's result, and its seconds that count against the deadline: time after Ctrl-Z does not."""
+        """Return a function's result and the seconds that it took, not counting time suspended by Ctrl-Z."""
         assert self._process is not None
         connection, begin_s, counted_s = self._process.connection, time.monotonic(), 0.0
         try:
@@ -114,7 +114,7 @@ class Deadlines:
 
 
 class _NoAnswer(Exception):
-    """The process has not answered. The message says why, after the name of a measurement."""
+    """The process has not answered. The message gives the reason, and reads on from a measurement's name."""
 
 
 def _import(module: str) -> None:

@@ -22,13 +22,13 @@ FITTING_S = 30.0  # the approximate time of the fits
 
 
 class Calibration:
-    """A calibration in progress. It begins with the sizes of the machine, in some seconds.
+    """A calibration in progress. The constructor measures the machine's sizes, which takes some seconds.
 
     Args:
-        deadlines: runs the measurements; None for one that prints its notes to standard error.
+        deadlines: runs the measurements; None for a default that prints its notes to standard error.
 
     Attributes:
-        rounds: measures all else, a round at a time.
+        rounds: measures all other constants, one round at a time.
     """
 
     def __init__(self, deadlines: Deadlines | None = None) -> None:
@@ -53,7 +53,7 @@ def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda cons
 
     Args:
         progress: shows the progress.
-        show: called with each constant.
+        show: a callback that gets each constant.
 
     Raises:
         UserError: if that file cannot be written or this system cannot be measured, before anything is measured.
@@ -95,7 +95,7 @@ def calibrate_once(progress: Progress) -> None:
 
 @contextmanager
 def _alone(progress: Progress) -> Iterator[None]:
-    """Let only one process at a time into this block, since two that measure at once would disturb each other."""
+    """Hold a lock between processes, since two calibrations at once would disturb each other."""
     with stored_calibration.path().with_suffix(".lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

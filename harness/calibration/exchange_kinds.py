@@ -10,10 +10,10 @@ from harness.calibration.loops import Bench, Loop, Turn
 
 
 class Exchanges:
-    """One iteration of each of a worker's benchmark loops.
+    """A worker's benchmark loops for communication. Each method runs one iteration.
 
     Args:
-        compute: computes between two exchanges.
+        compute: the computation between two exchanges.
         size_bytes: the size of a message, or of all parts of a collective together.
     """
 

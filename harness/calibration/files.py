@@ -1,4 +1,4 @@
-"""Writes device files of this machine, with every constant and how it was measured."""
+"""Writes this machine's hardware YAML files, with every constant and how it was measured."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -47,7 +47,7 @@ MACHINE = {  # fields of Simulated itself
     "start_s": "s until a worker begins once the clock has started",
     "meeting_s": "s from the arrival of the last worker at a barrier until all continue",
 }
-UNITS = {  # comments on all constants that `hardware=sim_here` needs
+UNITS = {  # the comment for each constant that `hardware=sim_here` needs
     **MEMORY,
     **CORE,
     **MACHINE,
@@ -114,7 +114,7 @@ def write_all(path: Path, machine: str, found: Sequence[Constant]) -> None:
         machine: the name of the machine, and the date, for a comment.
 
     Raises:
-        UserError: if the file cannot be written; an earlier one is then unchanged.
+        UserError: if the file cannot be written; an existing file is then unchanged.
     """
     groups: dict[str, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
     for constant in found:
@@ -152,7 +152,7 @@ def check_folder(folder: Path, field: str = "--output") -> None:
         field: the option that names the folder.
 
     Raises:
-        UserError: naming both.
+        UserError: if the folder is not writable. The message names the option and the folder.
     """
     _put(folder / ".probe", [], field).unlink()
 

@@ -14,12 +14,12 @@ from scipy.optimize import least_squares
 from harness.calibration.constant import Constant, middle_half
 
 Seconds = Mapping[str, float]  # the time of each case
-Model = Callable[[Mapping[str, float]], Seconds]  # predicts the cases' seconds from constants by name
-Usual = Callable[[np.ndarray], np.ndarray]  # from times of shape (rounds, cases) to one time for each case
+Model = Callable[[Mapping[str, float]], Seconds]  # predicts each case's seconds from named constants
+Usual = Callable[[np.ndarray], np.ndarray]  # reduces times of shape (rounds, cases) to one per case
 
 STALLED = 2.0  # a round's time is capped at this multiple of the case's median
-NUDGE = 0.1  # finite-difference step of a constant, relative to a usual value
-NOTHING = 1e-3  # a constant below this fraction of its usual value counts as 0
+NUDGE = 0.1  # the finite-difference step of a constant, relative to its typical value
+NOTHING = 1e-3  # a constant below this fraction of its typical value counts as 0
 
 
 @dataclass(frozen=True)
@@ -55,7 +55,7 @@ class Fit:
 
 
 def means(measured: np.ndarray) -> np.ndarray:
-    """Return the mean time of each case: a run lasts through a machine's slow moments as well as its quick ones."""
+    """Return each case's mean time. A real run also includes both the machine's slow and its fast moments."""
     return np.minimum(measured, STALLED * np.median(measured, axis=0)).mean(axis=0)
 
 
@@ -66,12 +66,12 @@ def fit(
     most: Mapping[str, float] | None = None,
     usual: Usual = means,
 ) -> Fit:
-    """Find the constants with which the model predicts the usual times of some rounds of measurements.
+    """Fit the constants so that the model predicts each case's typical time over the rounds of measurements.
 
     Args:
-        rounds: seconds > 0 of the model's cases, and perhaps of others, measured several times over.
-        start: a usual value of every constant, > 0.
-        most: the upper limits of some constants.
+        rounds: for each round, the measured seconds (> 0) by case. Cases that the model lacks are ignored.
+        start: a typical value of every constant, > 0.
+        most: upper bounds for some of the constants.
     """
     names, cases, scale = [*start], [*model(start)], np.array([*start.values()])
     measured = np.array([[each[case] for case in cases] for each in rounds])  # (rounds, cases)
@@ -100,12 +100,12 @@ def fit(
 
 
 def linear(model: Model, around: Mapping[str, float], usual: Mapping[str, float]) -> Model:
-    """Return a model that is linear in its constants, and equals the given one near some values of them.
+    """Linearise a model in its constants, around the values `around`.
 
-    It asks the given model only once for each constant, which a fit would do many times over.
+    This evaluates the given model only once per constant, whereas a fit would evaluate it many times.
 
     Args:
-        usual: a usual value of each constant, > 0. Slopes are taken towards it, so that no limit is passed.
+        usual: a typical value of each constant, > 0. Finite differences step towards it, so that no bound is exceeded.
     """
     here_s, slopes = model(around), {}
     for name, value in around.items():

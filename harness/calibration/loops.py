@@ -1,7 +1,7 @@
 """Times loops on workers, real or simulated, and fits constants so that both take equally long.
 
-The loops take turns in short blocks, so that what disturbs the machine for a while affects all equally. A time is the
-mean of all iterations, interruptions included, on the worker that was the slowest in each block, as in any run.
+The loops take turns in short blocks, so that a temporary disturbance affects all loops equally. A time is the mean of
+all iterations, interruptions included, on the worker that was the slowest in each block, as in any run.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -20,8 +20,8 @@ from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 
-BATCH = 16  # samples of a step
-ENDLESS = 1 << 40  # a budget of samples that no measurement spends
+BATCH = 16  # samples per step
+ENDLESS = 1 << 40  # a sample budget that no measurement exhausts
 PASSES = 2  # the fit is linearised this often, since the constants can change which worker waits for which
 
 Step = Callable[[Samples], object]  # takes a step on a batch
@@ -41,7 +41,7 @@ class Bench:
 
 
 Turn = Callable[[], object]  # one iteration of a loop
-Loop = Callable[[Bench], Turn]  # prepares a loop on a worker; it is pickled
+Loop = Callable[[Bench], Turn]  # prepares a loop on a worker; must be picklable
 
 
 @dataclass(frozen=True)
@@ -101,12 +101,12 @@ def fitted(
     most: Mapping[str, float] | None = None,
     usual: Usual = means,
 ) -> Fit:
-    """Find the constants with which simulated loops take as long as some rounds of real ones.
+    """Fit the constants so that simulated loops take as long as the real loops in `rounds`.
 
     Args:
         simulated: returns the seconds of some of the measured loops, given the constants.
-        guess: a usual value of each constant.
-        most: the upper limits of some constants.
+        guess: a typical value of each constant.
+        most: upper bounds for some of the constants.
     """
     constants = guess
     for _ in range(PASSES):

@@ -1,7 +1,7 @@
 """Runs measurements in a process of their own, which can be killed even in native code, together with its workers.
 
-The process does not import the caller's main script, and so neither do its workers. It stays for all measurements,
-since it takes seconds to import torch and to compile the probes.
+The process does not import the caller's main script, and so neither do its workers. One process serves all
+measurements, since it takes seconds to import torch and to compile the probes.
 """
 
 import ctypes
@@ -24,10 +24,10 @@ PR_SET_PDEATHSIG = 1  # prctl(2)
 
 
 class MeasuringProcess:
-    """A process that calls the functions that it is sent, one at a time. It ends with the thread that has made it.
+    """A process that runs the functions that it is sent, one at a time. It ends with the thread that created it.
 
     Attributes:
-        connection: takes a function without arguments, and answers with its result and its error, one of them None.
+        connection: accepts a function without arguments, and answers with (result, error), one of which is None.
     """
 
     def __init__(self) -> None:
@@ -39,7 +39,7 @@ class MeasuringProcess:
                 [sys.executable, "-P", "-c", code],
                 stdin=subprocess.DEVNULL,
                 pass_fds=[theirs.fileno()],
-                process_group=0,  # Ctrl-C reaches only the caller, and one signal ends all that this process starts
+                process_group=0,  # Ctrl-C reaches only the caller, and one signal kills the process and its children
             )
         self.folders: list[str] = []  # temporary folders that a killed process cannot remove
         self.kill = weakref.finalize(self, _kill, self._process, self.connection, self.folders)

@@ -1,7 +1,7 @@
-"""The constants of the simulator's `SharedMemory`, measured on this machine, two cores at a time.
+"""Measures the constants of the simulator's `SharedMemory` on this machine, two cores at a time.
 
-Each is measured under the conditions that the simulator assumes: if it lets misses overlap, the constant comes from
-misses that overlap in the same way. None is fitted to an algorithm.
+Each constant is measured under the conditions that the simulator assumes: if the simulator lets misses overlap, the
+constant comes from misses that overlap in the same way. No constant is fitted to an algorithm.
 
 Two cores in step, each of whose updates reads k random lines out of n and then writes them, touch q = 1 - (1 - 1/n)^k
 of the lines in an update, d = n q / k lines for every one they ask for. By the simulator's rules a line read was last
@@ -29,26 +29,26 @@ from harness.errors import UserError
 from harness.kernels.access import lock_words, open_mutex
 from harness.kernels.native import SPINS
 
-TOUCHED = 64  # lines that an update reads, then writes
+TOUCHED = 64  # the number of cache lines that an update reads and then writes
 HOT, MIXED, WARM = (
     64,
     512,
     4096,
-)  # lines that two cores share, from always to seldom contended; a core's cache holds them
-UPDATES = 128  # the updates in a round
+)  # numbers of lines that two cores share, from always to seldom contended; all fit into a core's cache
+UPDATES = 128  # the number of updates in a round
 ROUNDS = 60
 IN_A_ROW = 6  # rounds of one case before the next case, a divisor of ROUNDS; the first fills the caches
 LEAST_S = 1e-10  # the cost of a line that is too cheap to measure; less than a clock cycle
 REPETITIONS = 7  # repetitions of every measurement except that of main memory
-MEMORY_BYTES = 1 << 30  # more than a core's own caches
-HELD_NS, TURNS = 200, 200_000  # a permanently contended mutex, held about as long as by updates
+MEMORY_BYTES = 1 << 30  # larger than a core's own caches
+HELD_NS, TURNS = 200, 200_000  # hold time and turns of a permanently contended mutex; like a kernel's update
 LONG_NS, QUICK = 700, 3  # a release longer than LONG_NS has woken a thread; one below QUICK medians has not
-DOZE_NS, DOZE_ROUNDS = 1_000, 240  # the longest time to hold a mutex while the other core falls asleep on it
+DOZE_NS, DOZE_ROUNDS = 1_000, 240  # DOZE_NS: the longest hold of a mutex while the other core falls asleep on it
 MOST_CLAIMS = 16  # the most invalidations that a core is assumed to overlap; faster writes need none
 MOST_MISSES = 24  # the most cache misses that a core is assumed to overlap
-NUMBERS_PER_LINE = 16  # float32
+NUMBERS_PER_LINE = 16  # float32 values per cache line
 ONE_CORE = "not measured, since there is one core"
-Pair = tuple[int, int]  # CPUs
+Pair = tuple[int, int]  # the indices of two CPUs
 _SYSFS = Path("/sys/devices/system/cpu")
 
 
@@ -162,7 +162,7 @@ def pairs(topology: Topology) -> tuple[Pair, Pair | None]:
     """Return two cores of one socket, if possible, and two cores of different sockets, if there are several.
 
     Raises:
-        UserError: if there are no two cores.
+        UserError: if the machine has fewer than two cores.
     """
     found: dict[bool, Pair] = {}
     for one, other in combinations(topology.cores, 2):
@@ -189,7 +189,7 @@ def transfer(cpus: Pair) -> tuple[float, float]:
 def contention(cpus: Pair) -> tuple[float, float, float]:
     """Return the seconds of a miss, of a clash, and of a clash of an atomic addition, each as part of an update.
 
-    None is less than `LEAST_S`: two virtual CPUs may be threads of one core, for which shared lines cost nothing.
+    No result is less than `LEAST_S`: two virtual CPUs may be threads of one core, for which shared lines cost nothing.
     """
     sizes = ((HOT, False), (WARM, False), (MIXED, True))
     seconds = interleaved(cpus, [(lines, shared, atomic) for lines, atomic in sizes for shared in (True, False)])
@@ -272,13 +272,13 @@ def spin(cpu: int) -> tuple[float, float]:
 def mutex(cpus: Pair) -> tuple[float, float, float, float]:
     """Measure the cost of a mutex that another core has found held.
 
-    The time to wake a core depends on how it sleeps, and that on how long it usually sleeps. So two cores contend for
-    the mutex as they do in kernels. A woken core finds the mutex held again, and has to be woken again: if there are
-    only quick turns of one core between two such times, the second is `sleep_s` after the first.
+    The time to wake a core depends on how it sleeps, which depends on how long it usually sleeps. So two cores contend
+    for the mutex as they do in kernels. A woken core finds the mutex held again, and has to be woken again: if there
+    are only quick turns of one core between two such wake-ups, they are `sleep_s` apart.
 
     Returns:
-        seconds to wake a sleeping core; from then until it has the mutex; from finding it held until it sleeps; and the
-        seconds of a system call before that.
+        four times in seconds: to wake a sleeping core; from then until it has the mutex; from finding the mutex held
+        until it sleeps; and for a system call before that.
     """
     wake_ns, sleep_ns = woken(*contended(cpus))
     gone, had = handed_over(cpus, np.linspace(0, DOZE_NS, DOZE_ROUNDS, dtype=np.int64))
@@ -294,17 +294,17 @@ def mutex(cpus: Pair) -> tuple[float, float, float, float]:
 
 
 def woken(owner: np.ndarray, times: np.ndarray) -> tuple[float, float]:
-    """Return the time to wake the other core, and until it runs, in ns, from the turns of two contending cores.
+    """Return the ns to wake the other core, and the ns until it runs, from the turns of two contending cores.
 
     Args:
         owner: the core of each turn, in the order of turns, shape (turns,).
-        times: when it had the mutex, began to release it and had released it, in ns, shape (turns, 3).
+        times: when the core acquired the mutex, began to release it and had released it, in ns, shape (turns, 3).
 
     Raises:
-        UserError: if none of them slept.
+        UserError: if neither core slept.
     """
     left_ns = times[:, 2] - times[:, 1]
-    quick_ns = np.median(left_ns)  # turns that wake no core
+    quick_ns = np.median(left_ns)  # the duration of a release that wakes no core
     long = np.flatnonzero(left_ns > LONG_NS)
     quick = left_ns < QUICK * quick_ns
     same = np.r_[True, owner[1:] == owner[:-1]]
@@ -318,7 +318,7 @@ def woken(owner: np.ndarray, times: np.ndarray) -> tuple[float, float]:
 
 
 def contended(cpus: Pair) -> tuple[np.ndarray, np.ndarray]:
-    """Return the turns of two cores that want a mutex all the time, while both do; see `woken`."""
+    """Return the turns of two cores while both contend for a mutex continuously; see `woken`."""
     words = lock_words("global_mutex", 0)
     open_mutex(words)
     flag, times = np.zeros(1, np.int64), np.zeros((2, TURNS, 3))
@@ -334,8 +334,8 @@ def handed_over(cpus: Pair, held_ns: np.ndarray) -> tuple[np.ndarray, np.ndarray
     """Measure rounds in which one core holds a mutex for a while, and another one asks for it meanwhile.
 
     Returns:
-        when the one began to release it and had done so, and when the other asked for it and had it, in ns, shape
-        (rounds, 2) each.
+        when the holder began and finished releasing the mutex, and when the waiter requested and acquired it, in ns,
+        shape (rounds, 2) each.
     """
     words = lock_words("global_mutex", 0)
     open_mutex(words)
@@ -364,18 +364,18 @@ def from_memory(cpu: int, node: int) -> tuple[float, float]:
 
 
 def _coordinates(lines: int, seed: int) -> np.ndarray:
-    """Return the coordinates of updates, int32, shape (ROUNDS, UPDATES * TOUCHED): the first one of random lines."""
+    """Return the coordinates of updates, int32, shape (ROUNDS, UPDATES * TOUCHED). Each starts a random cache line."""
     random = np.random.default_rng(seed)
     return (random.integers(0, lines, (ROUNDS, UPDATES * TOUCHED)) * NUMBERS_PER_LINE).astype(np.int32)
 
 
 def cache_size(cpu: int, level: int) -> int:
-    """Return the bytes of the first cache of a CPU from a level on; 0 if there is none."""
+    """Return the size in bytes of a CPU's first cache at or above `level`; 0 if there is none."""
     return _word(cpu, level, "size", 0)
 
 
 def _word(cpu: int, level: int, name: str, missing: int | None = None) -> int:
-    """Return what the kernel reports about a cache of this level, or of any level for 0."""
+    """Return a number that Linux reports about the cache of this level, or about any cache if `level` is 0."""
     for folder in sorted((_SYSFS / f"cpu{cpu}" / "cache").glob("index*")):
         kind, own = (folder / "type").read_text().strip(), int((folder / "level").read_text())
         if kind != "Instruction" and own >= level and (folder / name).exists():

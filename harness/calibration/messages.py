@@ -1,8 +1,8 @@
 """Measures gloo's messages and collectives between workers of this machine, by size and number of workers.
 
-They are timed as runs use them: one after the other, between steps of a small model, and overlapped with such steps.
+Both are timed as runs use them: one after the other, between steps of a small model, and overlapped with such steps.
 Messages and all-reduces give the constants that all exchanges have in common. Each other kind of collective then gets a
-setup of its own.
+setup time of its own.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -16,7 +16,7 @@ from harness.calibration.fit import NOTHING, Fit, Seconds
 
 SIZES_BYTES = (8192, 131_072, 1_048_576)
 MANY_STEPS = 6  # steps between two collectives, in the case that measures how far workers drift apart
-MOST_WORKERS = 8  # a fit simulates them often, so that more would take minutes
+MOST_WORKERS = 8  # a fit simulates the workers many times, so more would take minutes
 COMMON = ("swap", "push", "ask", "ask_server", "swap_beside", "all_reduce", "all_reduce_beside")
 OTHERS = ("all_gather", "reduce_scatter", "broadcast", "reduce", "barrier")
 STEP, BYTE = "step_s", "byte_s"  # constants that only the fit uses, because times are linear in them
@@ -60,7 +60,7 @@ def _small_steps() -> loops.Loop:
 
 
 def _variants(kind: str, num_workers: int) -> list[tuple[int, int]]:
-    """Return the sizes of a kind of exchange that are measured, each with the number of steps for an exchange."""
+    """Return the (size, steps per exchange) pairs that are measured for a kind of exchange."""
     small, large = SIZES_BYTES[0], SIZES_BYTES[-1]
     if kind == "barrier":
         return [(small, 1)]
@@ -72,7 +72,7 @@ def _variants(kind: str, num_workers: int) -> list[tuple[int, int]]:
 
 
 def fitted(rounds: Sequence[Seconds], crews: Sequence[int], cores: int | None = None) -> Iterator[Constant]:
-    """Find the constants with which simulated exchanges take as long as some rounds of real ones."""
+    """Fit the constants so that simulated exchanges take as long as the real exchanges in `rounds`."""
 
     def fit(kinds: Sequence[str], guess: Mapping[str, float], known: Mapping[str, float]) -> Fit:
         def simulated(costs: Mapping[str, float]) -> Seconds:
@@ -105,10 +105,10 @@ def _twin(num_workers: int, costs: Mapping[str, float]) -> Simulated:
 
 
 def _rate(byte_s: float) -> float:
-    """Return bytes per second, also if a fit to disturbed times has found that bytes take no time."""
+    """Convert seconds per byte to bytes per second. A fit to disturbed times may give 0 seconds per byte."""
     return 1 / max(byte_s, NOTHING * GUESS[BYTE])
 
 
 def _batches(bench: loops.Bench) -> loops.Turn:
-    """Prepare a loop that only takes batches. Reading the clock pays for each."""
+    """Prepare a loop that only draws batches. It reads the clock, which charges each batch's simulated time."""
     return partial(bench.take, lambda batch: bench.worker.clock.now())

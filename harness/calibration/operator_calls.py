@@ -27,7 +27,7 @@ IMAGES = ((4, 4, 6), (24, 12, 6), (16, 12, 16), (8, 48, 16))  # samples, channel
 # samples, positions, and features of a head
 SEQUENCES = ((2, 8, 8), (12, 24, 12), (8, 48, 6), (6, 16, 64), (4, 96, 16), (2, 128, 48))
 SLICES = ((2, 6, 6), (512, 6, 3), (512, 3, 6), (64, 12, 24), (16, 6, 384))  # shapes
-VECTORS = (512, 16_384, 262_144)  # numbers
+VECTORS = (512, 16_384, 262_144)  # vector lengths
 HEADS = 4
 UNTIMED, TIMED = 2, 4  # repetitions of a pass in a round
 
@@ -53,11 +53,11 @@ class Call:
         return time.perf_counter() - begin_s
 
     def seconds(self, compute: Roofline) -> float:
-        """Return the seconds that the model predicts for it, without its launch."""
+        """Return the seconds that `compute` predicts for this call, without the launch overhead."""
         return compute.operator_s(self.operator, self.inputs, self.options, self.output)
 
 
-Pass = dict[str, Call]  # calls in their order, each by a name of its own
+Pass = dict[str, Call]  # the calls of a pass in order, each under a unique name
 
 
 class _Recorder(Operators):
@@ -122,7 +122,7 @@ def _pass(layer: nn.Module, inputs: torch.Tensor, samples: torch.Tensor, classes
 
 
 def _arithmetic(weights: torch.Tensor, gradient: torch.Tensor) -> None:
-    """Do what algorithms do with flat models: take steps, copy, compress, and draw random numbers."""
+    """Run typical operations on flat models: optimizer steps, copies, compression and random numbers."""
     change = (weights - gradient).add_(gradient, alpha=0.5).mul_(1.0).div_(1.0)
     torch.cat([weights.clone().copy_(gradient).zero_(), gradient.sign()])
     change.abs().topk(len(change) // 20, sorted=False)
@@ -132,7 +132,7 @@ def _arithmetic(weights: torch.Tensor, gradient: torch.Tensor) -> None:
 
 
 def _sliced(part: torch.Tensor, broadcast: torch.Tensor) -> None:
-    """Compute with a tensor whose rows lie apart."""
+    """Compute with a tensor whose rows are not contiguous."""
     torch.cat([part * broadcast, part + broadcast, part.contiguous()], dim=-1)
 
 

@@ -14,13 +14,14 @@ from harness.calibration.constant import Constant
 from harness.calibration.fit import Seconds, fit
 from harness.calibration.operator_calls import Call, Pass
 
-USUAL = 0.5  # quantile of all operators' launch times that counts as usual
+USUAL = 0.5  # the quantile of all operators' launch times that is taken as the usual launch time
 MATTERS = 0.5  # an operator gets its own launch time if that exceeds the usual one by this fraction
 NOTICED = 0.05  # a constant is kept if it explains this fraction of a call's time
 LARGE_BYTES = 32_768  # if no call of an operator moves this much, all its time counts as launch overhead
 FAST = 1e30  # a rate at which the time is practically zero
 PLAIN = {"efficiency": 1.0, "byte_s": 0.0, "row_s": 0.0}
-ALONG_ROWS = ("attention", "softmax", "layer_norm")  # parts of the names of operators with a cost of their own for rows
+# Operators with one of these in their name get their own cost per row.
+ALONG_ROWS = ("attention", "softmax", "layer_norm")
 ROW_GUESS_S = 1e-8
 
 
@@ -28,8 +29,8 @@ def fitted(rounds: Sequence[Seconds], passes: Sequence[Pass], compute: Roofline)
     """Fit the cost of each operator, and yield the constants that differ from the usual ones.
 
     Args:
-        rounds: seconds of each call, measured several times over.
-        compute: with the peak and the bandwidths of the machine, and no constants of single operators.
+        rounds: the measured seconds of each call, for each round.
+        compute: a model with the machine's peak flops and bandwidths, and without per-operator constants.
     """
     own: dict[str, Pass] = defaultdict(dict)
     for calls in passes:

@@ -18,7 +18,7 @@ from harness.kernels.access import MUTEX, SPIN
 from harness.kernels.native import atomic_add, load_acquire, lock_mutex, store_release, unlock_mutex, wait_a_little
 from harness.kernels.numbers import hashed
 
-WORDS = 8  # int64 in a cache line of 64 bytes
+WORDS = 8  # int64 words in a cache line of 64 bytes
 _MONOTONIC = time.CLOCK_MONOTONIC
 
 _read_clock = types.ExternalFunction("clock_gettime", types.int32(types.int32, types.intp))
@@ -30,7 +30,7 @@ def on_cores(cpus: Sequence[int], bodies: Sequence[Callable[[], Any]]) -> None:
     No body begins before all threads are bound.
 
     Raises:
-        BaseException: the first that a body raised, at once. Its partner may spin for it until this process ends.
+        BaseException: the first exception of any body, at once. The other body may spin until this process ends.
     """
     ends, bound = SimpleQueue[BaseException | None](), threading.Barrier(len(cpus))
 
@@ -55,10 +55,10 @@ def on_cores(cpus: Sequence[int], bodies: Sequence[Callable[[], Any]]) -> None:
 
 
 def ring(num_lines: int, seed: int = 0) -> tuple[np.ndarray, np.ndarray]:
-    """Return memory in which every line holds the number of the next line of a random tour.
+    """Return memory in which every cache line holds the index of the next line of a random tour.
 
     Returns:
-        memory int64 (num_lines * WORDS,), and the tour, int64 (num_lines,).
+        the memory, int64 of shape (num_lines * WORDS,), and the tour, int64 of shape (num_lines,).
     """
     tour = np.random.default_rng(seed).permutation(num_lines)
     memory = np.zeros(num_lines * WORDS, np.int64)
@@ -98,14 +98,14 @@ def chase(memory, start, count):
 
 @njit(nogil=True)
 def touch(memory, tour):
-    """Add 1 in every line, with loads and stores that need not wait for each other."""
+    """Add 1 to a word in every cache line, with loads and stores that need not wait for each other."""
     for line in tour:
         memory[line * WORDS + 1] += 1
 
 
 @njit(nogil=True)
 def lay_ring(memory):
-    """Fill memory with the numbers of a random tour (Sattolo, IPL 1986): every line holds that of the next one."""
+    """Fill memory with a random tour (Sattolo, IPL 1986): every cache line holds the index of the next one."""
     count = len(memory) // WORDS
     for line in range(count):
         memory[line * WORDS] = line
@@ -124,7 +124,7 @@ def chase_ns(memory, count, last):
 
 @njit(nogil=True)
 def dirty(flag, memory, tour, rounds):
-    """Write every line, again and again, on one core of `dirty_ns`."""
+    """Write every cache line in each round, while the other core runs `dirty_ns`."""
     for turn in range(rounds):
         _await(flag, 2 * turn)
         touch(memory, tour)
@@ -136,7 +136,7 @@ def dirty_ns(flag, memory, tour, rounds, times, last):
     """Follow the tour through lines that the other core has written, then write them; times are per line.
 
     Args:
-        times: shape (rounds, 2): of the reads, and of the writes that follow.
+        times: receives the times of the reads and of the writes that follow, shape (rounds, 2).
         last: the line where the tour ended, shape (1,), so that the compiler does not remove the loop.
     """
     for turn in range(rounds):
@@ -176,7 +176,7 @@ def gather_scatter_ns(flag, weights, coordinates, count, atomic, times):
 
     Args:
         coordinates: int32, shape (rounds, updates * count).
-        times: begin and end, shape (rounds, 2).
+        times: receives the begin and end of each round, shape (rounds, 2).
     """
     for turn in range(len(times)):
         _together(flag, turn)
@@ -190,12 +190,12 @@ def interleaved_ns(flags, models, mine, coordinates, count, atomic, times):
     """Run `gather_scatter_ns` for one case after another, in several passes, while another core does the same.
 
     Args:
-        flags: shape (cases, passes, 1).
-        models: two for each case, shape (cases, 2, numbers).
-        mine: which of the two this core updates, shape (cases,).
+        flags: the flags by which the two cores start together, shape (cases, passes, 1).
+        models: two models for each case, shape (cases, 2, elements).
+        mine: which of the two models this core updates, shape (cases,).
         coordinates: int32, shape (cases, passes, rounds, updates * count).
-        atomic: shape (cases,).
-        times: begin and end, shape (cases, passes, rounds, 2).
+        atomic: whether each case uses atomic additions, shape (cases,).
+        times: receives the begin and end of each round, shape (cases, passes, rounds, 2).
     """
     for turn in range(flags.shape[1]):
         for case in range(len(models)):
@@ -209,7 +209,7 @@ def additions_ns(weights, coordinates, atomic, times):
 
     Args:
         coordinates: int32, shape (rounds, additions).
-        times: shape (rounds,).
+        times: receives the time of each round, shape (rounds,).
     """
     for turn in range(len(times)):
         start_ns = now_ns()
@@ -237,8 +237,8 @@ def hold_mutex_ns(flag, words, rounds, hold_ns, times):
     """Hold a mutex for a while in each round, then release it; the other core runs `take_mutex_ns`.
 
     Args:
-        hold_ns: shape (rounds,).
-        times: when it began to release the mutex and when it had done so, shape (rounds, 2).
+        hold_ns: how long to hold the mutex in each round, shape (rounds,).
+        times: receives when this core began and finished releasing the mutex, shape (rounds, 2).
     """
     address = words.ctypes.data + 4 * MUTEX
     for turn in range(rounds):
@@ -258,7 +258,7 @@ def take_mutex_ns(flag, words, rounds, times):
     """Ask for the mutex that the other core holds, and sleep on it if it is held for long.
 
     Args:
-        times: when it asked and when it had the mutex, shape (rounds, 2).
+        times: receives when this core requested and acquired the mutex, shape (rounds, 2).
     """
     address = words.ctypes.data + 4 * MUTEX
     for turn in range(rounds):
@@ -275,7 +275,7 @@ def contend_for_mutex_ns(flag, words, hold_ns, times):
     """Take a mutex again and again while another core does the same, and hold it as long as an update of a kernel.
 
     Args:
-        times: when it had the mutex, when it began to release it and when it had done so, shape (turns, 3).
+        times: receives when this core acquired the mutex, began to release it and had released it, shape (turns, 3).
     """
     address = words.ctypes.data + 4 * MUTEX
     _together(flag, 0)
@@ -292,7 +292,7 @@ def contend_for_mutex_ns(flag, words, hold_ns, times):
 
 @njit(nogil=True)
 def stream_ns(values, total):
-    """Return the time per element of a sum over all, which is written to `total`, shape (1,)."""
+    """Sum all values into `total`, shape (1,), and return the time per element."""
     start_ns = now_ns()
     total[0] = values.sum()
     return (now_ns() - start_ns) / len(values)

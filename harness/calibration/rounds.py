@@ -41,7 +41,7 @@ class Rounds:
 
     Attributes:
         times: for each round, the seconds of operators and loops by case.
-        is_over: whether no more rounds are measured, because a measurement does not end.
+        is_over: whether measuring has stopped because a measurement did not end.
     """
 
     def __init__(self, topology: Topology, num_workers: int | None = None, deadlines: Deadlines | None = None) -> None:
@@ -64,7 +64,7 @@ class Rounds:
         """Add a round, in a few seconds. If a measurement does not end, warn and keep the earlier rounds.
 
         Raises:
-            Overdue: if that happens in the first round.
+            Overdue: if a measurement of the first round does not end.
         """
         if self.is_over:
             return
@@ -79,13 +79,14 @@ class Rounds:
             )
 
     def constants(self, sizes: Sequence[Constant]) -> list[Constant]:
-        """Fit the constants in stages, each on a simulated machine that has those of the stages before, and return all.
+        """Fit and return all constants, in stages. Each stage simulates a machine with the earlier stages' constants.
 
         Args:
             sizes: the constants that are measured only once.
         """
         unfitted = [each for repetitions in self._unfitted for each in repetitions.constants()]
-        found = {each.name: each for each in (*sizes, *unfitted)}  # of two with the same name, the later one counts
+        # A later constant replaces an earlier one of the same name.
+        found = {each.name: each for each in (*sizes, *unfitted)}
         compute = _roofline(found)
         twin = replace(twins.simulated(2, compute), cores=self._cores)
         stages: list[Callable[[], dict[str, Constant]]] = [
@@ -107,7 +108,8 @@ class Rounds:
         times = self._measured("operators", _operator_times)
         for crew in self._crews:
             times |= self._measured(f"steps and messages of {crew} workers", partial(_loop_times, crew))
-        # directly before `between_cores`, as the host of a virtual machine moves its cores apart now and then
+        # measure this directly before `between_cores`, since a hypervisor sometimes moves a virtual machine's cores
+        # apart
         if self._cores > 1:
             times |= self._measured("shared models", partial(sharing.seconds, twins.real(2)))
         else:
@@ -125,7 +127,7 @@ class Rounds:
 
 
 _passes = cache(operator_calls.recorded)
-_kernel_passes = cache(core.kernels)  # it makes rows
+_kernel_passes = cache(core.kernels)  # cached, since it generates a dataset
 
 
 def _kernels(cpu: int) -> list[Constant]:
@@ -147,14 +149,14 @@ def _loop_times(crew: int) -> dict[str, float]:
 
 
 def _on_one_core() -> dict[str, float]:
-    """Time the loops without communication on one worker: of two, each may or may not finish within its time slice."""
+    """Time the loops without communication on one worker. With two, the time would depend on their time slices."""
     alone, paired = steps.cases(steps.PLAIN), steps.cases(steps.OPTIMIZER) | messages.step_cases(2)
     times = loops.seconds(twins.real(1), alone | paired)
     return times | {case: 2 * times[case] for case in paired}  # the fit simulates these cases on two workers
 
 
 def _roofline(found: Mapping[str, Constant]) -> Roofline:
-    """Return the model of a core with the peak and the bandwidths that were measured, and without overheads."""
+    """Return a `Roofline` with the measured peak flops and bandwidths, and without overheads."""
 
     def group(name: str) -> dict[str, float]:
         return {key.partition(".")[2]: each.value for key, each in found.items() if key.startswith(f"{name}.")}

@@ -1,7 +1,7 @@
 """Measures the cost of cache line contention for native kernels, with two workers on one small model.
 
-The probes of memory.py do nothing but read and write. A kernel also computes and fetches rows, and part of its waits
-for lines pass meanwhile. No problem of conf/ has a model of these sizes.
+The probes of memory.py do nothing but read and write. A kernel also computes and fetches rows, which hides part of its
+waiting for cache lines. No problem of conf/ has a model of these sizes.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -22,7 +22,7 @@ from harness.problems.base import Problem
 # the number of features of each data set, and their distribution
 ROWS = ((1024, "uniform"), (8192, "uniform"), (16_384, "zipf"))
 SAMPLES = 60_000
-# the reciprocals of the constants, in which times are nearly linear
+# guesses for the reciprocals of the constants; times are nearly linear in these reciprocals
 GUESS = {"outstanding_clashes": 0.4, "outstanding_atomics": 0.8}
 
 
@@ -62,5 +62,5 @@ def _hogwild(locking: str) -> Algorithm:
 def _rows(samples: int, features: int, popularity: str) -> Problem:
     sizes = {"synthetic_samples": samples, "synthetic_features": features}
     problem = twins.option("problem/logistic_regression", synthetic_popularity=popularity, **sizes)
-    problem.gather(torch.arange(1))  # otherwise every worker would make the rows
+    problem.gather(torch.arange(1))  # otherwise every worker would generate the dataset
     return problem

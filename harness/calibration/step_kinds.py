@@ -22,16 +22,16 @@ from harness.problems.batch import Samples
 
 RATE = 1e-3  # the learning rate
 
-Kind = Callable[[Worker, Problem], Step]  # makes a model, and returns its steps
+Kind = Callable[[Worker, Problem], Step]  # builds a model, and returns its step function
 
 
 def loop(kind: Kind, problem: Problem, bench: Bench) -> Turn:
-    """Prepare a loop of steps of a kind."""
+    """Prepare a benchmark loop of one kind of step."""
     return partial(bench.take, kind(bench.worker, problem))
 
 
 def forward(worker: Worker, problem: Problem) -> Step:
-    """Make a model that only computes losses."""
+    """Build a model, and return a step that only computes the loss."""
     return partial(problem.loss, problem.build_model(worker.device, worker.seed))
 
 
@@ -41,7 +41,7 @@ def whole(
     wrap: Callable[[nn.Module], nn.Module] = lambda model: model,
     optimizer: Optimizer = PlainSGD(0.0),  # noqa: B008 - it is immutable
 ) -> Step:
-    """Make a model that is trained without sharding or stages."""
+    """Build a model, and return a training step without sharding or stages."""
     model = problem.build_model(worker.device, worker.seed)
     weights, gradient = flatten_(model, guard=False)
     wrapped, descent = wrap(model), FlatOptimizer(optimizer, weights, gradient, RATE)
@@ -75,12 +75,12 @@ replicated = partial(whole, wrap=partial(DistributedDataParallel, init_sync=Fals
 
 
 def sharded(worker: Worker, problem: Problem) -> Step:
-    """Make a model whose layers are sharded among the workers. Its weights do not change."""
+    """Build a model that FSDP shards among the workers, and return a step that leaves its weights unchanged."""
     model = problem.build_model(worker.device, worker.seed)
     mesh = init_device_mesh("cpu", (worker.num_workers,))
     for layer in model.children():
         if isinstance(layer, nn.Linear):
-            fully_shard(layer, mesh=mesh).set_force_sum_reduction_for_comms(True)  # gloo has no averages
+            fully_shard(layer, mesh=mesh).set_force_sum_reduction_for_comms(True)  # gloo has no `ReduceOp.AVG`
     fully_shard(model, mesh=mesh)
 
     def take(batch: Samples) -> None:
@@ -91,7 +91,7 @@ def sharded(worker: Worker, problem: Problem) -> Step:
 
 
 def piped(order: PipelineSchedule, micro_batches: int, worker: Worker, problem: Problem) -> Step:
-    """Make a pipelined model, with one stage on each worker."""
+    """Build a pipelined model with one stage on each worker, and return its step."""
     layered = check_layered(problem)
     held = hold_stages(layered, worker, "layers", 1, worker.num_workers, [worker.rank])
     weights, gradient = flatten_(held.own, guard=False)

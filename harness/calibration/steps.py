@@ -1,4 +1,4 @@
-"""Measures what steps of training cost besides their operators: passes, batches, and phases of torch's own libraries.
+"""Measures the overhead of training steps on top of their operators: passes, batches, and torch's library code.
 
 Two workers of `hardware=cpu` take steps of several kinds on models of several depths. Their matmuls are so
 small that dispatch and Python take nearly all the time. No problem of conf/ has a model of these sizes.
@@ -16,7 +16,8 @@ from harness.calibration.constant import Constant
 from harness.calibration.fit import Seconds
 
 UNITS = 48  # the width of each hidden layer
-Kinds = Mapping[str, tuple[step_kinds.Kind, Sequence[int]]]  # by name: a kind of step, and the layers of its models
+# By name: a kind of step, and its models' numbers of layers.
+Kinds = Mapping[str, tuple[step_kinds.Kind, Sequence[int]]]
 PLAIN: Kinds = {
     "forward passes": (step_kinds.forward, (1, 2, 5)),
     "steps": (step_kinds.whole, (1, 2, 3, 5)),
@@ -45,9 +46,9 @@ def cases(kinds: Kinds) -> dict[str, loops.Loop]:
 
 
 def plain(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[Constant]:
-    """Fit the costs of operators, views, passes and batches on a simulated machine that knows its operators."""
+    """Fit the costs of operators, views, passes and batches on a simulated machine with the fitted operator costs."""
 
-    def simulated(costs: Mapping[str, float]) -> Seconds:  # the fit has the whole cost of a backward operator
+    def simulated(costs: Mapping[str, float]) -> Seconds:  # the fit uses a backward operator's whole cost
         alone = replace(twin, num_workers=1)
         return loops.seconds(twins.changed(alone, {**costs, BACKWARD: costs[BACKWARD] - costs[FORWARD]}), cases(PLAIN))
 

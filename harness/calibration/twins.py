@@ -23,12 +23,12 @@ from harness.sampling.policies import Partitioned
 from harness.settings.build import build
 from harness.settings.folders import CONF
 
-LOOPBACK = Switch({}, {}, latency_s=1e-5, bandwidth_bytes_per_s=1e9)  # a guess
+LOOPBACK = Switch({}, {}, latency_s=1e-5, bandwidth_bytes_per_s=1e9)  # an initial guess of the loopback network
 FREE = Fixed("none", streams=False, seconds_per_sample=1e-12)  # for measurements in which computing should take no time
 
 
 def option(name: str, **changes: Any) -> Any:
-    """Return the component of a YAML file of conf/, such as "problem/digits_mlp", with other values for some fields."""
+    """Build the component of a YAML file in conf/, such as "problem/digits_mlp", with some fields overridden."""
     group = name.rpartition("/")[0]
     node = OmegaConf.merge(OmegaConf.load(CONF / f"{name}.yaml"), changes)
     assert isinstance(node, DictConfig)
@@ -54,7 +54,7 @@ def _gloo() -> Protocol:
 
 
 def changed(machine: Simulated, constants: Mapping[str, float]) -> Simulated:
-    """Return a machine with other constants of its cores, memory, network or protocol, by their `Constant.name`."""
+    """Return a copy of a machine with some constants replaced, which are named as in `Constant.name`."""
     parts: dict[str, dict[str, Any]] = defaultdict(dict)
     for name, value in constants.items():
         part, field, *key = full_name(name).split(".")
@@ -85,5 +85,5 @@ def executed(machine: Hardware, algorithm: Algorithm, problem: Problem, samples:
 def small_network(hidden_layers: int, units: int) -> Problem:
     """Return a problem whose data are loaded once."""
     problem = option("problem/digits_mlp", hidden_sizes=[units] * hidden_layers)
-    problem.gather(torch.arange(1))  # otherwise every worker would load them
+    problem.gather(torch.arange(1))  # otherwise every worker would load the data
     return problem

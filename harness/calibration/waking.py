@@ -20,7 +20,7 @@ from harness.core.worker import Worker
 from harness.problems.base import Problem
 
 MEETINGS, ANSWERS = 50, 15
-WARM = 16  # steps at the beginning, which take longer
+WARM = 16  # the number of warm-up steps, which take longer
 
 
 @dataclass(frozen=True)
@@ -43,14 +43,15 @@ class Beginning(Algorithm):
 
 @dataclass(frozen=True)
 class Answers(Algorithm):
-    """Worker 1 times how long worker 0's background activity takes to answer, while that waits and computes."""
+    """An algorithm in which worker 1 times the replies of worker 0's background activity, while 0 waits or computes."""
 
     synchronous: ClassVar[bool] = True
     compared_with: ClassVar[Baseline] = "nothing"
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        if os.sched_getscheduler(0) in (os.SCHED_FIFO, os.SCHED_RR):  # under `chrt` it would never give up its core
+        # Under `chrt` a computing worker would never give up its core.
+        if os.sched_getscheduler(0) in (os.SCHED_FIFO, os.SCHED_RR):
             os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
         number, answered = torch.zeros(1), threading.Event()
         compute = partial(step_kinds.whole(worker, problem), torch.arange(loops.BATCH))
@@ -86,7 +87,7 @@ def found(machine: Hardware) -> Iterator[Constant]:
 
 
 def answers() -> Iterator[Constant]:
-    """Measure how long a worker of this machine keeps its core from its background activity."""
+    """Measure how long a computing worker keeps its background activity from running on its core."""
     measured = twins.measured(twins.real(2), Answers(1.0, 1), twins.small_network(1, steps.UNITS))
     waits_s, computes_s = measured["waits_s_mean"], measured["computes_s_mean"]
     how = f"answers take {computes_s:.2g} s from a worker that computes, {waits_s:.2g} s from one that waits"

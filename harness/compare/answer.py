@@ -18,11 +18,11 @@ from harness.target import LOSS
 from harness.terminal.summary import seconds, written
 
 KINDS = ("real", "simulated")
-COMMANDS = 3  # deciding commands of a clock in the answer; the notes below the table have the others
+COMMANDS = 3  # the most commands per clock that the answer suggests; the notes below the table list the others
 
 
 def answer(table: Table) -> Iterator[tuple[str, str]]:
-    """Yield what a reader asks first, as pairs of a label and a sentence."""
+    """Yield the main conclusions of a comparison, as pairs of a label and a sentence."""
     step = " step" if table.key == SCRIPT_STEP and not table.unit else ""  # more workers may do more in a step
     if note := table.lines[0].cell.runs[0].summary.get("timed_as/note"):
         yield "timed as", note
@@ -104,7 +104,7 @@ def _baseline(table: Table, baseline: Baseline) -> str:
 
 
 def _accuracy(table: Table) -> str:
-    """Return the verdict on the ranked time or, where no twins have one, on the time per epoch."""
+    """Return the verdict on the simulator's error in the ranked time, or else in the time per epoch."""
     errors, quantity = [row.error for row in table.rows if row.error], RANKED_BY[table.key]
     if not errors:
         errors = [row.errors["time_per_epoch"] for row in table.rows if "time_per_epoch" in row.errors]

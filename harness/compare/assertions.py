@@ -13,11 +13,12 @@ TIMED = ("time/", "perf/")  # keys that depend on the clock
 # keys that do not depend on the clock
 RESULTS = ("progress/", "train/", "eval/", "ensemble/", "comm/", "stat/epochs_to_target")
 IDENTITY = ("problem", "algorithm", "num_workers", "real_hardware", "simulated_hardware")  # identifies a table's row
-NUMBERS = ("_s", "_speedup", "statistical_efficiency", "_bytes", "_memory", "_error")  # ends of keys that are asserted
+# Suffixes of the keys that are checked.
+NUMBERS = ("_s", "_speedup", "statistical_efficiency", "_bytes", "_memory", "_error")
 
 
 def unequal(first: Sequence[Run], second: Sequence[Run]) -> Iterator[str]:
-    """Compare the rows except for times, and `RESULTS` of the summary; several runs are paired by name and problem."""
+    """Yield differences in history rows (except times) and in `RESULTS`. Runs are paired by name and problem."""
     if len(first) == len(second) == 1:
         yield from _unequal(first[0], second[0])
         return
@@ -30,10 +31,10 @@ def unequal(first: Sequence[Run], second: Sequence[Run]) -> Iterator[str]:
 
 
 def departures(now: Sequence[Record], then: Sequence[Record], tolerance: float) -> Iterator[str]:
-    """Compare the rows of a table with those of an earlier one.
+    """Yield the differences between the rows of a table and the rows of an earlier table.
 
     Args:
-        tolerance: the relative difference that is allowed; for errors of the simulator, of the ratio simulated / real.
+        tolerance: the allowed relative difference. For the simulator's errors it applies to the ratio simulated / real.
     """
     rows = {_identity(record): record for record in now}
     for record in then:

@@ -33,9 +33,9 @@ class Baseline:
     """The best sequential setting on one clock.
 
     Args:
-        cell: its runs.
+        cell: the runs of this setting.
         tried: the number of sequential settings that it was chosen from.
-        is_tuned: whether `baseline=tuned` has found it.
+        is_tuned: whether `baseline=tuned` has found this setting.
     """
 
     cell: Cell
@@ -43,18 +43,18 @@ class Baseline:
     is_tuned: bool
 
     def of_seed(self, seed: int) -> Run:
-        """Return its run with a seed: the median one of several, and of all its runs if none has this seed."""
+        """Return the baseline's run with this seed (the median of several), or its median run if none has the seed."""
         runs = [run for run in self.cell.runs if run.seed == seed] or self.cell.runs
         runs = [run for run in runs if _TIME in run.summary] or runs
         return sorted(runs, key=lambda run: _order(Cell([run])))[len(runs) // 2]
 
     def is_that_of(self, run: Run) -> bool:
-        """Return whether the speedups of a run are against this setting."""
+        """Return whether a run's speedups are measured against this baseline."""
         return any(each.id == run.summary.get(ID) for each in self.cell.runs)
 
 
 def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
-    """Return the runs of one problem with their speedups against the best baseline of their clock, and the baselines.
+    """Recompute the speedups of one problem's runs against each clock's best baseline. Return runs and baselines.
 
     A run keeps a baseline that the user has named, and so does an algorithm that is compared with itself.
     """
@@ -66,7 +66,7 @@ def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
 
 
 def against(run: Run, baseline: Run | None) -> Run:
-    """Return a run with its speedups against a baseline; unchanged if there is none, or they cannot be compared."""
+    """Return a run with its speedups against a baseline; unchanged if the baseline is None or not comparable."""
     if baseline is None or not _is_comparable(run, baseline):
         return run
     if "run/changes" in run.summary or (LIMIT in run.summary and baseline.id == own_id(run)):
@@ -112,14 +112,14 @@ def _best(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline | None:
 
 
 def _setting(run: Run) -> tuple:
-    """Return what the runs of one sequential setting share, its name first. Their budgets may depend on the seed."""
+    """Return the key that identifies a sequential setting, name first. It omits budgets, which may vary by seed."""
     config, (option, machine, *_) = run.manifest["config"], run.manifest["tags"]
     epochs = config.get("budget", {}).get("epochs") if depends_on_length(config) else None
     return (option, in_brackets(run.name, option), machine, epochs), training(run.manifest)
 
 
 def _cell(runs: Sequence[Run]) -> Cell:
-    """Return the runs of a setting, without those that missed the target which another run of their seed reached."""
+    """Return a setting's runs as a cell, dropping runs that missed the target if another run of the seed reached it."""
     seeds = {run.seed for run in runs if _TIME in run.summary}
     return least_disturbed([run for run in runs if _TIME in run.summary or run.seed not in seeds])
 
@@ -142,7 +142,7 @@ def _is_named(run: Run) -> bool:
 
 
 def is_its_own_measure(run: Run) -> bool:
-    """Return whether a run is compared with itself on one worker, as a search is, which trains many models."""
+    """Return whether a run is compared with itself on one worker, like a search, which trains many models."""
     if "search/trials" in run.summary or "ensemble/members" in run.summary:
         return True
     option, own = run.manifest["tags"][0], run.own_baseline

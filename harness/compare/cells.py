@@ -27,7 +27,7 @@ class Cell:
 
     @property
     def kind(self) -> str:
-        """Return "real" or "simulated"."""
+        """The clock of the runs: "real" or "simulated"."""
         return self.runs[0].kind
 
     @property
@@ -37,7 +37,7 @@ class Cell:
 
     @property
     def algorithm(self) -> str:
-        """The algorithm of all runs with its unusual settings."""
+        """The algorithm of all runs, with its non-default settings."""
         return self.runs[0].algorithm
 
     @property
@@ -47,7 +47,7 @@ class Cell:
 
     @property
     def hardware(self) -> str:
-        """The hardware of all runs with what varied."""
+        """The hardware of all runs, with the settings that vary in the comparison."""
         return self.runs[0].hardware
 
     @property
@@ -56,7 +56,7 @@ class Cell:
         return self.runs[0].num_workers
 
     def values(self, key: str) -> list[float]:
-        """Return the values of a key of `summary.json`, of the runs that have it."""
+        """Return the values of a key of `summary.json`, from the runs that have the key."""
         return [run.summary[key] for run in self.runs if key in run.summary]
 
 
@@ -74,7 +74,7 @@ class Twins:
 
 
 def cells(runs: Sequence[Run]) -> list[Cell]:
-    """Group runs that differ only in seed or repetition, in the order in which they come."""
+    """Group runs that differ only in seed or repetition, in order of first appearance."""
     found: dict[tuple, list[Run]] = {}
     for run in runs:
         same = [frozenset(settings(run.manifest, column).items()) for column in COLUMNS]
@@ -121,13 +121,13 @@ def twins(cells: Sequence[Cell]) -> list[Twins]:
 
 
 def unlike(real: Cell, simulated: Cell) -> list[tuple[str, Any, Any]]:
-    """Return the settings of hardware that both cells have with different values, such as a latency, and the values."""
+    """Return the hardware settings that both cells have but with different values, as (name, value, value)."""
     own, other = (settings(cell.runs[0].manifest, "hardware") for cell in (real, simulated))
     return [(name, value, other[name]) for name, value in own.items() if other.get(name, value) != value]
 
 
 def _identities(cell: Cell) -> set[tuple]:
-    """Return what twins share: `pair_id`, and the settings that it does not include.
+    """Return the keys by which twins are matched: `pair_id`, and the settings that `pair_id` does not cover.
 
     The twins of a script may stop after different steps.
     """

@@ -13,10 +13,9 @@ class Nearest:
     """The measured case that is nearest to a simulated cell.
 
     Args:
-        twins: the case; if possible of the same simulated hardware, and then of the same algorithm.
+        twins: the measured pair, preferably on the same simulated hardware, and then of the same algorithm.
         error: the simulator's error in that case.
-        is_inside: whether the same algorithm was measured on this hardware with at least and with at most as many
-            workers.
+        is_inside: whether the cell's number of workers lies within the range measured for its algorithm and hardware.
     """
 
     twins: Twins

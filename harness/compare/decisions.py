@@ -15,7 +15,7 @@ class Winner:
     """The fastest cell on one clock.
 
     Args:
-        lead: the time of the next one / its own, for the same work; None if they have no seed in common.
+        lead: the runner-up's time divided by the winner's, for the same work; None if they have no seed in common.
     """
 
     first: Line
@@ -32,7 +32,8 @@ class Choice:
         correlation: Kendall's tau between the orders of the simulated and the real times; None for fewer than 3 rows.
         chosen: the algorithm that is fastest in the simulation.
         best: the algorithm that is fastest on the real machine.
-        regret: real time of the chosen algorithm / that of the best - 1; None if the chosen one misses its target.
+        regret: the chosen algorithm's real time divided by the best one's, minus 1; None if the chosen one misses its
+            target.
     """
 
     rows: Sequence[Row]
@@ -46,7 +47,7 @@ def winner(table: Table, clock: str) -> Winner | None:
     """Return the fastest cell of a clock, "real" or "simulated".
 
     Returns:
-        None unless two cells reached their targets, and while the race is `undecided`.
+        The result is None if fewer than two cells reached their targets, or if the race is `undecided`.
     """
     reached = [line for row in table.rows if (line := getattr(row, clock)) and line.reach.reached]
     lines = {line.rank: line for line in reached}  # a cell with several twins has one rank

@@ -1,4 +1,4 @@
-"""Whether the simulator was right: signed errors of a simulated cell against its real twin, and their causes."""
+"""Computes the signed errors of a simulated cell against its real twin, and their causes."""
 
 import math
 from dataclasses import dataclass, replace
@@ -72,7 +72,7 @@ def error(real: Cell, simulated: Cell, measure: Measure) -> Error | None:
 
 
 def undisturbed(cell: Cell, baselines_too: bool = False) -> Cell:
-    """Return the runs whose times the simulator can be judged by, which may be none."""
+    """Return the undisturbed runs of a cell, by which the simulator can be judged. There may be none."""
     return Cell([run for run in cell.runs if not (run.is_disturbed or (baselines_too and run.has_disturbed_baseline))])
 
 
@@ -88,7 +88,7 @@ def _error_of(real: Cell, simulated: Cell, name: str) -> Error | None:
 
 
 def _against_own_baselines(cell: Cell) -> Cell:
-    """Return runs with the baselines of their own settings, since the best ones of two clocks need not be twins."""
+    """Return the cell with each run's original baseline, since the two clocks' best baselines need not be twins."""
     return Cell([against(run, run.own_baseline) for run in cell.runs if run.own_baseline or not run.baseline])
 
 

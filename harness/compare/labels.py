@@ -12,7 +12,7 @@ COLUMNS = {  # column of the table -> groups of the configuration whose settings
     "hardware": ("hardware",),
 }
 SCHEDULE = ("checkpoint.every_epochs", "checkpoint.every_s", "faults.times_s", "faults.mtbf_s")
-SHORT = 24  # letters of a label that a figure shows in full
+SHORT = 24  # the most characters of a label that a figure shows in full
 HOST = ("cpu", "cores_usable")  # keys of the manifest that distinguish real machines
 # Settings that runs of earlier versions lack, with their defaults: by section of conf/config.yaml, and by class.
 ADDED: dict[str, dict[str, Any]] = {
@@ -45,7 +45,7 @@ UNSET = ""  # the value of a setting that labels do not show
 
 
 def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
-    """Return the settings that a column shows, by dotted name, without the number of workers, which has its own.
+    """Return the settings that a column shows, by dotted name. The number of workers has a column of its own.
 
     >>> settings({"kind": "simulated", "config": {"hardware": {"num_workers": 2, "network": {"ports": 4}}}}, "hardware")
     {'hardware.network.ports': 4, 'hardware.tf32': None, 'loader.seed_by': 'position'}
@@ -54,11 +54,11 @@ def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
     groups = (group for group in COLUMNS[column] if group not in ADDED)
     found = {name: value for group in groups for name, value in _dotted(group, config.get(group))}
     if column == "problem":
-        found.pop("problem.target_loss", None)  # it is only the default of the target
+        found.pop("problem.target_loss", None)  # this setting is only the default of the target
         found |= goal(config) | {"weights.load": config.get("weights", {}).get("load")}
     if column == "algorithm":
         found |= extent(config) | schedule(config)
-        if any(found[name] for name in SCHEDULE):  # the costs of saves and restarts matter only if there are some
+        if any(found[name] for name in SCHEDULE):  # the costs of checkpoints and restarts matter only if a run has any
             costs = (pair for group in ("checkpoint", "faults") for pair in _dotted(group, config.get(group)))
             found |= {name: value for name, value in costs if name not in SCHEDULE}
     if column == "hardware":
@@ -73,12 +73,12 @@ def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
 
 
 def completed(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a configuration with the defaults of the settings that its version did not have."""
+    """Add defaults to a configuration for the settings that its version of Twinclock did not have."""
     return {**config, **{group: usual | config.get(group, {}) for group, usual in ADDED.items()}}
 
 
 def with_added_settings(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a configuration whose algorithm has the settings that its version, or its copied YAML file, lacked.
+    """Add to a configuration the algorithm settings that its version, or its copied YAML file, lacked.
 
     >>> with_added_settings({"algorithm": {"_target_": "algorithms.local_sgd.LocalSGD"}})["algorithm"]["evaluate"]
     'mean'
@@ -93,7 +93,7 @@ def _with_added(node: Any) -> Any:
 
 
 def goal(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the target of a run in a form that does not depend on the settings that describe it.
+    """Return a run's target in a canonical form, independent of which settings specified it.
 
     >>> goal({"target": {"loss": 0.4}}) == goal({"target": {"loss": 0.1, "value": 0.4, "mode": "min"}})
     True
@@ -137,7 +137,7 @@ def training(manifest: Mapping[str, Any]) -> frozenset:
 
 
 def schedule(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return when a run saves checkpoints and has faults. Settings that are off, or that it lacks, are None."""
+    """Return when a run saves checkpoints and has faults. Settings that are off, or that the run lacks, are None."""
     names = (name.partition(".") for name in SCHEDULE)
     return {f"{group}.{key}": _hashable(config.get(group, {}).get(key) or None) for group, _, key in names}
 
@@ -182,7 +182,7 @@ def labelled(option: str, *settings: str) -> str:
 
 
 def shortened(label: str, labels: Iterable[str]) -> str:
-    """Return a long label without the settings that all labels of the same option have.
+    """Shorten a long label by dropping the settings that all labels of the same option share.
 
     >>> labels = ["ddp(optimizer=adam,batch_size=8)", "ddp(optimizer=adam,batch_size=4)", "fsdp(checkpointing=True)"]
     >>> [shortened(label, labels) for label in labels]

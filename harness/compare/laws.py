@@ -1,8 +1,8 @@
 """Laws of scaling, fitted to speedups that were measured with several numbers of workers.
 
-Amdahl's law (AFIPS 1967) assumes that one worker does a part of the work alone. The universal scalability law (Gunther,
-"Guerrilla Capacity Planning", 2007) adds the cost of coordination, which grows with the number of pairs of workers, so
-that more workers may be slower:
+Amdahl's law (AFIPS 1967) assumes that a part of the work is serial. The universal scalability law (Gunther, "Guerrilla
+Capacity Planning", 2007) adds the cost of coordination, which grows with the number of pairs of workers, so that more
+workers may be slower:
 
     speedup(N) = rate N / (1 + contention (N - 1) + crosstalk N (N - 1))
 """
@@ -21,7 +21,7 @@ class Law:
     Args:
         rate: the speedup of one worker; not 1 if the baseline runs other code.
         contention: the fraction of the work that only one worker can do at a time.
-        crosstalk: the fraction that each pair of workers adds; 0 in Amdahl's law.
+        crosstalk: the coordination cost per pair of workers; 0 in Amdahl's law.
     """
 
     rate: float
@@ -50,7 +50,7 @@ def universal(num_workers: Sequence[float], speedups: Sequence[float]) -> Law | 
 
 
 def _fit(num_workers: Sequence[float], speedups: Sequence[float], parameters: int) -> Law | None:
-    """Minimise the squares of relative errors of 1 / speedup, which is linear in the parameters; none is negative."""
+    """Fit non-negative parameters by least squares on the relative errors of 1 / speedup, which is linear in them."""
     if len(set(num_workers)) <= parameters:
         return None
     workers, measured = np.asarray(num_workers, float), np.asarray(speedups, float)

@@ -1,4 +1,4 @@
-"""Finds runs without a partner on the other clock, the setting that differs, and differences in versions."""
+"""Explains why a run has no twin on the other clock, and reports differences in software versions."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -12,7 +12,7 @@ COMPARED = ("problem", "timed_as", "algorithm", "data", "budget", "target")  # s
 
 
 def alone(pairs: Sequence[Twins]) -> Iterator[str]:
-    """Yield a sentence for each real cell and each seed without a partner, if there are simulated runs at all."""
+    """Yield a sentence for each real cell and each seed without a twin, if there are simulated runs at all."""
     simulated = [pair.simulated for pair in pairs if pair.simulated]
     lone: list[Cell] = []
     for pair in pairs if simulated else ():
@@ -39,7 +39,7 @@ def versions(runs: Sequence[Run]) -> str:
 
 
 def described(cell: Cell) -> str:
-    """Return a cell in a sentence, such as "hogwild on numa2 with 2 workers"."""
+    """Describe a cell in words, such as "hogwild on numa2 with 2 workers"."""
     return f"{cell.algorithm} on {cell.hardware} with {workers(cell)}"
 
 

@@ -14,17 +14,18 @@ Summary = Mapping[str, Any]
 Measure = Callable[[Summary], float | None]
 
 SHARES = ("compute", "comm", "idle", "other", "data")  # perf/*_frac: fractions of workers x run time, which sum to 1
-PEAKS = ("mem/device_peak_bytes_max", "predicted/peak_memory_bytes_max")  # a process's own peak is mostly Python
+# A process's own peak is left out, since it is mostly Python.
+PEAKS = ("mem/device_peak_bytes_max", "predicted/peak_memory_bytes_max")
 HELD = ("parameter", "gradient", "optimizer", "activation")  # mem/*_bytes_max
 
 
 def value(summary: Summary, key: str) -> float | None:
-    """Return a number of the summary; None also for 0, which has no logarithm and no ratio."""
+    """Return a number from the summary; None if it is missing or 0, which has no logarithm and no ratio."""
     return summary.get(key) or None
 
 
 def throughput(summary: Summary, over: str) -> float | None:
-    """Return the throughput speedup if it covers this part of the run, "target" or "run"; None for a baseline."""
+    """Return the throughput speedup if it was measured over `over`, "target" or "run"; None for a baseline."""
     is_baseline = summary.get("speedup/baseline_id") == summary.get("run/id")
     return None if is_baseline or summary.get("speedup/throughput_over") != over else summary["speedup/throughput"]
 
@@ -36,12 +37,12 @@ def held(summary: Summary) -> float | None:
 
 
 def sent(summary: Summary) -> float | None:
-    """Return the bytes that a run sent; for a script those of a step, since twins may stop after different steps."""
+    """Return the bytes that a run sent; for a script, per step, since twins may stop after different steps."""
     return value(summary, "comm/bytes_per_update" if "perf/step_s" in summary else "comm/bytes_total")
 
 
 def global_batch(run: Run) -> int | None:
-    """Return the samples of one update of the model, over all workers; None if the run does not count them."""
+    """Return the number of samples per model update, over all workers; None if the run does not count samples."""
     samples, updates = (run.summary.get(f"progress/{name}") for name in ("sample", "update"))
     if not samples or not updates:
         return None
@@ -51,7 +52,7 @@ def global_batch(run: Run) -> int | None:
 
 
 def step_samples(summary: Summary) -> float | None:
-    """Return the samples that all workers together take in the time of a step; None if they are unknown."""
+    """Return the number of samples that all workers together process in the time of a step; None if unknown."""
     if "predicted/step_samples" in summary:  # earlier versions did not record it
         return summary["predicted/step_samples"]
     samples, updates = (summary.get(f"progress/{name}") for name in ("sample", "update"))
@@ -62,18 +63,18 @@ def step_samples(summary: Summary) -> float | None:
 
 
 def tokens_per_s(summary: Summary) -> float | None:
-    """Return the predicted tokens a second of all workers; None if its steps do not show them."""
+    """Return the predicted tokens per second of all workers; None if the summary has no tokens per step."""
     each = summary.get("predicted/tokens_per_s_per_device")
     is_together = summary.get("progress/update", 0) <= summary.get("predicted/steps", 0) + 1
     return each * summary["run/num_workers"] if each and (is_together or "predicted/period" in summary) else None
 
 
 def period(cell: Cell) -> str:
-    """Return what a cell's throughput is timed by: "step" for a script, else "epoch"."""
+    """Return the unit of work by which a cell's throughput is timed: "step" for a script, else "epoch"."""
     return "step" if cell.runs[0].is_script else "epoch"
 
 
-QUANTITIES: dict[str, Sequence[Measure]] = {  # the first measure that both twins have counts
+QUANTITIES: dict[str, Sequence[Measure]] = {  # the first measure that both twins have is used
     "time_per_epoch": [partial(value, key="perf/time_per_epoch_s")],
     "time_per_step": [partial(value, key="perf/step_s")],
     "time_to_target": [partial(value, key="target/time_s")],

@@ -1,8 +1,8 @@
 """The ranked table as data: a table for each problem, a row for each pair of twins, a line for each twin.
 
 Times are ranked among the real runs and among the simulated ones, never across the two clocks. A cell whose runs all
-reached the target comes before one that did so with some seeds only, and that before one that missed it.
-Steps that do different amounts of work are ranked by their work a second.
+reached the target comes first, then a cell that reached it with some seeds, then a cell that missed it. Steps that do
+different amounts of work are ranked by their work per second.
 """
 
 import math
@@ -23,7 +23,7 @@ from harness.compare.targets import with_uncertainty
 from harness.target import Target, is_rough
 
 TARGET, EPOCH, STEP = "target/time_s", "perf/time_per_epoch_s", "predicted/step_s"
-SCRIPT_STEP, RUN = "perf/step_s", "time/run_s"  # of scripts with and without optimizer steps
+SCRIPT_STEP, RUN = "perf/step_s", "time/run_s"  # the ranked time of scripts with and without optimizer steps
 RANKED_BY = {TARGET: "time to target", EPOCH: "time per epoch", STEP: "time per step", "": "time"}
 RANKED_BY |= {SCRIPT_STEP: "time per step", RUN: "run time"}
 SPEEDUPS = {  # the first speedup is the product of the other two
@@ -41,7 +41,7 @@ class Line:
     Args:
         key: the key of `summary.json` with the time by which the table is ranked.
         rank: 1 for the fastest cell on the same clock.
-        work: what the cell does in that time, in the table's `unit`; 1 if the table has none.
+        work: the work that the cell does in the ranked time, in the table's `unit`; 1 if the table has no unit.
     """
 
     cell: Cell
@@ -51,7 +51,7 @@ class Line:
 
     @cached_property
     def time(self) -> Interval | None:
-        """The ranked time over the runs that have it; None if no run has it."""
+        """The time by which the cell is ranked, averaged over the runs that have it; None if no run has it."""
         return quantity(self.cell, partial(_exactly, key=self.key))
 
     @property
@@ -66,19 +66,19 @@ class Line:
 
     @property
     def has_rough_speedup(self) -> bool:
-        """Whether it has a speedup to the target, and its own time or that of its baseline is rough."""
+        """Whether the cell has a speedup to the target, and its own time or its baseline's time is rough."""
         compared = (run.baseline for run in self.cell.runs if "speedup/time_to_target" in run.summary)
         is_baseline_rough = any(baseline and is_rough(baseline.summary) for baseline in compared)
         return "time_to_target" in self.speedups and (self.is_rough or is_baseline_rough)
 
     @property
     def uncertainty(self) -> float:
-        """The largest distance of the evaluations around a crossing of the target, as a fraction of its samples."""
+        """The largest gap between the two evaluations around reaching the target, as a fraction of the samples."""
         return max(self.cell.values("target/uncertainty_frac"), default=0.0)
 
     @cached_property
     def missed_s(self) -> float | None:
-        """The shortest run that missed its target, in seconds; None if none did."""
+        """The duration in seconds of the shortest run that missed its target; None if no run missed it."""
         return min((run.summary.get("time/run_s", 0.0) for run in self._missed), default=None)
 
     @property
@@ -100,7 +100,7 @@ class Line:
 
     @property
     def reach(self) -> Reach:
-        """The time to the target if every run reached it, else how long one of them missed it."""
+        """The time to the target if every run reached it; otherwise how long a run trained without reaching it."""
         if self.missed_s is None and self.time is not None:
             return Reach(self.time.value, reached=True)
         return Reach(self.missed_s or 0.0, reached=False)
@@ -129,11 +129,11 @@ class Line:
 
     @property
     def is_primitive(self) -> bool:
-        """Whether the time is that of a single operation, so that the metrics of the whole run do not apply."""
+        """Whether the line times a single communication primitive, so that the metrics of a whole run do not apply."""
         return self.key.startswith("primitives/")
 
     def quantity(self, name: str) -> Interval | None:
-        """Return one of `QUANTITIES` over the runs that have it; None if no run has it, and for a primitive."""
+        """Return one of `QUANTITIES`, averaged over the runs that have it; None if none has it, or for a primitive."""
         if self.is_primitive:
             return None
         return next((found for each in QUANTITIES[name] if (found := quantity(self.cell, each))), None)
@@ -169,7 +169,7 @@ class Row:
 
     @cached_property
     def errors(self) -> Mapping[str, Error]:
-        """The errors of all quantities; none for a primitive."""
+        """The simulator's errors in all quantities; empty for a primitive."""
         return {} if self.lines[0].is_primitive else errors(self.twins)
 
     @cached_property
@@ -187,7 +187,7 @@ class Table:
         metrics: other keys of `summary.json` to show.
         all_rows: the rows of all tables of the comparison, which share their colours.
         baselines: the sequential settings that rows are compared with, at most one for each clock.
-        unit: "samples" or "batches" if rows are ranked by how many of these they take in a second; else "".
+        unit: "samples" or "batches" if rows are ranked by how many of these they take per second; else "".
     """
 
     problem: str
@@ -210,7 +210,7 @@ class Table:
 
     @property
     def lines(self) -> list[Line]:
-        """A line for each cell, also for one that has several twins."""
+        """One line for each cell, even if the cell has several twins."""
         return list({id(line.cell): line for row in self.rows for line in row.lines}.values())
 
     def on(self, kind: str) -> list[Line]:
@@ -219,9 +219,9 @@ class Table:
 
 
 def tables(runs: Sequence[Run], metrics: Sequence[str] = ()) -> list[Table]:
-    """Rank runs, in a table for each problem, which also shows some `metrics`: keys of `summary.json`.
+    """Rank runs in one table per problem. The tables also show `metrics`, which are keys of `summary.json`.
 
-    The runs of a table have their speedups against its `baselines`, whatever their files say.
+    The speedups in a table are recomputed against its `baselines`, whatever the runs' files say.
     """
     found: dict[tuple[str, str], list[Run]] = {}
     for run in runs:
@@ -308,13 +308,13 @@ def _ranked(rows: Sequence[Row]) -> list[Row]:
 
 
 def _ranks(lines: Sequence[Line | None]) -> dict[int, int]:
-    """Return the ranks of the cells on one clock by identity, since a cell with several twins is in several rows."""
+    """Return the rank of each cell on one clock, keyed by identity, since a cell may be in several rows."""
     cells = dict.fromkeys(id(line.cell) for line in sorted(filter(None, lines), key=_order))
     return {cell: rank for rank, cell in enumerate(cells, start=1)}
 
 
 def _order(line: Line) -> tuple:
-    """Return the sort key of a line: first by how many seeds reached the target, then by time or its metric."""
+    """Return a line's sort key: first how many seeds reached the target, then the time or the target's metric."""
     missed = 1 - len(line.cell.values(line.key)) / len(line.cell.runs)
     if line.time is not None:
         return missed, line.time.value / line.work

@@ -22,7 +22,7 @@ Record = dict[str, Any]
 def records(runs: Sequence[Run], metrics: Sequence[str] = ()) -> list[Record]:
     """Return one flat record for each row of each table, without values that do not apply.
 
-    Keys of a real line begin with `real_`, those of a simulated one with `simulated_` (docs/guides/compare.md).
+    Keys of a real line begin with `real_`, and keys of a simulated line with `simulated_` (docs/guides/compare.md).
 
     Args:
         metrics: keys of `summary.json` whose means to add.
@@ -35,13 +35,13 @@ def records(runs: Sequence[Run], metrics: Sequence[str] = ()) -> list[Record]:
 
 
 def require_known(metrics: Sequence[str], runs: Sequence[Run], option: str) -> None:
-    """Refuse a metric that is a number in no run.
+    """Refuse a metric for which no run has a numeric value.
 
     Args:
-        option: how the user has named the metrics.
+        option: the option with which the user has named the metrics, for the error message.
 
     Raises:
-        UserError: naming the most similar one.
+        UserError: if a metric is unknown. The message suggests the most similar key.
     """
     known = sorted({key for run in runs for key, value in run.summary.items() if isinstance(value, int | float)})
     for key in metrics:
@@ -52,7 +52,7 @@ def require_known(metrics: Sequence[str], runs: Sequence[Run], option: str) -> N
 
 
 def write_csv(runs: Sequence[Run], path: Path, metrics: Sequence[str] = ()) -> None:
-    """Write the records of runs as CSV, with a column for every key that one of them has."""
+    """Write the records of runs as CSV, with a column for every key that any record has."""
     found = records(runs, metrics)
     with path.open("w", encoding="utf-8", newline="") as file:
         writer = csv.DictWriter(file, list(dict.fromkeys(key for record in found for key in record)))
@@ -74,7 +74,7 @@ def read_records(path: Path) -> list[Record]:
     """Return the records of a file that `write_json` has written.
 
     Raises:
-        ValueError, OSError: if it cannot be read.
+        ValueError, OSError: if the file cannot be read.
     """
     found = json.loads(path.read_text(encoding="utf-8"))
     if not isinstance(found, list) or not all(isinstance(each, dict) and "algorithm" in each for each in found):

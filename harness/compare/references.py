@@ -1,4 +1,4 @@
-"""Finds the runs that recorded speedups are against: in `baselines/` and in the index of a run's `runs_dir`."""
+"""Finds the baseline runs that recorded speedups refer to, in `baselines/` and in the index of a run's `runs_dir`."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -21,9 +21,9 @@ def own_id(run: Run) -> str | None:
 
 
 def references(runs: Sequence[Run]) -> dict[str, Run]:
-    """Return some runs of one problem and their baselines by id, all at the runs' target, if they can be a baseline.
+    """Return the usable baselines among a problem's runs and their own baselines, by id, all at the runs' target.
 
-    A baseline whose folder is gone is known only as far as the speedups against it tell.
+    If a baseline's folder is gone, the baseline is reconstructed from the speedups against it.
     """
     found = {run.id: run for run in runs}
     indexes: dict[Path, dict[str, str]] = {}
@@ -49,7 +49,7 @@ def _folders(wanted: str, run: Run, indexes: dict[Path, dict[str, str]]) -> Iter
     """Yield the folders that may hold a run's baseline. Its `runs_dir` may have been moved, or lie elsewhere."""
     roots = [*run.directory.resolve().parents, Path(run.manifest["config"].get("runs_dir", "runs"))]
     for root in roots:
-        with suppress(OSError):  # a folder further up may belong to somebody else
+        with suppress(OSError):  # a parent folder may belong to another user
             if (folder := root / "baselines" / wanted).is_dir():
                 yield folder
             if root not in indexes:
@@ -59,7 +59,7 @@ def _folders(wanted: str, run: Run, indexes: dict[Path, dict[str, str]]) -> Iter
 
 
 def _implied(run: Run) -> Run | None:
-    """Return a run's baseline as its speedups describe it; None if it has none."""
+    """Reconstruct a run's baseline from the run's speedups; None if the run has no baseline."""
     own = run.summary
     with suppress(KeyError, ZeroDivisionError):
         name = own["speedup/baseline_name"]

@@ -8,7 +8,7 @@ from harness.compare.cells import Cell
 from harness.compare.runs import Run
 from harness.terminal.commands import typed
 
-DROPPED = ("seed", "sweep", "replay", "resume", "tracking.id")  # they belong to the earlier run or its sweep
+DROPPED = ("seed", "sweep", "replay", "resume", "tracking.id")  # settings that belong to the earlier run or its sweep
 
 
 def command(cell: Cell, settings: Sequence[str]) -> str:
@@ -23,7 +23,8 @@ def command(cell: Cell, settings: Sequence[str]) -> str:
     words = shlex.join([*["-m"] * (len(seeds) > 1), *kept, f"seed={','.join(seeds)}", *settings])
     if cell.runs[0].manifest["tags"][1] == "torchrun":
         return f"the same launcher with {words}"
-    if folder.is_dir() and not folder.samefile("."):  # relative paths and the user's modules are found from there
+    # Relative paths and the user's modules are resolved from that folder.
+    if folder.is_dir() and not folder.samefile("."):
         return f"(cd {shlex.quote(str(folder))} && twinclock run {words})"
     return f"{typed('run')} {words}"
 
@@ -48,5 +49,5 @@ def _recorded(run: Run) -> tuple[list[str], Path] | None:
         arguments, folder = [*found, *overrides["task"]], Path(hydra["runtime"]["cwd"])
     except (OSError, LookupError, TypeError, ValueError, yaml.YAMLError):
         arguments, folder = [], Path()
-    arguments = run.manifest.get("arguments", arguments)  # those of a resumed run are newer than Hydra's
+    arguments = run.manifest.get("arguments", arguments)  # a resumed run's arguments are newer than Hydra's copy
     return (arguments, folder) if arguments else None

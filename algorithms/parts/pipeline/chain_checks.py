@@ -143,7 +143,7 @@ def _operators(output: torch.Tensor) -> Counter[str]:
 
 
 def _chain_gives_the_loss(problem: Layered) -> bool:
-    """Return whether the chain gives the model's outputs and loss. Both should round in the same way."""
+    """Return whether the chain gives the model's outputs and loss. Both have the same rounding errors."""
     of_model: list[Any] = []
     with trial_model(problem, needs_values=True) as model, forked_generators(0), torch.no_grad():
         model.register_forward_hook(lambda _, args, output: of_model.append(getattr(output, "logits", output)))

@@ -147,6 +147,6 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
 def _pairs_of_workers(
     outer: Preflight, inner: Preflight, size: int, leaders: Sequence[int]
 ) -> frozenset[tuple[int, int]]:
-    """Return the pairs of workers that communicate: peers in two paired replicas, and pairs inside each replica."""
+    """Expand the direct pairs of replicas, and the pairs inside each replica, to pairs of global ranks."""
     across = {(one * size + at, other * size + at) for one, other in outer.direct_pairs for at in range(size)}
     return frozenset(across | {(first + one, first + other) for one, other in inner.direct_pairs for first in leaders})

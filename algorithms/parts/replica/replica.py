@@ -69,7 +69,7 @@ class Replica(ABC):
 
     @abstractmethod
     def step(self) -> None:
-        """Clip the replica's mean gradient, update the weights at the scheduled learning rate, and clear it."""
+        """Clip the replica's mean gradient, take an optimizer step at the scheduled rate, and zero the gradient."""
 
     @abstractmethod
     def gradient(self) -> tuple[torch.Tensor, Collection[str]]:

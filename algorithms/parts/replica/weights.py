@@ -34,7 +34,7 @@ class Piece:
 
     @classmethod
     def of(cls, parameter: LocalParameter, held: torch.Tensor, groups: Sequence[dist.ProcessGroup]) -> "Piece":
-        """Return this worker's piece of a tensor, divided over each of these groups that does not shard it yet."""
+        """Return this worker's piece of a tensor, divided further over each group that does not shard it yet."""
         piece = cls(parameter, held)
         # a flat shard's length differs among workers
         is_flat = any(isinstance(shard, FlatShard) for shard in parameter.shards)

@@ -98,7 +98,7 @@ class SearchServer(Stateful):
             self._workers.expect()
 
     def _publish(self, settings: Callable[[int], dict[str, float]]) -> None:
-        """Publish the results so far. This happens less often as trials accumulate, since it writes all of them."""
+        """Publish all results so far. Each call writes every result, so calls become rarer as trials accumulate."""
         if len(self._losses) % max(1, len(self._losses) // 16) == 0:
             self._conclude(settings)
             self._worker.progress.publish()

@@ -27,7 +27,7 @@ class BatchReader:
             worker.state.track_streams(augmentation=self._stream)
 
     def __call__(self, batch: Samples) -> Sequence[torch.Tensor]:
-        """Return the inputs and targets on the worker's device. Call it once for each batch."""
+        """Return the inputs and targets on the worker's device. Call this once for each batch."""
         with self._problem.traits.drawing_from(self._stream) if self._stream else nullcontext():
             return [rows.to(self._device) for rows in self._problem.rows_of(batch)]
 

@@ -5,7 +5,7 @@
 3. An elementwise optimizer updates the shards. Any other gets the unsharded parameters and their gathered gradients.
    One that may combine parameters also gets those of the other stages (`across_stages.py`).
 
-The gradient of an unused parameter is -0.0 (`step/unused.py`), which survives all three.
+The gradient of an unused parameter is -0.0 (`step/unused.py`), which all three stages preserve.
 """
 
 from collections import defaultdict
@@ -27,7 +27,7 @@ from harness.core.worker import Worker
 from harness.state.parameters import Slot
 from harness.state.stateful import load_
 
-_SMALL = 2**16  # tensors with fewer elements are concatenated, which is cheaper than a norm for each
+_SMALL = 2**16  # smaller tensors are concatenated, which is cheaper than taking a norm of each
 
 
 class Settings(Protocol):
@@ -47,7 +47,7 @@ class Settings(Protocol):
 
 
 class Groups(NamedTuple):
-    """The process groups across which one model is split; None where it is not."""
+    """The process groups across which one model is split. A group is None if the model is not split that way."""
 
     tensor: dist.ProcessGroup | None = None
     shard: dist.ProcessGroup | None = None
@@ -59,10 +59,11 @@ class SplitOptimizer:
 
     Args:
         weights: the local tensor of each parameter.
-        flat: if weights and gradients are views, their two flat vectors and the layout, for the fast path.
+        flat: the flat weights, flat gradient and layout, if the local tensors are views of them. This enables the fast
+            path.
 
     Attributes:
-        updated: the parameters that torch's optimizer has; none on the fast path.
+        updated: the parameters that torch's optimizer holds; empty on the fast path.
     """
 
     def __init__(
@@ -133,7 +134,7 @@ class SplitOptimizer:
 
         Args:
             gradients: the gradient of each local tensor, averaged over data parallel ranks.
-            marked: the parameters that this rank has not used. They are skipped unless another rank has.
+            marked: the parameters that this rank has not used. They are skipped unless another rank has used them.
         """
         self.sum_tied_(gradients)
         self.update(learning_rate, gradients, marked)
@@ -164,13 +165,13 @@ class SplitOptimizer:
         return [*zip(self._parameters, self._weights, strict=True)]
 
     def reload(self, names: Collection[str]) -> None:
-        """Gather these parameters again after a write to their local tensors, if the optimizer has unsharded ones."""
+        """Gather the named parameters again after a write to their shards, if the optimizer holds unsharded copies."""
         for each, weight in self.held() if self._gathers else ():
             if each.name in names:
                 self.updated[each.name].detach().copy_(each.gather(weight))
 
     def zero_grad(self) -> None:
-        """Free the gradients, and set a flat one to zero."""
+        """Free the gradients, or zero the flat gradient."""
         self._bound.zero_grad()
         if self._flat_gradient is not None:
             self._flat_gradient.zero_()
@@ -199,11 +200,11 @@ class SplitOptimizer:
         clip_(merged, max_norm, total.sqrt())
 
     def _terms_of_norm(self, gradients: Sequence[torch.Tensor]) -> list[tuple[torch.Tensor, float]]:
-        """Return tensors, and the weights with which their squared norms count each element of the model once."""
+        """Return (tensor, weight) pairs whose weighted squared norms count each element of the model once."""
         terms = [(each, 1 / count) for each, count in zip(gradients, self._replicas, strict=True) if each.numel()]
         if self._flat_gradient is None or not terms:
             return terms
-        # Take the norm of the whole flat vector, and subtract what it overcounts of replicated parameters.
+        # Take the norm of the whole flat vector, then correct for the replicated parameters that it overcounts.
         most, small = max(weight for _, weight in terms), defaultdict(list)
         merged = [(self._flat_gradient, most)]
         for gradient, weight in terms:
@@ -232,7 +233,7 @@ def _replicas(parameter: LocalParameter, groups: Groups) -> int:
 
 
 def _sum_among_(gradient: torch.Tensor, ranks: Sequence[int]) -> None:
-    """Sum a tensor over a few ranks that have no process group. All add in one order, so that their bits agree."""
+    """Sum a tensor over a few ranks without a process group. All ranks add in one order, for bitwise equal sums."""
     if not gradient.numel():
         return
     terms = {rank: gradient if rank == dist.get_rank() else torch.empty_like(gradient) for rank in ranks}

@@ -38,18 +38,19 @@ class Trace:
 
     Args:
         called: the modules that ran, in order.
-        branches: where Python code read a tensor's values or drew a random number, so that ranks may take other paths.
-        readers: where each parameter was read.
-        layers: the children of the model that have each parameter.
+        branches: the stacks in which Python code read a tensor's values or drew a random number, so that ranks may take
+            different paths.
+        readers: the stacks in which each parameter was read.
+        layers: for each parameter, the children of the model that contain it.
         uses: how many operators combined each parameter with activations.
         leaky: the modules whose activations were used elsewhere without being returned, such as an auxiliary loss.
         changed_buffers: the buffers that the pass changed.
-        changed_parameters: the parameters that it changed, as an embedding with `max_norm` does.
+        changed_parameters: the parameters that the pass changed, as an embedding with `max_norm` does.
         draws: the shapes of the random tensors that each module drew itself.
-        attends: where `scaled_dot_product_attention` was called.
-        trains_masks: where its mask needed a gradient.
-        counts: the modules in which the pass changed a number, such as a counter of steps.
-        may_change: whether later passes may do what this one has not, since they run a user's code.
+        attends: the stacks in which `scaled_dot_product_attention` was called.
+        trains_masks: the stacks in which the attention mask required a gradient.
+        counts: the modules in which the pass changed a Python number, such as a step counter.
+        may_change: whether later passes may behave differently, since they run a user's code.
     """
 
     called: list[str] = field(default_factory=list)
@@ -72,7 +73,8 @@ def trace_of(problem: Problem) -> Trace:
     """Return the trace of a problem's loss. A fake `nn.Sequential` needs none: its layers cannot read values."""
     if problem.is_fake and type(shapes_of(problem)) is nn.Sequential:
         return Trace()
-    assert problem.traits and problem.loss_terms  # their passes load the data, which must not count as branching here
+    # Run their trial passes now: loading data must not be recorded as a branch.
+    assert problem.traits and problem.loss_terms
     with trial_model(problem) as model:
         skipped = skip_equal_blocks_(model) if problem.is_fake else {}
         fill_in_(trace := record(problem, model), skipped)
@@ -130,8 +132,9 @@ class _Recorder(TorchDispatchMode):
         super().__init__()
         self.trace, self._model, self._generators, self._gathering = Trace(), model, _python_states(), False
         self._stack: Stack = ()
-        self._made_in = WeakIdKeyDictionary()  # the stack in which each activation may be used
-        self._sources = WeakIdKeyDictionary()  # for tensors computed from parameters alone: the names of these
+        self._made_in = WeakIdKeyDictionary()  # for each activation, the module stack in which it may be used
+        # For each tensor that is computed from parameters alone, the names of these parameters.
+        self._sources = WeakIdKeyDictionary()
         self._names = {id(parameter): name for name, parameter in model.named_parameters()}
         for name, parameter in model.named_parameters():
             self._sources[parameter] = {name}
@@ -176,7 +179,7 @@ class _Recorder(TorchDispatchMode):
     @classmethod
     @override
     def _should_skip_dynamo(cls) -> bool:
-        return False  # the inherited answer loads torch's compiler, which takes a second
+        return False  # torch's default would import its compiler, which takes a second
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if func is torch.ops.prim.device.default:  # a fake tensor is asked for its device
@@ -211,7 +214,7 @@ class _Recorder(TorchDispatchMode):
 
 
 def _only_builds_masks(module: nn.Module) -> bool:
-    """Return whether this is code of transformers that reads values for masks and positions, and skips no block."""
+    """Return whether a module is Hugging Face code that reads values only for masks and positions."""
     around_blocks = hasattr(module, "base_model") or next(module.parameters(), None) is None
     return type(module).__module__.startswith("transformers.") and around_blocks and not getattr(module, "layerdrop", 0)
 

@@ -17,11 +17,11 @@ from harness.state.deferred.model import OnMeta, replace_, replace_parameters_
 
 
 class Unfilled:
-    """A rank's model, whose parameters are on "meta" until `fill_` if it is large. A small one has its values.
+    """A rank's model. A large model's parameters stay on "meta" until `fill_`; a small model is built with values.
 
     Attributes:
-        slots: each place at which a module has a parameter on "meta", frozen ones too. Note its shards in it, except
-            those of FSDP.
+        slots: one entry for each module attribute that is a parameter on "meta", frozen ones too. The caller records
+            shards in these entries, except FSDP's shards.
     """
 
     def __init__(self, problem: Problem, worker: Worker) -> None:
@@ -42,7 +42,7 @@ class Unfilled:
         ]
 
     def fill_(self, held: nn.Module) -> None:
-        """Give the parameters in the modules that this rank holds, which are sharded by now, their initial values."""
+        """Initialise the parameters of the modules that this rank holds. Call this after they have been sharded."""
         modules = {*held.modules()}
         slots = [*{each.tensor: each for each in self.slots if each.module in modules and each.tensor.is_meta}.values()]
         for each in slots:
@@ -69,7 +69,7 @@ class Unfilled:
 
     @contextmanager
     def with_zeros(self) -> Iterator[None]:
-        """Run a block in which the model can be called, with zeros for the parameters that have no values yet."""
+        """Make the model callable within a block, by using zeros for the parameters that are still on "meta"."""
         before = {each.tensor: each.tensor.detach() for each in self.slots}
         self.set_zeros_([*before])
         yield

@@ -1,13 +1,13 @@
 """The workers of a run as a mesh with named axes, and the process groups along them.
 
-The axes are those of `Preflight`, outermost first, so workers along the last one have neighbouring ranks. DiLoCo over
+The axes come from `Preflight`, outermost first, so workers along the last axis have neighbouring ranks. DiLoCo over
 FSDP on 2 x 3 workers has the axes "replica" and "shard":
 
                  shard 0  shard 1  shard 2
     replica 0       0        1        2          all-gather and reduce-scatter along a row, in every step
     replica 1       3        4        5          average along a column, once a period
 
-Unlike torch's `DeviceMesh` it leaves out servers, since only the members of a group create it.
+Unlike torch's `DeviceMesh`, this mesh can leave out servers, since only the members of a group create the group.
 """
 
 from collections.abc import Sequence
@@ -20,7 +20,7 @@ from torch.distributed.device_mesh import DeviceMesh, init_device_mesh
 from harness.core.contract.preflight import Axis
 from harness.environment.torch_private import _disable_current_modes, preload
 
-preload("torch._subclasses.schema_check_mode")  # _disable_current_modes would import it on the clock
+preload("torch._subclasses.schema_check_mode")  # otherwise _disable_current_modes imports it in the timed run
 
 
 class WorkerMesh:
@@ -50,7 +50,7 @@ class WorkerMesh:
         return self.rank // self._strides.get(name, 1) % self.size(name)
 
     def ranks(self, *names: str) -> list[int]:
-        """Return the workers that differ from this one only along these axes, itself included, in order."""
+        """Return the ranks that differ from this worker only along the named axes, including its own, in order."""
         ranks = [self.rank]
         for name in self._sizes.keys() & set(names):
             offsets = range(-self.index(name), self.size(name) - self.index(name))
@@ -62,19 +62,19 @@ class WorkerMesh:
         return self.group_of(self.ranks(*names))
 
     def group_of(self, ranks: Sequence[int]) -> dist.ProcessGroup:
-        """Return the process group of some workers, which include this one; see `group`."""
+        """Return the process group of these ranks, which must include this worker; see `group`."""
         if (key := tuple(ranks)) not in self._groups:
             self._groups[key] = dist.new_group(list(ranks), use_local_synchronization=True)
         return self._groups[key]
 
     def group_or_none(self, *names: str) -> dist.ProcessGroup | None:
-        """Return the process group along some axes; None if this worker is alone on them."""
+        """Return the process group along the named axes; None if it would have only this worker."""
         return self.group(*names) if prod(map(self.size, names)) > 1 else None
 
     def of_experts(self, size: int) -> "WorkerMesh":
         """Return the mesh that layers of experts use, which shares this one's process groups.
 
-        Along "expert", `size` neighbouring workers of a stage divide the experts. Those along "expert_data" hold the
+        Along "expert", `size` neighbouring workers of a stage divide the experts. Workers along "expert_data" hold the
         same experts (parallel folding: Liu et al., 2025, arXiv:2504.14960).
 
         >>> mesh = WorkerMesh([Axis(4, name="data"), Axis(2, name="tensor")], rank=5).of_experts(4)
@@ -88,7 +88,7 @@ class WorkerMesh:
         return mesh
 
     def averaging_ranks(self) -> list[int]:
-        """Return the workers whose gradients of different batches are averaged with this one's, itself included."""
+        """Return the ranks that average their gradients of different batches with this worker, including its own."""
         return self.ranks(*self._averaged)
 
     def averaging_group(self) -> dist.ProcessGroup | None:

@@ -1,6 +1,6 @@
-"""The functions that `DataParallel.averaged` returns: from a batch to the mean of the workers' gradients.
+"""Builds the functions that `DataParallel.averaged` returns, which compute the workers' mean gradient for a batch.
 
-They accumulate over micro-batches, and return the names of the parameters that they have marked as unused.
+These functions accumulate over micro-batches, and return the names of the parameters that they marked as unused.
 """
 
 from collections.abc import Iterator
@@ -46,7 +46,7 @@ def passes_then_average(
 
 
 class WithLoss(nn.Module):
-    """The model and its loss as one module, so that a problem gets its own model from DDP and not a wrapper.
+    """Wraps the model and its loss in one module for DDP, so that a problem's loss gets the unwrapped model.
 
     Attributes:
         saves_buffers: whether the model has persistent buffers, which DDP must broadcast.
@@ -69,7 +69,7 @@ def passes_through(
     problem: Problem,
     first_forward: Block,
 ) -> Average:
-    """Return a function whose backward passes average, through torch's wrapper around a `WithLoss`."""
+    """Return a function that runs a batch through DDP around a `WithLoss`, whose backward pass averages gradients."""
     model = parallel.module.model
     parameters, unused = trainable(model), UnusedParameters(model)
     unused_in_last_pass = UnusedParameters(model) if algorithm.accumulate > 1 else unused
@@ -89,7 +89,8 @@ def passes_through(
         if not awaited:
             return []
         # DDP sends a bucket once all its parameters have got a gradient. `find_unused_parameters` would cost every
-        # model a search of the graph and one more all-reduce, so those that are missing get the mark as a gradient.
+        # model a search of the graph and one more all-reduce, so unused parameters get the mark (-0.0) as their
+        # gradient instead.
         marked = unused.mark()
         torch.autograd.backward(awaited, [torch.full_like(parameter, MARK) for parameter in awaited])
         return marked

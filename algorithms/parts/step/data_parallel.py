@@ -39,7 +39,7 @@ class Replicated(Algorithm, ABC):
     linear_scaling: bool
 
     def scaled_learning_rate(self, worker: Worker) -> float:
-        """Return the learning rate that the schedule multiplies."""
+        """Return the base learning rate, multiplied by the number of workers if `linear_scaling` is set."""
         return self.learning_rate * (worker.num_workers if self.linear_scaling else 1)
 
 
@@ -48,7 +48,7 @@ class ShardedOptimizerState(GradientAlgorithm, Replicated):
     """ZeRO-1: gradients are averaged at every step, and each worker updates one shard of the parameters.
 
     Args:
-        optimizer: updates that shard with the average gradient, and keeps only its state.
+        optimizer: updates the worker's shard with the average gradient, and keeps state only for that shard.
         schedule: the learning rate schedule.
     """
 
@@ -58,7 +58,7 @@ class ShardedOptimizerState(GradientAlgorithm, Replicated):
     @property
     @override
     def observes_optimizer(self) -> bool:  # type: ignore[override]
-        # otherwise each rank's optimizer has only a shard of the evaluated model
+        # a per-tensor optimizer has only each rank's shard of the evaluated model
         return not self.optimizer.is_per_tensor
 
     def notes_of_optimizer(self, num_workers: int) -> list[str]:
@@ -120,7 +120,7 @@ class DataParallel(GradientAlgorithm, Replicated, ABC):
         return model, FlatOptimizer(self.optimizer, model.weights, model.gradient, self.scaled_learning_rate(worker))
 
     def average_of(self, model: FlatModel, worker: Worker, problem: Problem) -> Average:
-        """Return the result of `averaged` for a model. A user's subclass may leave out its last argument."""
+        """Call `averaged` for a model, allowing for a user's override that lacks the argument `first_forward`."""
         arguments = model.module, model.gradient, worker, problem
         takes_block = len(inspect.signature(self.averaged).parameters) != len(arguments)
         return self.averaged(*arguments, model.first_forward) if takes_block else self.averaged(*arguments)
@@ -135,8 +135,9 @@ class DataParallel(GradientAlgorithm, Replicated, ABC):
     ) -> Average:
         """Return a function of a batch that leaves the mean of the workers' gradients in `gradient`.
 
-        Override it to average in another way. `gradient` is zero when that function is called. The function may return
-        the names of the parameters that it has marked as unused, as those in `averages.py` do.
+        Override this method to average in another way. `gradient` is zero when the returned function is called. The
+        function may return the names of the parameters that it has marked as unused, as the functions in `averages.py`
+        do.
 
         Args:
             gradient: the model's flat gradient.

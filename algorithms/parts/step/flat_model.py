@@ -9,8 +9,8 @@ for batch in worker.batches(problem, self.batch_size):
     model.step(optimizer)
     worker.observe(model.weights, len(batch))
 
-It does the bookkeeping of a step: gradient accumulation, autocast, clipping, and skipping unused parameters. The
-workers of a synchronous algorithm that is not decentralised skip a parameter only if none of them has used it. They
+`FlatModel` does the bookkeeping of a step: gradient accumulation, autocast, clipping, and skipping unused parameters.
+The workers of a synchronous algorithm that is not decentralised skip a parameter only if none of them has used it. They
 learn that from the sum of their gradients (`unused.py`).
 """
 
@@ -46,12 +46,12 @@ class FlatModel:
     Args:
         weights: the vector that the parameters become views of; see `flatten_`, also for `layout`.
         worker: a data parallel worker, which then reports the memory of its first step (`footprint.py`).
-        is_compressed: whether the workers average compressed gradients. It needs `worker`.
-        mesh: says whose gradients are averaged. By default those of all workers are, if they keep one model.
+        is_compressed: whether the workers average compressed gradients. This needs `worker`.
+        mesh: decides which workers average their gradients. By default all workers do, if they train one model.
 
     Attributes:
         weights: the trainable parameters, shape (parameters,).
-        gradient: their gradient, of the same shape.
+        gradient: the flat gradient, shape (parameters,).
         layout: where each parameter lies in both vectors.
         unused: finds the parameters that have got no gradient since the last step.
         first_forward: returns the context in which a forward pass is measured.
@@ -77,7 +77,7 @@ class FlatModel:
         self._is_data_parallel = bool(worker) or _has_one_model(algorithm)
         mesh = mesh or (WorkerMesh.of_all_ranks() if self._is_data_parallel else None)
         self._weighing = weighing_of(problem, module, mesh)
-        self._marked: Collection[str] | None = None  # None if only this worker's use of a parameter counts
+        self._marked: Collection[str] | None = None  # None if parameters are skipped by this worker's own use alone
         self._zeroed = self.gradient._version
         self._footprint = Footprint(worker) if worker else None
         self.first_forward: Block = partial(self._footprint.forward, [self.weights]) if self._footprint else nullcontext
@@ -123,12 +123,12 @@ class FlatModel:
         self.record_memory(flat_optimizer)
 
     def update(self, flat_optimizer: FlatOptimizer, learning_rate: float | None = None) -> None:
-        """Take the optimizer step alone, for an algorithm that calls `clip` and `zero_grad` at other times."""
+        """Take only the optimizer step, for an algorithm that calls `clip` and `zero_grad` at other times."""
         flat_optimizer.step(learning_rate, self.skipped())
 
     @contextmanager
     def stepping(self, optimizer: BoundOptimizer) -> Iterator[None]:
-        """Do what `step` does, around a block in which an optimizer updates the module's own parameters."""
+        """Like `step`, but the body of the `with` block takes the optimizer step on the module's own parameters."""
         hidden = [(self._parameters[name], self._parameters[name].grad) for name in self.skipped()]
         for parameter, _ in hidden:
             parameter.grad = None
@@ -140,7 +140,7 @@ class FlatModel:
         self.zero_grad()
 
     def track(self, worker: Worker, optimizer: FlatOptimizer | BoundOptimizer) -> None:
-        """Save in checkpoints the model, which is equal on all workers, and the optimizer of all or a part of it."""
+        """Register the replicated model and this worker's optimizer, which may be sharded, for checkpoints."""
         settings = self._algorithm.known_settings.optimizer or PlainSGD(0.0)
         worker.state.track_model(
             lambda: ModelAndOptimizer(settings, optimizer, held_in(self.weights, self.layout)),
@@ -149,10 +149,11 @@ class FlatModel:
         )
 
     def skipped(self, shard: torch.Tensor | None = None, layout: Sequence[Slot] = ()) -> Collection[str]:
-        """Return the parameters that this step must skip, as torch skips those whose `grad` is None.
+        """Return the parameters that this step must skip, as torch skips parameters whose `grad` is None.
 
         Args:
-            shard: this worker's shard of the averaged gradient, with its `layout`, if it does not have all of it.
+            shard: this worker's shard of the averaged gradient, described by `layout`, if the worker lacks the whole
+                gradient.
         """
         if self._marked is None:
             return self.unused.names()

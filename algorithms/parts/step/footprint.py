@@ -1,7 +1,7 @@
 """Measures the memory of a worker's tensors in the first step: parameters, gradients, optimizer state and activations.
 
-The first three are what the worker keeps when it takes the step. Activations are the tensors of the forward pass that
-are alive at its end, because the backward pass may need them. Gathered layers and temporary tensors do not count.
+The first three are measured at the optimizer step. Activations are the tensors of the forward pass that are alive at
+its end, because the backward pass may need them. Gathered layers and temporary tensors do not count.
 """
 
 import weakref
@@ -76,7 +76,7 @@ def _nbytes(tensors: Iterable[torch.Tensor | None]) -> int:
 
 
 class _Allocations(TorchDispatchMode):
-    """Collects the memory that operators allocate in this block, as long as it is in use."""
+    """Tracks the memory that operators allocate within this context, for as long as it is in use."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -85,11 +85,11 @@ class _Allocations(TorchDispatchMode):
     @classmethod
     @override
     def _should_skip_dynamo(cls) -> bool:
-        return False  # nothing is compiled here; the inherited answer loads torch's compiler, which takes a second
+        return False  # this mode is never compiled; torch's default would import its compiler, which takes a second
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         output = func(*args, **(kwargs or {}))
-        if func.namespace == "fsdp":  # its all-gather buffers are not activations, though they may stay alive
+        if func.namespace == "fsdp":  # FSDP's all-gather buffers are not activations, though they may stay alive
             self.storages -= {*_storages((args, kwargs, output))}
         elif not (func.is_view or func._schema.is_mutable):
             self.storages.update(_storages(output))

@@ -1,4 +1,4 @@
-"""From a batch to its gradient: gradient accumulation, mixed precision and clipping, the same in every algorithm."""
+"""Computes a batch's gradient in the same way for every algorithm: accumulation, mixed precision and clipping."""
 
 from abc import ABC
 from collections.abc import Callable, Iterable, Sequence
@@ -40,7 +40,8 @@ class GradientAlgorithm(Algorithm, ABC):
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
         for name in {"accumulate", "max_grad_norm", "autocast"} & vars(cls).keys() & annotated_in(cls):
-            if not isinstance(vars(cls)[name], Field):  # make it keyword-only, or it would precede required fields
+            # Make the field keyword-only, or it would precede required fields.
+            if not isinstance(vars(cls)[name], Field):
                 setattr(cls, name, optional(vars(cls)[name]))
 
     @property
@@ -58,13 +59,14 @@ class GradientAlgorithm(Algorithm, ABC):
             return partial(problem.loss, model)
 
         def loss(batch: Samples) -> torch.Tensor:
-            with self.autocasting(next(model.parameters()).device):  # a large model was on "meta" at first
+            # Look up the device on each call: a large model starts on "meta".
+            with self.autocasting(next(model.parameters()).device):
                 return problem.loss(model, batch)
 
         return loss
 
     def micro_batches_of(self, problem: Problem, batch: Samples) -> int:
-        """Return the number of micro-batches of a batch. It is 0 for a last single sample that BatchNorm refuses."""
+        """Return the number of micro-batches in a batch; 0 for a final single sample that BatchNorm would refuse."""
         return min(self.accumulate, len(batch) // problem.traits.min_batch_size)
 
 
@@ -83,7 +85,7 @@ def backward(
         passes: the number of micro-batches, at most one for each sample. Only one at a time is held in memory.
         before_last: returns a context manager for each micro-batch but the last, such as DDP's `no_sync`.
         first_forward: returns a context manager for the first forward pass.
-        weighing: needed unless the loss is a mean over samples.
+        weighing: weights the micro-batches' losses; needed unless the loss is a mean over samples.
     """
     micro_batches: Sequence[Samples] = batch.tensor_split(passes) if passes > 1 else [batch] * passes
     if weighing:
@@ -127,7 +129,7 @@ def clip_(gradients: Iterable[torch.Tensor], max_norm: float, total_norm: torch.
     """Scale gradients in place as `torch.nn.utils.clip_grad_norm_` does.
 
     Args:
-        total_norm: the 2-norm of the whole model's gradient, of which these may be shards.
+        total_norm: the 2-norm of the whole model's gradient, of which `gradients` may be shards.
     """
     factor = (max_norm / (total_norm + 1e-6)).clamp(max=1.0)
     for gradient in gradients:

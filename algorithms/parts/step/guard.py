@@ -5,7 +5,8 @@ on to average a flat gradient that nothing writes to. So a hook on each paramete
 before autograd adds to them. Their zeros are the marks of `unused.py`: a torch optimizer skips a parameter that no
 worker has used since, as it does in plain PyTorch.
 
-A `grad` or `data` that was replaced by another tensor cannot be mended, and is refused.
+If the user replaces a `grad` or `data` by another tensor, the binding cannot be restored, and the guard raises an
+error.
 """
 
 import weakref
@@ -26,7 +27,7 @@ from harness.state.parameters import Slot
 # A loop that zeroes in place skips parameters only in its first step. This attribute of the model is saved in
 # checkpoints, so that the first step after a resume skips none either.
 _IN_PLACE = "_gradients_are_zeroed_in_place"
-_guarded = WeakTensorKeyDictionary()  # by parameter: its guard, its index there, and the handle of its hook
+_guarded = WeakTensorKeyDictionary()  # maps a parameter to its guard, its index in the guard, and its hook's handle
 
 
 def new_gradient(weights: torch.Tensor) -> torch.Tensor:
@@ -46,14 +47,14 @@ def guard_(
 
 
 def release_(parameters: Iterable[nn.Parameter]) -> None:
-    """Stop guarding those of these parameters that are guarded."""
+    """Stop guarding these parameters. Unguarded ones are ignored."""
     for parameter in parameters:
         if parameter in _guarded:
             _guarded.pop(parameter)[2].remove()
 
 
 class _Guard:
-    """The hooks of one model's parameters. It refers to them weakly, so that it keeps no model in memory."""
+    """The hooks on one model's parameters. The guard holds weak references, so that it keeps no model in memory."""
 
     def __init__(
         self, model: nn.Module, parameters: Sequence[nn.Parameter], flat: torch.Tensor, layout: Sequence[Slot]
@@ -62,7 +63,7 @@ class _Guard:
         self._gradients: list[Any] = [each.grad for each in parameters]
         self._storages = [each.untyped_storage() for each in parameters]
         self._flat, self._layout = flat, layout
-        # the parameters marked as unused that this worker has not used since
+        # the parameters that this worker has not used since they were marked as unused
         self._unused = set(range(len(parameters)))
         self._model, self._is_after_step = weakref.ref(model), False
 
@@ -121,7 +122,7 @@ def _replaced(name: str, attribute: str, vector: str) -> UserError:
 
 @cache
 def _hook_optimizers() -> None:
-    """Hook the steps of all torch optimizers, once in a process that runs a user's algorithm."""
+    """Register step hooks for all torch optimizers, once per process that runs a user's algorithm."""
 
     def guarded(optimizer: torch.optim.Optimizer) -> Iterator[tuple[_Guard, int, Any]]:
         return filter(None, (_guarded.get(each) for group in optimizer.param_groups for each in group["params"]))

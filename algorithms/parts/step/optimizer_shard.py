@@ -19,11 +19,11 @@ class OptimizerShard:
     """A copy of a worker's shard of the weights, with its gradient and its optimizer.
 
     Args:
-        model: has the vector and the layout that `padded` returns.
+        model: a flat model with the vector and the layout that `padded` returns.
 
     Attributes:
-        weights: shape (padded parameters / workers,).
-        gradient: of the same shape. The algorithm puts its shard of the workers' mean gradient there.
+        weights: this worker's shard, shape (padded parameters / workers,).
+        gradient: the shard's gradient. The algorithm writes its shard of the workers' mean gradient here.
     """
 
     def __init__(self, algorithm: ShardedOptimizerState, model: FlatModel, worker: Worker) -> None:

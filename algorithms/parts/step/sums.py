@@ -1,8 +1,8 @@
-"""Sums of many vectors. In 16 bits a term is lost once the sum is a few hundred times as large as it."""
+"""Sums many vectors in float32, since a 16-bit sum loses terms that are a few hundred times smaller than itself."""
 
 import torch
 
-FEW = 2  # neighbours, as in a ring, whose terms are added in their own dtype
+FEW = 2  # with at most this many neighbours, as in a ring, vectors are summed in their own dtype
 
 
 def wide(dtype: torch.dtype) -> torch.dtype:
@@ -11,11 +11,11 @@ def wide(dtype: torch.dtype) -> torch.dtype:
 
 
 def widened(tensor: torch.Tensor) -> torch.Tensor:
-    """Return a float32 copy of a tensor of half precision, to add terms to; any other tensor itself."""
+    """Return a float32 copy of a half-precision tensor to accumulate into, or any other tensor itself."""
     return tensor.float() if tensor.is_floating_point() and tensor.itemsize < 4 else tensor
 
 
 def round_into_(tensor: torch.Tensor, total: torch.Tensor) -> None:
-    """Give a tensor the values that `widened(tensor)` has now."""
+    """Copy `total`, the result of `widened(tensor)`, back into the tensor."""
     if total.dtype != tensor.dtype:
         tensor.copy_(total)

@@ -1,11 +1,12 @@
-"""Finds the parameters that a batch has given no gradient, such as those of an idle expert or a skipped layer.
+"""Finds the parameters that got no gradient from a batch, as in an idle expert or a skipped layer.
 
 In plain PyTorch their `grad` is None, and optimizers skip them: no weight decay, no momentum, no step counted. In a
 flat gradient they are zeros like any others, so they have to be found in another way.
 
 Data parallel workers skip a parameter only if none of them has used it. They learn this without a message: a worker
 fills the gradients that it has not computed with -0.0. By IEEE 754 a sum is -0.0 only if all its terms are, and a
-gradient that was added to zeros never is. A worker that has used all parameters has nothing to write or to read.
+gradient that was accumulated into zeros is never -0.0. A worker that has used all parameters has nothing to write or to
+read.
 """
 
 from collections.abc import Collection, Sequence
@@ -45,7 +46,7 @@ class UnusedParameters:
 
 
 def still_marked(names: Collection[str], gradient: torch.Tensor, layout: Sequence[Slot]) -> list[str]:
-    """Return which of the parameters that this worker has marked no other worker has used either.
+    """Return the parameters in `names`, which this worker marked as unused, that no other worker has used either.
 
     Args:
         gradient: the sum or mean over all workers, or a shard of it.
@@ -68,7 +69,8 @@ def is_marked(gradient: torch.Tensor) -> bool:
 class NeverUsed(Stateful):
     """The parameters that no worker has used in any step so far, for workers that compress their gradients.
 
-    Compression loses the marks. It also delays parts of a gradient, so a parameter that was used once takes all steps.
+    Compression loses the marks. It also delays parts of a gradient, so a parameter that was used once is updated in
+    every later step.
 
     Args:
         candidates: the parameters that the trial pass has not used, the same on all workers.

@@ -4,8 +4,8 @@
     D    <- the sum over all micro-batches of all ranks that train one model          all-reduce of a few numbers
     loss <- sum of d / D times the loss of each
 
-harness/inspection/losses/terms.py has the factors of other losses. A mean over samples needs none of this.
-On a GPU the counts stay there, as tensors, and are checked some steps later.
+harness/inspection/losses/terms.py has the factors of other losses. A mean over samples needs none of this. On a GPU the
+counts stay on the device and are checked some steps later.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -33,7 +33,7 @@ Loss = Callable[[Samples], torch.Tensor]
 
 
 class Weighing:
-    """Gives the micro-batches of one worker their weights, batch by batch.
+    """Computes the loss weights of one worker's micro-batches, batch by batch.
 
     Args:
         mesh: the workers, if their gradients may be averaged; see `WorkerMesh.averaging_ranks`.
@@ -44,19 +44,19 @@ class Weighing:
         self._ranks = len(mesh.averaging_ranks()) if mesh else 1
         self._group = mesh.averaging_group() if mesh and self._ranks > 1 and self.terms.counted else None
         self._sizes: Sequence[int] = ()
-        self._counts: Sequence[Counts] | None = None  # None if there is one forward pass, which does the counting
+        self._counts: Sequence[Counts] | None = None  # None for a single forward pass, which counts its own labels
         self._totals: Counts = {}
 
     def weighted(self, micro_batches: Sequence[Samples], loss_of: Loss) -> tuple[Sequence[Samples], Loss]:
-        """Begin a batch, and return its micro-batches and the function that computes their losses, in that order."""
+        """Begin a batch. Return its micro-batches, and a loss function that must be called on them in order."""
         numbers = iter(range(len(micro_batches)))
         return self.begin(micro_batches, loss_of), lambda each: self.loss(next(numbers), partial(loss_of, each))
 
     def begin(self, micro_batches: Sequence[Samples], loss_of: Callable[[Samples], Any]) -> Sequence[Samples]:
-        """Count the labels of a batch. Return its micro-batches, as rows if they have been read for that.
+        """Count the labels of a batch, and return its micro-batches; as rows if counting has already read them.
 
         Args:
-            loss_of: computes a loss, if nothing else gives its counts.
+            loss_of: computes a loss; used only if there is no other way to get the counts.
         """
         problem = self._problem
         self.begin_uncounted([*map(len, micro_batches)])
@@ -101,10 +101,10 @@ class Weighing:
         self._counts, self._totals = counts, dict(zip(self.terms.counted, totals, strict=True))
 
     def loss(self, number: int, compute: Callable[[], torch.Tensor], is_scaled: bool = True) -> torch.Tensor:
-        """Return the loss of a micro-batch, weighted so that its gradient needs only its fraction of the samples.
+        """Return a micro-batch's loss, weighted so that the caller need only scale it by its fraction of the samples.
 
         Args:
-            is_scaled: whether the caller multiplies the loss by that share, and not the gradient afterwards.
+            is_scaled: whether the caller scales the loss by that fraction, rather than the gradient afterwards.
         """
         if not self.terms.is_weighted:
             loss = compute()

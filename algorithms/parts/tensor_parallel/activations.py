@@ -20,7 +20,7 @@ import torch.distributed as dist
 from torch.nn.functional import linear
 from typing_extensions import override
 
-POSITIONS = 1  # dimension of an activation: samples, positions, features
+POSITIONS = 1  # the sequence dimension of an activation of shape (samples, positions, features)
 
 Move = Callable[[torch.Tensor], torch.Tensor]
 Entered = TypeVar("Entered")
@@ -31,16 +31,16 @@ class TensorGroup:
 
     Args:
         group: the workers that split layers.
-        by_position: sets `sequence_parallel`.
+        by_position: whether to use sequence parallelism.
     """
 
     sequence_parallel = False  # whether activations outside of split layers are sharded along the sequence dimension
-    pieces = 0  # the chunks of a collective that overlaps matmuls; 0 if none does
+    pieces = 0  # the number of chunks of a collective that overlaps matmuls; 0 for no overlap
 
     def __init__(self, group: dist.ProcessGroup, by_position: bool) -> None:
         self.group, self.sequence_parallel = group, by_position
         self.size, self.rank = dist.get_world_size(group), dist.get_rank(group)
-        self._entered: list[tuple[torch.Tensor, int, Any]] = []  # arguments, their versions, and results
+        self._entered: list[tuple[torch.Tensor, int, Any]] = []  # the cache of `once_for`: (input, its version, result)
 
     def column(self, x: torch.Tensor, weight: torch.Tensor, bias: torch.Tensor | None) -> torch.Tensor:
         """Return this rank's output features of a linear layer."""
@@ -67,7 +67,7 @@ class TensorGroup:
         self._entered = [
             *self._entered[-2:],
             (x, x._version, inside),
-        ]  # LoRA enters between query, key and value
+        ]  # keep three, since LoRA's inputs come between query, key and value
         return inside
 
     def leave(self, y: torch.Tensor) -> torch.Tensor:
@@ -95,7 +95,7 @@ class TensorGroup:
         return _communicate(x, partial(self.gather, dim=last), partial(self.cut, dim=last))
 
     def sum(self, x: torch.Tensor) -> torch.Tensor:
-        """All-reduce a tensor in place. It is a matmul's result or its gradient, which nothing else reads."""
+        """All-reduce a tensor in place. The tensor is a matmul's result or its gradient, which nothing else reads."""
         x = x.contiguous()
         dist.all_reduce(x, group=self.group)
         return x
@@ -115,7 +115,7 @@ class TensorGroup:
 
     def gather(self, x: torch.Tensor, dim: int = POSITIONS) -> torch.Tensor:
         """Return all workers' shards, joined along a dimension >= 0."""
-        parts = x.new_empty((self.size * len(x), *x.shape[1:]))  # gloo takes no further dimension
+        parts = x.new_empty((self.size * len(x), *x.shape[1:]))  # gloo does not accept an extra leading dimension
         dist.all_gather_single(parts, x.contiguous(), self.group)
         return parts.unflatten(0, (self.size, -1)).movedim(0, dim).flatten(dim, dim + 1)
 
@@ -132,10 +132,10 @@ class TensorGroup:
 
 
 class Features:
-    """A split of the last dimension among the workers of a group, as problems see it (`FeatureSplit`).
+    """Describes to a problem's loss how the last dimension is split among a group's workers (`FeatureSplit`).
 
     Args:
-        size: the number of features of a worker; the last may have fewer.
+        size: the number of features per worker; the last worker may have fewer.
     """
 
     def __init__(self, exchange: TensorGroup, size: int) -> None:

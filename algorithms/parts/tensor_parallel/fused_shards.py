@@ -12,7 +12,7 @@ from algorithms.parts.split_models.local_parameters import DimShard, shard_along
 
 @dataclass(frozen=True)
 class UnequalShard(DimShard):
-    """A rank's shards of several matrices, one after the other. It is the first cut of a parameter.
+    """A rank's shards of several fused matrices, concatenated. This is always a parameter's first sharding.
 
     Args:
         ratios: the sizes of the matrices, relative to each other.

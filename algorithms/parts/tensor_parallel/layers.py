@@ -1,17 +1,18 @@
 """Splits the layers of a model among the ranks of a group (Shoeybi et al., arXiv:1909.08053, section 3).
 
 Operators between a column-parallel and a row-parallel module (parallel_linear.py) work on shards of the features. Each
-such pair takes an all-reduce of activations in each pass: four in a step for a block of a transformer. Columns with the
-same input, such as query, key and value, share one.
+such pair takes an all-reduce of activations in each pass: four in a step for a block of a transformer. Column-parallel
+layers with the same input, such as query, key and value, share one all-reduce.
 
-With sequence parallelism (Korthikanti et al., arXiv:2205.05198, section 4.2.2) the activations between a row and the
-next column are sharded along the sequence dimension, in layers that have a "sequence" in the plan. Over a ring this
-sends as much as the all-reduces. Replicated weights there see only some positions, so their gradients are summed at the
-end of the step. For the backward pass we keep what a column has gathered; `overlap.py` gathers it again.
+With sequence parallelism (Korthikanti et al., arXiv:2205.05198, section 4.2.2) the activations between a row-parallel
+layer and the next column-parallel one are sharded along the sequence dimension, in layers that have a "sequence" in the
+plan. Over a ring this sends as much as the all-reduces. Replicated weights there see only some positions, so their
+gradients are summed at the end of the step. For the backward pass we keep a column-parallel layer's gathered input;
+`overlap.py` gathers it again.
 
-If no row follows the last column, its outputs are gathered. An `nn.Sequential` or a Hugging Face decoder whose problem
-has `objective_of_part` computes the loss from the shards instead. All ranks build the same weights, and shard them
-without communication.
+If no row-parallel layer follows the last column-parallel one, its outputs are gathered. An `nn.Sequential` or a Hugging
+Face decoder whose problem has `objective_of_part` computes the loss from the shards instead. All ranks build the same
+weights, and shard them without communication.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -58,7 +59,7 @@ from harness.problems.outline import shapes_of
 from harness.problems.tensor_styles import COLUMN_OF_LATENT, LATENT, ROW
 from harness.state.contents import SHARDS
 
-_LARGE = 2**22  # a gradient with this many elements, such as an expert's, is all-reduced by itself and not copied
+_LARGE = 2**22  # a gradient this large, such as an expert's, gets its own all-reduce instead of being copied
 
 
 class LayerSplit:
@@ -73,7 +74,7 @@ class LayerSplit:
 
     Attributes:
         sequence_layers: the layers whose activations are sharded along the sequence.
-        then: functions that change a model further once it is split. They take the model and its held modules.
+        then: functions that are applied to a model after it is split. They take the model and its held modules.
     """
 
     def __init__(
@@ -105,7 +106,7 @@ class LayerSplit:
     def split_(
         self, model: nn.Module, parameters: Sequence[LocalParameter] = (), held: nn.Module | None = None
     ) -> None:
-        """Split a model in place, and note the shards in `parameters`.
+        """Split a model in place, and record the shards in `parameters`.
 
         Args:
             held: the modules of the model that this rank runs; None for all.
@@ -139,7 +140,7 @@ class LayerSplit:
         resize_heads_(model, self._plan, self._group.size)
         self._separate_streams_(modules)
         self._cut_and_join_(model)
-        # no row-parallel layer follows, which would free this layer's input
+        # no row-parallel layer follows to free this layer's cached input
         for name in modules.keys() & self._final[:1]:
             modules[name].register_forward_hook(lambda *_: self._forget(), always_call=True)
 
@@ -181,7 +182,7 @@ class LayerSplit:
         """Return a rank's shard of the output of a layer.
 
         Args:
-            layer: the number of the layer in the chain.
+            layer: the index of the layer in the chain.
             output: the output of the unsplit layer, on the device "meta".
         """
         if not self._plan:

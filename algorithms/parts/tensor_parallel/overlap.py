@@ -1,16 +1,17 @@
 """Tensor parallelism whose collectives run while matmuls compute, as in Megatron-LM.
 
-In the backward pass of column-parallel layers, the gradient of their input is summed while those of their weights are
-computed. With sequence parallelism they keep only this rank's positions of the input, and gather them again while the
-gradient of the input is computed (Korthikanti et al., arXiv:2205.05198, section 4.2.2).
+In the backward pass of column-parallel layers, the gradient of their input is all-reduced while their weight gradients
+are computed. With sequence parallelism they keep only this rank's positions of the input, and gather them again while
+the gradient of the input is computed (Korthikanti et al., arXiv:2205.05198, section 4.2.2).
 
 The other collectives of sequence parallelism have no independent work to overlap. They overlap if the sequence is cut
-into pieces: one piece travels while another is multiplied (Wang et al., ASPLOS 2023; Megatron-LM's `tp_comm_overlap`,
-torchtitan's async tensor parallelism). We deviate in that a piece is a collective, where these use copies between GPUs.
+into pieces: one piece is in flight while another is multiplied (Wang et al., ASPLOS 2023; Megatron-LM's
+`tp_comm_overlap`, torchtitan's async tensor parallelism). We deviate in that each piece is sent by a collective, where
+these libraries use copies between GPUs.
 
-Outside of split layers each position is treated by itself, so a rank may have any of them. Here it has a run of
-consecutive positions of each piece of the flattened batch, in a tensor of shape (samples, positions / ranks, features).
-No collective then needs a copy.
+Outside of split layers each position is computed independently, so a rank may hold any positions. Here a rank holds a
+run of consecutive positions of each piece of the flattened batch, in a tensor of shape (samples, positions / ranks,
+features). No collective then needs a copy.
 """
 
 # C: pieces, T: ranks, P: positions of one piece on one rank, F: features
@@ -27,7 +28,8 @@ from typing_extensions import override
 from algorithms.parts.tensor_parallel.activations import TensorGroup
 
 PIECES = (
-    4  # chunks of a sequence; more of them hide more communication, but make matmuls and collectives less efficient
+    # The number of chunks of a sequence; more hide more communication, but make matmuls and collectives less efficient.
+    4
 )
 
 
@@ -35,7 +37,7 @@ class OverlappingGroup(TensorGroup):
     """A tensor-parallel group whose linear layers overlap their collectives.
 
     Args:
-        pieces: the most pieces into which a rank's positions are cut.
+        pieces: the largest number of pieces into which a rank's positions are cut.
     """
 
     def __init__(self, group: dist.ProcessGroup, sequence_parallel: bool, pieces: int) -> None:
@@ -89,7 +91,7 @@ class OverlappingGroup(TensorGroup):
         return x.contiguous().view(gcd(self.pieces, len(x) * x.shape[1] // self.size), self.size, -1, *x.shape[2:])
 
     def _enter_early(self, x: Tensor) -> tuple[Tensor, Tensor, "_InFlight"]:
-        """Return the input of column-parallel layers, which may still be arriving, and this rank's part of it."""
+        """Return the input of column-parallel layers, whose all-gather may be in flight, and this rank's part of it."""
         own, shared = autocasted(x), _InFlight(self)
         if self.sequence_parallel:
             own = self._own_pieces(own)
@@ -100,13 +102,13 @@ class OverlappingGroup(TensorGroup):
 
 
 class _InFlight:
-    """The collectives of the layers that take one input.
+    """The collectives in flight for the layers that share one input.
 
     Attributes:
         gathers: the all-gathers of pieces that have not been waited for.
-        sums: the same for sums.
-        regathered: the whole input, from when the backward pass gathers it again until the last weight has used it.
-        weights: the number of weights whose gradients are still to come.
+        sums: the reductions that have not been waited for.
+        regathered: the whole input, kept from its all-gather in the backward pass until the last weight gradient.
+        weights: the number of weight gradients that still need the input.
     """
 
     def __init__(self, group: TensorGroup) -> None:
@@ -116,21 +118,22 @@ class _InFlight:
         self.regathered: Tensor | None = None
 
     def gather(self, own: Tensor) -> Tensor:
-        """Begin to gather shape (C, P, F) into (C, T, P, F)."""
+        """Start an all-gather of shape (C, P, F) into (C, T, P, F)."""
         whole = own.new_empty((len(own), self.group.size, *own.shape[1:]))
         for piece, part in zip(whole, own, strict=True):
             self.gathers.append(dist.all_gather_single(piece.flatten(0, 1), part, self.group.group, async_op=True))
         return whole
 
     def scatter(self, own: Tensor, terms: Tensor) -> None:
-        """Begin to sum shape (T, P, F) over ranks, into this rank's (P, F)."""
+        """Start a reduce-scatter of shape (T, P, F) into this rank's (P, F)."""
         self.sums.append(dist.reduce_scatter_single(own, terms.flatten(0, 1), group=self.group.group, async_op=True))
 
     def multiplied(self, whole: Tensor, weight: Tensor, bias: Tensor | None = None) -> Tensor:
-        """Return `linear` of a tensor that `gather` has returned, each piece as soon as it is there."""
+        """Apply `linear` to the result of `gather`, to each piece as soon as it has arrived."""
         if len(self.gathers) < 2:
             _finish(self.gathers)
-            return linear(whole, weight, bias).detach()  # no view, so that it may be changed in place
+            # The result must not be a view, so that in-place operators may change it.
+            return linear(whole, weight, bias).detach()
         outputs = []
         for piece in whole:
             self.gathers.pop(0).wait()
@@ -138,14 +141,14 @@ class _InFlight:
         return torch.stack(outputs)
 
     def regather(self, own: Tensor) -> Tensor:
-        """Return the whole input in the backward pass, which may still be arriving."""
+        """Return the whole input for the backward pass. Its all-gather may still be in flight."""
         if self.regathered is None:
             self.regathered = self.gather(own) if self.group.sequence_parallel else own
         return self.regathered
 
 
 class _Wait(torch.autograd.Function):
-    """Waits for the sum that `_Begin` has begun in the backward pass."""
+    """In the backward pass, waits for the reduction that `_Begin` has started."""
 
     @staticmethod
     @override
@@ -162,7 +165,7 @@ class _Wait(torch.autograd.Function):
 
 
 class _Begin(torch.autograd.Function):
-    """Begins to gather the input of column-parallel layers and, in the backward pass, to sum its gradient."""
+    """Starts the all-gather of column-parallel layers' input and, in the backward pass, the sum of its gradient."""
 
     @staticmethod
     @override
@@ -187,7 +190,7 @@ class _Begin(torch.autograd.Function):
 
 
 class _Column(torch.autograd.Function):
-    """A linear layer that leaves the gradient of its weight to the `_WeightGradient` that has returned `later`."""
+    """A linear layer whose weight gradient is computed separately, by the `_WeightGradient` node behind `later`."""
 
     @staticmethod
     @override
@@ -210,7 +213,7 @@ class _Column(torch.autograd.Function):
 
 
 class _WeightGradient(torch.autograd.Function):
-    """Returns a placeholder in the shape of a layer's output, from whose gradient it computes that of the weight."""
+    """Returns a placeholder shaped like a layer's output. Its backward pass computes the layer's weight gradient."""
 
     @staticmethod
     @override
@@ -273,12 +276,13 @@ def _outer(gradient: Tensor, inputs: Tensor) -> Tensor:
 
 
 def autocasted(tensor: Tensor) -> Tensor:
-    """Return a tensor as autocast would give it to a matmul, so that a backward pass finds it in that dtype."""
+    """Cast a tensor as autocast would for a matmul, so that the backward pass finds it in that dtype."""
     is_cast = torch.is_autocast_enabled(tensor.device.type) and tensor.dtype != torch.float64
     return tensor.to(torch.get_autocast_dtype(tensor.device.type)) if is_cast else tensor
 
 
 def run_after(tensor: Tensor, first: Tensor, turns: int) -> None:
-    """Let a tensor's backward node run after that of `first`: autograd runs higher sequence numbers first."""
-    if hasattr(tensor.grad_fn, "_set_sequence_nr") and first.grad_fn is not None:  # private; only the overlap needs it
+    """Schedule a tensor's backward node after the node of `first`. Autograd runs higher sequence numbers first."""
+    # A private API; without it only the overlap is lost.
+    if hasattr(tensor.grad_fn, "_set_sequence_nr") and first.grad_fn is not None:
         tensor.grad_fn._set_sequence_nr(max(0, first.grad_fn._sequence_nr() - turns))  # type: ignore[union-attr]

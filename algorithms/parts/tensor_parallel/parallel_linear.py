@@ -5,7 +5,7 @@
 
 f and g are `enter` and `leave` of activations.py. These functions replace a module's `forward`, so that the module
 keeps its name, hooks and ties. Torch's own styles compute on DTensors, which costs host time, and their collectives are
-never called for fake tensors. Ours compute on local tensors.
+never called for fake tensors. These functions compute on local tensors.
 """
 
 import torch
@@ -16,7 +16,7 @@ from algorithms.parts.tensor_parallel.activations import TensorGroup
 
 
 def column_parallel_linear(module: nn.Linear, group: TensorGroup, transposed: bool, x: torch.Tensor) -> torch.Tensor:
-    """Return this rank's output features. `transposed` says that the weight has shape (inputs, outputs)."""
+    """Return this rank's output features. `transposed` is true if the weight has shape (inputs, outputs)."""
     if group.sequence_parallel and x.dim() == 2:  # a flat list of tokens, as a shared expert may get
         return column_parallel_linear(module, group, transposed, x[None])[0]
     return group.column(x, module.weight.T if transposed else module.weight, module.bias)
@@ -27,7 +27,8 @@ def row_parallel_linear(module: nn.Linear, group: TensorGroup, transposed: bool,
     if group.sequence_parallel and x.dim() == 2:
         return row_parallel_linear(module, group, transposed, x[None])[0]
     y = group.row(x, module.weight.T if transposed else module.weight)
-    return y if module.bias is None else y + module.bias.to(y.dtype)  # autocast must not be undone by the bias
+    # The bias must not promote the result out of autocast's dtype.
+    return y if module.bias is None else y + module.bias.to(y.dtype)
 
 
 def vocab_parallel_embedding(module: nn.Embedding, group: TensorGroup, tokens: torch.Tensor) -> torch.Tensor:

@@ -1,4 +1,4 @@
-"""The meaning of a problem's `tensor_plan` for the parameters and activations of its model."""
+"""Interprets a problem's `tensor_plan`: how the parameters and activations of its model are sharded."""
 
 import copy
 from collections.abc import Collection, Mapping
@@ -34,7 +34,7 @@ from harness.problems.tensor_styles import (
 )
 from harness.problems.trial_model import cached_on_problem
 
-# the column-parallel styles, and the matrices of each weight
+# the column-parallel styles, each with the number of matrices fused in its weight
 FUSED = {COLUMN: 1, COLUMN_OF_LATENT: 1, COLUMN_QKV: 3, COLUMN_GATE_UP: 2}
 
 
@@ -63,7 +63,7 @@ def _resolved(name: str, module: Any, style: str) -> dict[str, str]:
     if style in (SEQUENCE, LATENT):
         return {name: style}
     if len(getattr(module, "lora_A", ())) and hasattr(module, "base_layer") and not getattr(module, "lora_variant", ()):
-        side = "lora_A" if style == ROW else "lora_B"  # of peft's two factors, the one that has the sharded dimension
+        side = "lora_A" if style == ROW else "lora_B"  # the LoRA factor that has the sharded dimension
         adapters = {f"{name}.{side}.{adapter}": style for adapter in module.lora_A}
         adapters |= {f"{name}.lora_A.{adapter}": PARTIAL for adapter in module.lora_A if style == COLUMN_OF_LATENT}
         return _resolved(f"{name}.base_layer", module.base_layer, style) | adapters
@@ -80,7 +80,7 @@ def is_transposed(module: nn.Module) -> bool:
 
 
 def resize_heads_(model: Any, plan: Mapping[str, str], degree: int) -> None:
-    """Tell the attention of GPT-2 and Phi-3 the widths of its shards of query, key and value."""
+    """Set the widths of the query, key and value shards in the attention modules of GPT-2 and Phi-3."""
     if COLUMN_QKV in plan.values():
         for module in model.modules():
             if type(module).__name__ == "GPT2Attention":
@@ -93,7 +93,7 @@ def resize_heads_(model: Any, plan: Mapping[str, str], degree: int) -> None:
 
 @cached_on_problem
 def fused_ratios(problem: Layered, style: str) -> tuple[int, ...]:
-    """Return the relative sizes of the matrices in a weight of a style. Several queries may share a key and a value."""
+    """Return the relative sizes of the matrices fused in a weight. Several query heads may share a key and a value."""
     heads = [*transformers_heads(shapes_of(problem)).values()] if style == COLUMN_QKV else []
     return (heads[0] // heads[-1], 1, 1) if heads else (1,) * FUSED.get(style, 1)
 
@@ -120,7 +120,7 @@ def sequence_parallel_layers(plan: Mapping[str, str]) -> set[str]:
 
 @cached_on_problem
 def sequence_layers(problem: Layered) -> set[str]:
-    """Return `sequence_parallel_layers` of the problem's plan, or of a decoder its blocks, final norm and head."""
+    """Return the sequence-parallel layers of a problem. In a decoder these may be its blocks, final norm and head."""
     plan = plan_of(problem)
     if (names := decoder_names(shapes_of(problem))) is None:
         return sequence_parallel_layers(plan)
@@ -134,7 +134,7 @@ def is_within(name: str, layers: Collection[str]) -> bool:
 
 
 def why_positions_stay_whole(problem: Layered) -> str:
-    """Return what would differ between ranks under sequence parallelism; "" if nothing would."""
+    """Return why sequence parallelism would make the ranks behave differently; "" if it would not."""
     trace = trace_of(problem)
     found = [(name, f"the buffer {name}") for name in trace.changed_buffers]
     experts = experts_in(shapes_of(problem)) if trace.branches else {}  # a loop over experts may differ between ranks
@@ -167,7 +167,7 @@ def final_columns(problem: Layered, model: nn.Module, without: Collection[str] =
 
 @cached_on_problem
 def shards_loss(problem: Layered) -> bool:
-    """Return whether the loss is computed from the shards of the outputs, so that these are not gathered."""
+    """Return whether the loss is computed from the shards of the outputs, which are then not gathered."""
     model = shapes_of(problem)
     can = problem.has_objective_of_part and not problem.has_own_loss and bool(final_columns(problem, model))
     is_known = type(model) is nn.Sequential or decoder_names(model) is not None
@@ -175,10 +175,10 @@ def shards_loss(problem: Layered) -> bool:
 
 
 def check_plan(problem: Problem, sequence_parallel: bool) -> Layered:
-    """Return the problem, if its layers can be split.
+    """Return the problem, and refuse it if its layers cannot be split.
 
     Raises:
-        Unfit: if they cannot be, or not along the sequence where that is asked for.
+        Unfit: if the layers cannot be split, or do not allow the requested sequence parallelism.
     """
     plan = plan_of(problem) if isinstance(problem, Layered) else {}
     if not isinstance(problem, Layered) or not plan:
@@ -198,7 +198,7 @@ def _has_layers(problem: Layered) -> bool:
 def larger_degree(problem: Problem, degree: int, needed: int, sequence_parallel: bool) -> int:
     """Return a larger number of workers among which layers can be split; 0 if there is none.
 
-    It is the smallest number that is at least `needed`, or else the largest possible one.
+    The result is the smallest valid number that is at least `needed`, or else the largest valid one.
     """
     if not isinstance(problem, Layered):
         return 0
@@ -222,7 +222,7 @@ def check_degree(problem: Problem, degree: int, field: str, sequence_parallel: b
     """Refuse a number of workers that layers cannot be split among.
 
     Raises:
-        UserError: naming the setting that gives it, what it has to divide, and a number that does.
+        UserError: if the degree does not divide a size. The message names the setting, the size and a valid degree.
     """
     assert isinstance(problem, Layered)
     sizes = _divisors(problem, sequence_parallel)
@@ -237,7 +237,7 @@ def check_degree(problem: Problem, degree: int, field: str, sequence_parallel: b
 
 @cached_on_problem
 def _vocabularies(problem: Layered) -> list[str]:
-    """Return the modules whose rows are tokens, of which the last rank may have fewer."""
+    """Return the modules with one weight row per token, whose last shard may be smaller."""
     model = shapes_of(problem)
     split = [name for name, style in plan_of(problem).items() if style == ROW]
     heads = final_columns(problem, model) if isinstance(problem, NextToken) and shards_loss(problem) else []

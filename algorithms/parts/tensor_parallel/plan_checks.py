@@ -1,4 +1,4 @@
-"""Refuses tensor plans under which the split model would not compute what the unsplit one does."""
+"""Refuses tensor plans under which the split model would give another result than the unsplit one."""
 
 from torch import nn
 
@@ -21,7 +21,7 @@ from harness.problems.outline import model_to_look_at
 
 
 def check_tensor_parallel(problem: Problem, degree: int, field: str, sequence_parallel: bool) -> list[str]:
-    """Refuse what this many ranks cannot split, and return warnings.
+    """Refuse a model that `degree` ranks cannot split, and return warnings.
 
     Args:
         field: the setting that gives the degree.
@@ -34,7 +34,7 @@ def check_tensor_parallel(problem: Problem, degree: int, field: str, sequence_pa
     _check_parameters(problem, model_to_look_at(problem), inside)
     if what := sequence_parallel and why_positions_stay_whole(problem):
         raise UserError(f"algorithm.sequence_parallel=true would make {what} differ between ranks: set it to false")
-    is_known = problem.is_large and not problem.runs_user_code  # the tests try the built-in plans on small models
+    is_known = problem.is_large and not problem.runs_user_code  # the built-in plans are tested on small models instead
     if reason := "" if is_known else why_plan_is_wrong(problem, degree):
         raise UserError(f"the problem's tensor_plan does not work with {field}={degree}: {reason}")
     mixed = [name or "the model" for name, kinds in sharded_draws(problem, degree).items() if len(kinds) > 1]
@@ -45,7 +45,7 @@ def check_tensor_parallel(problem: Problem, degree: int, field: str, sequence_pa
 
 def _check_parameters(problem: Layered, model: nn.Module, inside: set[str]) -> None:
     plan, summed = plan_of(problem), partial_parameters(model, plan_of(problem), inside, every_name=True)
-    aliases: dict[nn.Parameter, dict[str, str]] = {}  # the names of each parameter, and of its modules
+    aliases: dict[nn.Parameter, dict[str, str]] = {}  # for each parameter, its names and the names of its modules
     for owner, module in model.named_modules():
         for name, parameter in module.named_parameters(owner, recurse=False):
             aliases.setdefault(parameter, {})[name] = owner

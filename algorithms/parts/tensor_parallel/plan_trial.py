@@ -1,4 +1,4 @@
-"""Tries a tensor plan in one process, before the run.
+"""Tests a tensor plan by a trial pass in one process, before the run.
 
 The unsplit model runs once, and its activations at split modules are recorded. It then runs as the last rank would:
 column-parallel modules return only that rank's features, and the recording stands in for the other ranks. A plan is
@@ -42,9 +42,9 @@ _RULE = (
 
 @cached_on_problem
 def why_plan_is_wrong(problem: Layered, degree: int) -> str | None:
-    """Return what goes wrong if this many ranks follow the plan, and the fix; "" if nothing does.
+    """Return why the plan gives a wrong result on `degree` ranks, and the fix; "" if the plan is right.
 
-    It is None if the trial does not fit into the memory of a GPU.
+    The result is None if the trial pass does not fit into the memory of a GPU.
     """
     with suppress(torch.OutOfMemoryError):
         return _tried(problem.without_chunks(), degree)
@@ -59,7 +59,8 @@ def _tried(problem: Layered, degree: int) -> str:
         _hooked(problem, _without_draws(problem, model), rank.record, rank.record),
     ):
         expected = _gradients(problem, model)
-    with trial_model(problem, needs_values=True) as model:  # a new one, since a pass in train mode may change buffers
+    # A fresh model, since a pass in train mode may change buffers.
+    with trial_model(problem, needs_values=True) as model:
         resize_heads_(model, plan, degree)
         try:
             with _hooked(problem, _without_draws(problem, model), rank.shard, rank.unshard):
@@ -69,7 +70,8 @@ def _tried(problem: Layered, degree: int) -> str:
         except (RuntimeError, ValueError, IndexError, AssertionError, UserError) as error:
             cause = str(error).partition("\n")[0]
             return f"the model fails once {rank.last}.weight is split ({cause}): {_RULE}"
-    floor = 1e-2 * max((each.norm() for each in expected.values()), default=0.0)  # some gradients are only rounding
+    # Some gradients are pure rounding noise.
+    floor = 1e-2 * max((each.norm() for each in expected.values()), default=0.0)
     for name, gradient in reversed(expected.items()):
         is_partial = plan.get(name.rpartition(".")[0]) == PARTIAL
         if is_partial and LATENT not in plan.values() and gradient.any() and torch.equal(found[name], gradient):
@@ -136,7 +138,7 @@ class _OneRank:
 
 @contextmanager
 def _hooked(problem: Layered, model: nn.Module, shard: Hook, unshard: Hook) -> Iterator[None]:
-    """Apply `shard` where activations become sharded, and `unshard` where they cease to be."""
+    """Apply `shard` where activations become sharded, and `unshard` where they become replicated again."""
 
     def after(hook: Hook, name: str, module: nn.Module, inputs: Any, output: torch.Tensor) -> torch.Tensor:
         return hook(name, output)
@@ -164,7 +166,7 @@ def _hooked(problem: Layered, model: nn.Module, shard: Hook, unshard: Hook) -> I
 
 
 def _without_draws(problem: Layered, model: nn.Module) -> nn.Module:
-    """Return the model in the mode in which it trains, but for the modules that draw masks, whose shapes differ."""
+    """Return the model in its training mode, with modules that draw dropout masks turned off: mask shapes differ."""
     for name in trace_of(problem).draws:
         model.get_submodule(name).training = False
     return model

@@ -1,8 +1,9 @@
 """Dropout under tensor parallelism (Shoeybi et al., arXiv:1909.08053, appendix B.2).
 
-The ranks of a group share one random stream, so that replicated activations stay equal. A module that draws for sharded
-activations gets a stream of its rank instead, or all shards would have one mask. That stream is seeded from the shared
-one at every call, so that activation checkpointing, which restores only the shared one, draws the same again.
+The ranks of a group share one random stream, so that replicated activations stay equal. A module that draws masks for
+sharded activations gets a per-rank stream instead; otherwise all shards would have the same mask. That stream is seeded
+from the shared one at every call, so that activation checkpointing, which restores only the shared one, draws the same
+masks again.
 """
 
 import zlib

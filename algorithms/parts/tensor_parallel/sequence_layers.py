@@ -1,8 +1,9 @@
 """Shards the activations of successive layers along the sequence, in an `nn.Sequential` or a Hugging Face decoder.
 
 A decoder's own `forward` takes positions and masks from the shape of the embeddings, so these stay whole, and its first
-block cuts them. Its attention takes the length of the sequence from its input, before the columns have gathered that.
-It therefore gets a stand-in of the whole shape, for which its children get the shard again.
+block cuts them. Its attention takes the length of the sequence from its input, before the column-parallel layers have
+gathered the input. Attention therefore gets a stand-in with the unsharded shape, which its children swap for the real
+shard.
 """
 
 from collections.abc import Callable, Collection
@@ -20,7 +21,7 @@ _SHARD = "shard_of_positions"  # the attribute in which a stand-in holds the rea
 
 
 def cut_and_join_(model: nn.Module, inside: Collection[str], group: TensorGroup) -> bool:
-    """Shard the sequence before the layers `inside`, and gather it after them. Return whether the last is one."""
+    """Shard the sequence before the layers `inside`, and gather it after them. Return True if it ends sharded."""
     decoder, before = decoder_names(model), False
     for name in decoder.in_order if decoder else dict(model.named_children()):
         layer = model.get_submodule(name)
@@ -47,7 +48,7 @@ def _changed(change: Callable, _: nn.Module, args: tuple, kwargs: dict[str, Any]
 
 
 def _stand_in(ranks: int, shard: torch.Tensor) -> torch.Tensor:
-    """Return a tensor that takes no memory. It is nan, so that code which computes with it cannot go unnoticed."""
+    """Return a stand-in that takes no memory. It is filled with NaN, so that any use of its values shows."""
     whole = shard.new_full((), torch.nan).expand(len(shard), ranks * shard.shape[1], *shard.shape[2:])
     setattr(whole, _SHARD, shard)
     return whole

@@ -1,5 +1,5 @@
-"""Figures, in two layers.
+"""The figures of comparisons, built in two layers.
 
 `lines`, `bars`, `panels` and `style` draw plain numbers: experiments and lectures use them too. The other files take
-cells of a comparison and draw them with these.
+cells of a comparison and draw them with that first layer.
 """

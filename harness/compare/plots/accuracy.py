@@ -1,4 +1,4 @@
-"""Plots of the simulator's accuracy: predicted over measured times, and its signed error over workers."""
+"""Plots the simulator's accuracy: predicted against measured times, and the signed error against workers."""
 
 import plotly.graph_objects as go
 
@@ -13,7 +13,7 @@ QUANTITY = "time_per_epoch"  # runs of scripts use their time per step instead
 
 
 def predicted_and_measured(table: Table) -> go.Figure | None:
-    """Return the simulated time of an epoch over the real one; on the line they are equal."""
+    """Plot the simulated time per epoch against the real one. They are equal on the diagonal."""
     known = _known(table)
     if not known:
         return None
@@ -30,7 +30,7 @@ def predicted_and_measured(table: Table) -> go.Figure | None:
 
 
 def error_over_workers(table: Table) -> go.Figure | None:
-    """Return the signed error of the simulated time of an epoch, for each number of workers."""
+    """Plot the signed error of the simulated time per epoch against the number of workers."""
     known = _known(table)
     if len({look.cell.num_workers for look in known}) < 2:
         return None
@@ -67,7 +67,7 @@ def _selection(table: Table) -> Selection:
 
 
 def _epoch_s(look: Look) -> tuple[float, float]:
-    """Return the real and the simulated time of an epoch. Their ratio is the table's, without disturbed runs."""
+    """Return the real and the simulated time per epoch. Disturbed runs are left out, as in the table's error."""
     simulated = look.line.quantity(_quantity(look))
     assert simulated, "a row with an error has both times"
     return simulated.value / look.row.errors[_quantity(look)].ratio.value, simulated.value

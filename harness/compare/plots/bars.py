@@ -1,4 +1,4 @@
-"""Horizontal bars over plain numbers: means with their values, stacked parts, and lanes of a timeline."""
+"""Draws horizontal bars from plain numbers: means with their values, stacked parts, and lanes of a timeline."""
 
 import math
 import statistics
@@ -13,7 +13,7 @@ from harness.compare.plots.style import CHARACTER, COLOURS, INK, RED, TEMPLATE, 
 THICKNESS = 0.7  # a bar's thickness, as a fraction of its row; 1 would leave no gap
 BAR_PIXELS = 26  # the least height of a bar with its gap that keeps names apart
 MIN_HEIGHT = 240  # the least height in pixels, however few the bars
-ONE_LINE = 20  # the letters of a name that fit into one line
+ONE_LINE = 20  # the number of characters of a name that fit into one line
 
 
 def bars(
@@ -31,8 +31,8 @@ def bars(
         x: the axis of values.
         title: the figure's title.
         colours: one per bar, repeated if there are fewer.
-        labels: the text behind each bar; by default its mean.
-        marks: the values at which bars have a red line across them, such as those of a closed form.
+        labels: the text at the end of each bar; by default the bar's mean.
+        marks: the values at which a red line crosses the bars, such as the predictions of a formula.
     """
     rows = {name: row for row, name in enumerate(values)}
     means = {name: statistics.fmean(own) for name, own in values.items()}
@@ -57,7 +57,7 @@ def stacked(
 ) -> go.Figure:
     """Return a figure with a bar for each name, made of its parts: `values[name][part]`, the first on the left.
 
-    `labels` are the texts behind the bars.
+    `labels` are the texts at the ends of the bars.
     """
     parts = list(dict.fromkeys(part for own in values.values() for part in own))
     traces = [
@@ -119,7 +119,7 @@ def _figure(
     title: str,
     barmode: str = "stack",
 ) -> go.Figure:
-    """Return bars with their names on the left, the first on top, and their labels behind them."""
+    """Return a bar chart with names on the left, the first on top, and labels at the ends of the bars."""
     names = [_wrapped(name) for name in ends]
     rows = {"tickvals": list(range(len(ends))), "ticktext": [text(name) for name in names], "tickfont": {"color": INK}}
     rows |= {"range": [len(ends) - 0.5, -0.5], "showgrid": False, "ticks": "", "ticklabelstandoff": 5}
@@ -130,7 +130,8 @@ def _figure(
     if labels:
         layout["margin"]["r"] = 10 + CHARACTER * max(map(len, labels.values()))
         behind = {"showarrow": False, "xanchor": "left", "xshift": 6}
-        last = math.inf if x.limits[1] is None else x.limits[1]  # Plotly hides what is beyond it by a rounding error
+        # Plotly hides a label that exceeds the limit even by a rounding error.
+        last = math.inf if x.limits[1] is None else x.limits[1]
         layout["annotations"] = [
             behind | {"x": x.place(min(end, last)), "y": row, "text": text(labels[name])}
             for row, (name, end) in enumerate(ends.items())
@@ -144,7 +145,7 @@ def _figure(
 
 
 def _wrapped(name: str) -> str:
-    """Return a long name in several lines: a phone has little room beside bars.
+    """Wrap a long name into several lines, since a phone has little room next to the bars.
 
     >>> _wrapped("ddp(optimizer=adam,bucket_bytes=1000), 8 workers, simulated").splitlines()
     ['ddp(optimizer=adam,', 'bucket_bytes=1000),', '8 workers, simulated']

@@ -19,9 +19,9 @@ class Plot(NamedTuple):
 
     Args:
         draw: returns the figure of a table, or None if there is no data for it.
-        reading: how to read it.
-        key: the metric that it shows, if the user has asked for one.
-        setting: the setting over which it shows the result, if any.
+        reading: a sentence that explains how to read the figure.
+        key: the metric that the figure shows, if the user has asked for one.
+        setting: the setting against which the result is plotted, if any.
     """
 
     draw: Callable[[Table], go.Figure | None]
@@ -31,7 +31,7 @@ class Plot(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The name of its files, such as "loss_over_time"."""
+        """The stem of the figure's file names, such as "loss_over_time"."""
         if self.setting:
             return "result_over_" + re.sub(r"\W+", "_", self.setting)
         return re.sub(r"\W+", "_", self.key) + "_over_epochs" if self.key else self.draw.__name__
@@ -74,7 +74,7 @@ AT_TARGET = (curves.loss_over_time, scaling.time_speedup, tradeoffs.efficiency_p
 
 
 def drawn(table: Table) -> Iterator[tuple[Plot, go.Figure]]:
-    """Draw every plot for which a table has data; there is none for primitives of communication."""
+    """Draw every plot for which a table has data. Tables of communication primitives have no plots."""
     if not table.key:
         return
     chosen = [Plot(partial(curves.metric_over_epochs, key=key), MEANS, key) for key in table.metrics]
@@ -89,7 +89,7 @@ def drawn(table: Table) -> Iterator[tuple[Plot, go.Figure]]:
 
 
 def _doubts(table: Table) -> str:
-    """Return what a caption adds about times to the target, since a figure may be printed without its table."""
+    """Return a caption's caveats about times to the target, since a figure may be printed without its table."""
     found = ""
     if table.key == TARGET and any(undecided(table.on(kind)) for kind in ("real", "simulated")):
         found += " The winner is undecided: some runs stopped before the leader reached the target."

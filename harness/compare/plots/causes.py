@@ -1,4 +1,4 @@
-"""Plots of why a cell takes its time: what workers do, send and wait for, and how old their gradients are."""
+"""Plots that explain a cell's time: the workers' activities, the bytes sent, and the staleness of gradients."""
 
 from collections.abc import Iterator
 from itertools import zip_longest
@@ -19,7 +19,7 @@ from harness.compare.ranking import Table
 MOST = 16  # the most bars of a figure; more are unreadable
 POINTS = 250  # the most points of a distribution's curve
 STALENESS = "async/staleness_hist"
-SHOWN = 8  # distributions that are visible at first
+SHOWN = 8  # the number of distributions that are visible at first
 DOING = dict(
     zip(SHARES, ("computing", "communicating", "waiting for others", "other", "waiting for data"), strict=True)
 )
@@ -27,7 +27,7 @@ COLOURS = COMPUTING, COMMUNICATING, WAITING, OTHER, LOADING
 
 
 def time_shares(table: Table) -> go.Figure | None:
-    """Return what workers do in the time of an epoch, in percent."""
+    """Plot the percentage of an epoch that workers spend on each activity."""
     chosen = Selection(table).keep(lambda look: look.line.shares, "no times were recorded")
     found = chosen.limit(MOST, "bars").kept
     values = {look.name: {DOING[name]: 100 * share for name, share in look.line.shares.items()} for look in found}
@@ -37,7 +37,7 @@ def time_shares(table: Table) -> go.Figure | None:
 
 
 def bytes_per_update(table: Table) -> go.Figure | None:
-    """Return what all workers send for an update of the model."""
+    """Plot the bytes that all workers send per update of the model."""
     chosen = Selection(table).keep(lambda look: look.cell.values("comm/bytes_per_update"), "nothing was sent")
     found = chosen.limit(MOST, "bars").kept
     values = {look.name: look.cell.values("comm/bytes_per_update") for look in found}
@@ -48,7 +48,7 @@ def bytes_per_update(table: Table) -> go.Figure | None:
 
 
 def staleness(table: Table) -> go.Figure | None:
-    """Return how many updates came between the reading of the weights and the update made with them."""
+    """Plot staleness: the number of updates between reading the weights and applying their gradient."""
     x, y = Axis("updates in between"), Axis("fraction of all updates")
     chosen = _with_staleness(table)
     drawn = [_distribution(look, *each, steps="middle") for look, each in _staleness(chosen)]
@@ -56,7 +56,7 @@ def staleness(table: Table) -> go.Figure | None:
 
 
 def cumulative_staleness(table: Table) -> go.Figure | None:
-    """Return the fraction of updates whose staleness is at most a value."""
+    """Plot the cumulative distribution of the updates' staleness."""
     x, y = Axis("updates in between, at most"), Axis("fraction of all updates", limits=(0, 1))
     chosen = _with_staleness(table)
     drawn = [_distribution(look, ages, np.cumsum(each), steps="after") for look, (ages, each) in _staleness(chosen)]
@@ -64,7 +64,7 @@ def cumulative_staleness(table: Table) -> go.Figure | None:
 
 
 def update_times(table: Table) -> go.Figure | None:
-    """Return the fraction of updates that take at most a time, as means between two evaluation points."""
+    """Plot the cumulative distribution of the time per update, from means between two evaluation points."""
     chosen = Selection(table)
     times = {id(look): sorted(_update_s(look.cell)) for look in chosen.kept}
     found = chosen.keep(lambda look: len(times[id(look)]) > 1, "fewer than two times were recorded").kept
@@ -96,7 +96,7 @@ def _with_staleness(table: Table) -> Selection:
 
 
 def _staleness(chosen: Selection) -> Iterator[tuple[Look, tuple[np.ndarray, np.ndarray]]]:
-    """Yield the ages of updates and their fractions of all updates, as far as all but a thousandth of the updates."""
+    """Yield each cell's staleness values with their fractions of all updates, up to the 99.9th percentile."""
     for look in chosen.kept:
         counts = [run.summary[STALENESS] for run in look.cell.runs if run.summary.get(STALENESS)]
         total = np.array([sum(each) for each in zip_longest(*counts, fillvalue=0)], float)

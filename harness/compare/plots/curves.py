@@ -17,12 +17,12 @@ from harness.compare.runs import Run
 from harness.target import LOSS
 
 POINTS = 250  # the most points of a curve, which is enough for a column of a paper
-SHOWN = 6  # rows of the table that are visible at first; a click on a name shows another one
-WIDE = 8  # ratio between the longest and the shortest run above which the axis of time is logarithmic
+SHOWN = 6  # the number of table rows that are visible at first; a click on a name shows another one
+WIDE = 8  # the time axis is logarithmic if the longest run exceeds the shortest by this ratio
 
 
 class Curve(NamedTuple):
-    """The means over a cell's runs at common epochs, and the ends of the band that holds all of them."""
+    """The mean curve of a cell's runs at common epochs, and the edges of a band that contains all runs."""
 
     x: np.ndarray
     y: np.ndarray
@@ -31,17 +31,17 @@ class Curve(NamedTuple):
 
 
 def loss_over_epochs(table: Table) -> go.Figure | None:
-    """Return the target's metric of each cell after the same number of samples, whatever time they take."""
+    """Plot the target's metric of each cell against epochs."""
     return _figure(table, "progress/epoch", Axis("epochs"), "epochs")
 
 
 def loss_over_updates(table: Table) -> go.Figure | None:
-    """Return the target's metric of each cell after the same number of updates."""
+    """Plot the target's metric of each cell against the number of updates."""
     return _figure(table, "progress/update", Axis("updates of the model"), "updates")
 
 
 def loss_over_time(table: Table) -> go.Figure | None:
-    """Return the target's metric of each cell after the same time on its own clock."""
+    """Plot the target's metric of each cell against run time, on the cell's own clock."""
     found = looks(table)
     ends = [run.rows[-1]["time/run_s"] for look in found for run in look.cell.runs if run.rows]
     name, size = unit(ends)
@@ -50,21 +50,21 @@ def loss_over_time(table: Table) -> go.Figure | None:
 
 
 def metric_over_epochs(table: Table, key: str) -> go.Figure | None:
-    """Return the curve of any column of `history.jsonl` for each cell; None if no cell has one."""
+    """Plot any column of `history.jsonl` against epochs; None if no cell has the column."""
     if table.period == "step":
         return _figure(table, "progress/update", Axis("steps"), "steps", key=key)
     return _figure(table, "progress/epoch", Axis("epochs"), "epochs", key=key)
 
 
 def curve(cell: Cell, over: str, key: str = LOSS) -> Curve | None:
-    """Average the runs of a cell, as far as all of them got; None if one of them has fewer than two values.
+    """Average a cell's runs up to the end of the shortest one; None if a run has fewer than two values.
 
     Runs are compared after the same number of epochs, so that a slow seed moves the mean to the right without bending
     it. Runs that all ended at their target are compared after the same fraction of their epochs, so that the mean gets
-    there too. Between observations values are interpolated linearly.
+    there too. Between evaluation points, values are interpolated linearly.
 
     Args:
-        over, key: columns of `history.jsonl`.
+        over, key: the columns of `history.jsonl` for the x axis and the y axis.
     """
     names = ("progress/update" if cell.runs[0].is_script else "progress/epoch", over, key)
     runs = [np.array([row for row in _columns(run, names) if None not in row], float) for run in cell.runs]
@@ -99,7 +99,7 @@ def _columns(run: Run, names: Sequence[str]) -> list[tuple[float | None, ...]]:
 
 
 def _figure(table: Table, over: str, x: Axis, words: str, size: float = 1, key: str = "") -> go.Figure | None:
-    """Draw a metric of all cells, by default the target's, over a column in units of `size` that `words` name."""
+    """Plot a metric (by default the target's) against the column `over`, in the unit `words` of size `size`."""
     chosen, target = Selection(table), table.target
     title = f"{key or ('Loss' if target.metric == LOSS else target.metric)} over {words}"
     key = key or target.metric

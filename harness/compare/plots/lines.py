@@ -1,4 +1,4 @@
-"""Lines, dots and bands over plain numbers, for curves, scaling plots, distributions and scatter plots."""
+"""Draws lines, dots and bands from plain numbers, for curves, scaling plots, distributions and scatter plots."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -33,18 +33,18 @@ class Line:
 
     Args:
         x, y: the points, in the order in which they are joined.
-        name: a plain name for the legend or the last point; a line without one is in neither.
-        colour: as in `style.COLOURS`.
+        name: plain text for the legend or for a label at the last point; a line without a name gets neither.
+        colour: a colour such as those in `style.COLOURS`.
         stroke: how points are joined; "" leaves them apart. Measured lines are solid, simulated ones dashed.
         marks: the mark at each point; "ring" goes around a mark of another line.
         steps: values stay until the next point ("after"), or change midway between two ("middle").
         low, high: the edges of a band, such as the interval over seeds.
-        band_x: the x of both edges, if they are not those of the line.
+        band_x: the x values of the band's edges, if they differ from `x`.
         width: the line's width in pixels.
         labels: a short plain text above each point.
         hover: a plain text for each point, instead of its numbers.
-        group: lines of the same group have one entry in the legend, that of the first.
-        shown: whether it is visible at first; a click on its name shows it.
+        group: lines of the same group share the legend entry of the first one.
+        shown: whether the line is visible at first; a click on its name shows a hidden line.
     """
 
     x: Numbers
@@ -69,7 +69,7 @@ def lines(
 ) -> go.Figure:
     """Return a figure of lines, named in a legend or at their right ends.
 
-    A logarithmic x axis has no place for points at 0, so their lines begin at the next point.
+    A logarithmic x axis cannot show points at 0, so such lines begin at their next point.
     """
     if x.log:
         drawn = [line for line in map(_above_zero, drawn) if len(line.x)]
@@ -99,7 +99,7 @@ def note(figure: go.Figure, x: float, y: float, words: str, colour: str = GREY, 
 
 
 def agreement(points: Sequence[Line], x: Axis, y: Axis, title: str = "", within: float = 0.1) -> go.Figure:
-    """Return a figure of points beside the line on which y equals x, which has a band of `within` around it."""
+    """Return a scatter plot with the diagonal y = x, and a band of `within` around the diagonal."""
     values = [value for line in points for value in (*line.x, *line.y)]
     ends = [min(values) / 1.25, max(values) * 1.25]
     low, high = ([factor * end for end in ends] for factor in (1 - within, 1 + within))
@@ -108,7 +108,7 @@ def agreement(points: Sequence[Line], x: Axis, y: Axis, title: str = "", within:
 
 
 def _above_zero(line: Line) -> Line:
-    """Return a line without its points at x <= 0. Plotly would join them to the next one by a level line."""
+    """Return a line without its points at x <= 0. Plotly would join them to the next one by a horizontal line."""
     low_x, high_x = line.band_x or (line.x, line.x)
     if all(value > 0 for each in (line.x, low_x, high_x) for value in each):
         return line
@@ -160,7 +160,7 @@ def _traces(line: Line, group: str, in_legend: bool) -> list[dict[str, Any]]:
 
 
 def _short(values: Numbers) -> list[float]:
-    """Return numbers with five digits, which look the same and make small files."""
+    """Round numbers to five digits, which looks the same in a figure and makes files smaller."""
     return [float(f"{value:.5g}") for value in values]
 
 
@@ -190,7 +190,7 @@ def _at_ends(named: Sequence[Line], x: Axis, y: Axis) -> list[dict[str, Any]]:
 
 
 def apart(places: Sequence[float], gap: float) -> list[float]:
-    """Return ascending places that are at least `gap` apart, moved by as little as possible (least squares).
+    """Move ascending positions so that they are at least `gap` apart, by as little as possible (least squares).
 
     >>> apart([0, 1, 9], gap=2)
     [-0.5, 1.5, 9.0]

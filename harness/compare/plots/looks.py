@@ -1,8 +1,8 @@
 """The name and the colour of each cell of a table, which are the same in all figures.
 
-An algorithm has one colour, whatever its settings and machine. Its fastest row has the full colour, slower ones are
-paler, and twins look alike. Real runs are solid lines and filled marks, simulated ones dashed lines and hollow marks.
-No colour is used for two algorithms in a comparison, and whatever is not an algorithm is grey.
+An algorithm has one colour, whatever its settings and machine. The algorithm's fastest row has the full colour, slower
+ones are paler, and twins look alike. Real runs are solid lines and filled marks, simulated ones dashed lines and hollow
+marks. No colour is used for two algorithms in a comparison, and whatever is not an algorithm is grey.
 """
 
 from collections import Counter
@@ -16,11 +16,11 @@ from harness.compare.cells import Cell
 from harness.compare.labels import shortened
 from harness.compare.plots.style import BLUE, GREEN, ORANGE, PURPLE, RED, Axis, pale
 
-# Without sky blue, which looks like a pale blue.
+# Sky blue is left out, since it looks like a pale shade of blue.
 PALETTE = BLUE, ORANGE, GREEN, RED, PURPLE, "#442299", "#99992B", "#881144", "#00BBCC", "#664411"
 COMPUTING, COMMUNICATING, WAITING, OTHER = "#333333", "#8C8C8C", "#C4C4C4", "#E8E8E8"
 LOADING = "#5F5F5F"
-PALEST = 0.78  # the fraction of white that the shades of a colour approach
+PALEST = 0.78  # the largest fraction of white in a shade of a colour
 
 
 @dataclass(frozen=True)
@@ -28,10 +28,10 @@ class Look:
     """How figures show one line of the table: its name, colour, stroke and marks.
 
     Args:
-        row: the row of the line.
-        line: the line.
-        pair: the name that it shares with its twin and with other numbers of workers, such as "hogwild".
-        series: the name that it shares with other numbers of workers, such as "hogwild, simulated".
+        row: the table row that the line belongs to.
+        line: the table line with the cell's results.
+        pair: the name that the cell shares with its twin and with other numbers of workers, such as "hogwild".
+        series: the name that the cell shares with other numbers of workers, such as "hogwild, simulated".
         name: the name of this cell alone, such as "hogwild, 2 workers, simulated".
         colour: the colour of the algorithm.
         shade: the colour of this cell, in figures that distinguish numbers of workers.
@@ -52,22 +52,22 @@ class Look:
 
     @property
     def cell(self) -> Cell:
-        """The runs that it shows."""
+        """The cell that this look belongs to."""
         return self.line.cell
 
     @property
     def stroke(self) -> Literal["solid", "dash"]:
-        """How its lines are drawn."""
+        """The stroke of the cell's lines."""
         return "solid" if self.cell.kind == "real" else "dash"
 
     @property
     def marks(self) -> Literal["filled", "hollow"]:
-        """How its points are drawn."""
+        """The style of the cell's points."""
         return "filled" if self.cell.kind == "real" else "hollow"
 
 
 def looks(table: ranking.Table) -> list[Look]:
-    """Return the looks of all cells of a table, in its order; a cell that has several twins comes once."""
+    """Return the `Look` of each cell in table order. A cell with several twins appears once."""
     found: dict[int, Look] = {}
     for look in _looks(table):
         found.setdefault(id(look.cell), look)
@@ -103,7 +103,7 @@ def paler(colours: Sequence[str], keys: Iterable[Hashable]) -> list[str]:
 
 
 def _names(cell: Cell, cells: Sequence[Cell]) -> tuple[str, str, str]:
-    """Return `pair`, `series` and `name` of a look, with only what tells the cell from the others."""
+    """Return a look's `pair`, `series` and `name`, with only the parts that distinguish the cell from the others."""
     name = shortened(cell.algorithm, {each.algorithm for each in cells})
     kinds = {each.kind for each in cells}
     workers = f", {counted(cell.num_workers)}" if any(each.num_workers != cell.num_workers for each in cells) else ""
@@ -129,7 +129,7 @@ def _pairs(rows: Sequence[ranking.Row]) -> list[tuple[str, str]]:
 
 
 def _colour(number: int) -> str:
-    """Return a colour of the palette or, after its end, hues that are a golden angle apart."""
+    """Return a colour of the palette or, once it is exhausted, hues that are a golden angle apart."""
     if number < len(PALETTE):
         return PALETTE[number]
     levels = hls_to_rgb(number * 0.381966 % 1, 0.3 + 0.1 * (number % 3), 0.7)
@@ -151,7 +151,7 @@ def with_speedup(found: Sequence[Look], name: str) -> list[Look]:
 
 
 def foremost(found: Sequence[Look], most: int) -> list[Look]:
-    """Return a few cells: the winners, the fastest of every series, the second of every series, and so on.
+    """Return up to `most` cells: the winners, then the fastest of every series, then the second of each, and so on.
 
     Algorithms take turns, so that one with many settings does not hide the others.
     """
@@ -171,13 +171,13 @@ def counted(num_workers: int) -> str:
 
 
 def workers_axis(found: Sequence[Look], beyond: bool = False) -> Axis:
-    """Return an axis of the numbers of workers of some cells and, to look `beyond` them, of twice as many."""
+    """Return an axis with the cells' numbers of workers; with `beyond`, it extends to twice as many."""
     counts = sorted({look.cell.num_workers for look in found})
     return Axis("workers", log=True, ticks=[*counts, *([2 * counts[-1]] if beyond else [])])
 
 
 def clock(found: Sequence[Look], unit: str) -> str:
-    """Return a unit of time for an axis, which shows for which cells it is virtual.
+    """Return the label of a time unit for an axis, which states for which cells the time is virtual.
 
     >>> clock([], "ms")
     'ms'

@@ -20,17 +20,17 @@ LAWS: tuple[tuple[Callable[..., Law | None], str, Stroke], ...] = (
 
 
 def throughput_speedup(table: Table) -> go.Figure | None:
-    """Return the throughput over that of the sequential baseline, for each number of workers."""
+    """Plot the throughput speedup over the sequential baseline against the number of workers."""
     return _speedups(table, "throughput", "Speedup in throughput")
 
 
 def time_speedup(table: Table) -> go.Figure | None:
-    """Return the baseline's time to the target over that of the run, for each number of workers."""
+    """Plot the speedup in time to the target against the number of workers."""
     return _speedups(table, "time_to_target", "Speedup to the target")
 
 
 def parallel_efficiency(table: Table) -> go.Figure | None:
-    """Return the speedup in throughput per worker."""
+    """Plot the throughput speedup per worker against the number of workers."""
     chosen = Selection(table).with_speedup("throughput")
     found = _groups(chosen)
     drawn = [_line(group, "throughput", per_worker=True) for group in found]
@@ -48,11 +48,11 @@ def _speedups(table: Table, name: str, title: str) -> go.Figure | None:
     found = _groups(chosen)
     if not found:
         return None
-    fitted = {group[0].tint: group for group in reversed(found)}  # for twins, the real one
+    fitted = {group[0].tint: group for group in reversed(found)}  # of two twins, fit only the real one
     fits = [fit for group in fitted.values() for fit in _fits(group, name)]
     x = workers_axis([look for group in found for look in group], beyond=bool(fits))
     ends = [min(x.ticks), max(x.ticks)]
-    # The legend shows the first line of a group, which must not have the colour of one algorithm.
+    # The legend shows the first line of a group, so that line gets a neutral colour and not an algorithm's.
     keys = {fit.name: replace(fit, x=fit.x[:1], y=fit.y[:1], colour=INK) for fit in fits}.values()
     ideal = [end / _baseline_workers(found[0][0]) for end in ends]
     drawn = [Line(ends, ideal, "ideal", GREY, "dot", width=1), *(_line(group, name) for group in found), *keys, *fits]
@@ -60,12 +60,12 @@ def _speedups(table: Table, name: str, title: str) -> go.Figure | None:
 
 
 def _baseline_workers(look: Look) -> int:
-    """Return the workers of a cell's baseline: one, or the fewest that a script ran with."""
+    """Return the number of workers of a cell's baseline: one, or the fewest that a script ran with."""
     return look.cell.runs[0].summary.get("speedup/baseline_num_workers", 1)
 
 
 def _groups(chosen: Selection) -> list[list[Look]]:
-    """Return the cells by series; nothing unless one has several numbers of workers."""
+    """Group the cells by series; empty unless some series has several numbers of workers."""
     found = series(chosen.kept)
     return found if any(len(group) > 1 for group in found) else []
 

@@ -15,7 +15,7 @@ class Selection:
     """The cells of a table that a figure shows: at first all of them.
 
     Attributes:
-        kept: their looks, in the order of the table.
+        kept: the looks of the shown cells, in table order.
     """
 
     def __init__(self, table: Table) -> None:
@@ -38,7 +38,7 @@ class Selection:
         return self.keep(lambda look: id(look) in first, f"only {most} {noun} fit")
 
     def with_speedup(self, name: str) -> Self:
-        """Keep the cells that have this one of `ranking.SPEEDUPS`."""
+        """Keep the cells that have the speedup `name` of `ranking.SPEEDUPS`."""
         self.keep(lambda look: look.line.speedups, "there is no baseline")
         self.keep(lambda look: name == "throughput" or look.line.reach.reached, MISSED)
         return self.keep(lambda look: with_speedup([look], name), "the baseline has no time to the target")

@@ -11,12 +11,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-# Okabe and Ito's, without yellow, which is too light for a line.
+# The palette of Okabe and Ito, without yellow, which is too light for a line.
 COLOURS = BLUE, ORANGE, GREEN, RED, PURPLE, SKY = "#0072B2", "#E69F00", "#009E73", "#D55E00", "#CC79A7", "#56B4E9"
 GREY, FAINT, INK = "#666666", "#E5E5E5", "#222222"
 WIDTH, HEIGHT = 460, 340  # pixels of a figure for a column of a paper; a web page may make it wider
 FONT_SIZE = 12
-LEGEND = 140  # pixels that a legend has at most; a longer one scrolls
+LEGEND = 140  # the largest height of a legend in pixels; a longer one scrolls
 CHARACTER = 0.56 * FONT_SIZE  # the mean width of a character in pixels
 TIMES = {"s": 1.0, "ms": 1e-3, "µs": 1e-6}
 BYTES = {"GB": 1e9, "MB": 1e6, "kB": 1e3, "bytes": 1.0}
@@ -33,7 +33,7 @@ _AXIS = {
     "tickfont": {"color": GREY},
     "title": {"standoff": 8},
     "automargin": True,
-    "hoverformat": ",.4~r",  # 4 digits
+    "hoverformat": ",.4~r",  # 4 significant digits
     "minorloglabels": "complete",
 }
 TEMPLATE: dict[str, Any] = {
@@ -103,7 +103,7 @@ class Axis:
 
     Args:
         title: the quantity and its unit, such as "time (virtual s)".
-        log: whether it is logarithmic.
+        log: whether the axis is logarithmic.
         ticks: the only ticks, as values or as a mapping of values to labels; by default Plotly chooses.
         limits: the smallest and the largest value shown; None to let the data decide.
         reverse: whether values grow to the left, or down.
@@ -118,7 +118,7 @@ class Axis:
     suffix: str = ""
 
     def settings(self, values: Sequence[float] = ()) -> dict[str, Any]:
-        """Return it as Plotly's `layout.xaxis` or `layout.yaxis`, for data with these values."""
+        """Return the axis as Plotly's `layout.xaxis` or `layout.yaxis`, for data with these values."""
         found: dict[str, Any] = {"title": {"text": text(self.title)}, "type": "log" if self.log else "linear"}
         ticks = self.ticks or (_log_ticks(values) if self.log else ())
         if ticks:
@@ -134,7 +134,7 @@ class Axis:
         return found
 
     def _filled(self, places: Sequence[float]) -> list[float]:
-        """Return both limits: with only one of them, Plotly computes the other wrongly if there is a legend."""
+        """Return both limits of the axis. Given only one, Plotly computes the other wrongly if there is a legend."""
         low, high = (
             found if limit is None else self.place(limit)
             for limit, found in zip(self.limits, (min(places, default=0), max(places, default=1)), strict=True)
@@ -165,7 +165,7 @@ def _log_ticks(values: Sequence[float]) -> list[float]:
 
 
 def _number(value: float) -> str:
-    """Return a short number, with powers of ten as a paper has them.
+    """Format a number briefly, with powers of ten as in a paper.
 
     >>> _number(0.05), _number(1e-5), _number(2e6)
     ('0.05', '10⁻⁵', '2·10⁶')
@@ -178,7 +178,7 @@ def _number(value: float) -> str:
 
 
 def titled(title: str) -> dict[str, Any]:
-    """Return the parts of a layout that show a plain title, in as many lines as a column of a paper needs for it."""
+    """Return the layout entries for a plain title, wrapped to the width of a paper's column."""
     lines = textwrap.wrap(title, int(WIDTH / CHARACTER) - 10)
     found: dict[str, Any] = {"title": {"text": text("\n".join(lines))}, "margin": {}}
     if more := len(lines) - 1:
@@ -190,13 +190,13 @@ def titled(title: str) -> dict[str, Any]:
 
 
 def mark_timed(figure: Any, large: str) -> None:
-    """Let the title of a figure say that its runs have trained a small model on the clock of a large one."""
+    """Add to a figure's title that its runs trained a small model on the clock of a large one."""
     plain = html.unescape((figure.layout.title.text or "").replace("<br>", " "))
     figure.update_layout(titled(f"{plain} (the small model's loss, timed as {large})"))
 
 
 def legend_height(names: Sequence[str], margins: float = 70) -> float:
-    """Return the pixels that a legend of these names needs beyond its first row, between margins in a column."""
+    """Return the height in pixels that a legend needs beyond its first row, in a column with these margins."""
     widest = 44 + CHARACTER * max((len(name) for name in names), default=0)
     columns = max(1, int((WIDTH - margins) // widest))
     return min(LEGEND, 1.6 * FONT_SIZE * max(0, math.ceil(len(names) / columns) - 1))
@@ -212,7 +212,7 @@ def unit(values: Sequence[float], units: Mapping[str, float] = TIMES) -> tuple[s
 
 
 def seconds(value: float) -> str:
-    """Return a duration in the unit that suits it.
+    """Format a duration in a suitable unit.
 
     >>> seconds(5e-5), seconds(0.02), seconds(1.5)
     ('50 µs', '20 ms', '1.5 s')
@@ -224,7 +224,7 @@ def seconds(value: float) -> str:
 
 
 def bits_per_s(bytes_per_s: float) -> str:
-    """Return a bandwidth in the unit that suits it.
+    """Format a bandwidth in a suitable unit of bits per second.
 
     >>> bits_per_s(1.25e6), bits_per_s(1.25e9)
     ('10 Mb/s', '10 Gb/s')

@@ -15,7 +15,8 @@ from harness.compare.plots.style import Axis, unit
 from harness.compare.ranking import Table
 
 FILE = "timeline.pt.trace.json.gz"
-DOING = {"communication": "communicating", "compute": "computing", "wait": "waiting"}  # computing hides what overlaps
+# Computing is drawn over what it overlaps.
+DOING = {"communication": "communicating", "compute": "computing", "wait": "waiting"}
 COLOURS = COMMUNICATING, COMPUTING, WAITING
 SLICES = 80  # the most slices that are drawn of a run
 WORKERS = 4  # the most workers that are drawn of a run
@@ -31,7 +32,7 @@ class Slice(NamedTuple):
 
 
 def first_steps(table: Table) -> go.Figure | None:
-    """Return the beginning of the fastest run that has a timeline, above that of its real twin."""
+    """Plot the first steps of the fastest run that has a timeline, above the first steps of its real twin."""
     by_row: dict[int, list[Look]] = {}
     chosen = Selection(table)
     for look in chosen.kept:
@@ -54,13 +55,13 @@ def first_steps(table: Table) -> go.Figure | None:
 
 
 def _timelines(found: Sequence[Look]) -> list[tuple[Look, list[Slice]]]:
-    """Return the slices of some cells; nothing where no worker did more than one thing."""
+    """Return the timeline slices of these cells; empty if no worker had more than one kind of activity."""
     read = [(look, slices) for look in found if (slices := _slices(look.cell))]
     return read if any(len({each.doing for each in slices}) > 1 for _, slices in read) else []
 
 
 def _slices(cell: Cell) -> list[Slice]:
-    """Return the first slices of the first run, in the order of their begins; nothing where it has no timeline."""
+    """Return the first slices of a cell's first run, sorted by start time; empty if the run has no timeline."""
     path = cell.runs[0].directory / FILE
     try:
         events = json.loads(gzip.decompress(path.read_bytes()))["traceEvents"]
@@ -69,7 +70,7 @@ def _slices(cell: Cell) -> list[Slice]:
         EOFError,
         ValueError,
         KeyError,
-    ):  # a run that was copied without it, or killed while it was written
+    ):  # the run was copied without its timeline, or killed while writing it
         return []
     found = [_slice(event) for event in events if event.get("ph") == "X"]
     known = sorted((each for each in found if each and each.rank < WORKERS), key=lambda each: each.begin_s)
@@ -77,7 +78,7 @@ def _slices(cell: Cell) -> list[Slice]:
 
 
 def _slice(event: Mapping[str, Any]) -> Slice | None:
-    """Read an event; timelines without categories have them in the names of lanes, such as "stream 0"."""
+    """Parse a trace event. Without a category, the kind of activity comes from the lane's name, such as "stream 0"."""
     lane = f"{event.get('tid')}"
     kind = event.get("cat") or ("compute" if lane.startswith("stream") else "communication")
     if kind not in DOING or not event.get("dur"):

@@ -13,11 +13,11 @@ from harness.compare.plots.selection import MISSED, Selection
 from harness.compare.plots.style import BYTES, GREY, Axis, unit
 from harness.compare.ranking import TARGET, Table
 
-ROOM = 1.3  # around the outermost points, as a factor
+ROOM = 1.3  # the margin around the outermost points, as a factor
 
 
 def efficiency_plane(table: Table) -> go.Figure | None:
-    """Return each cell by its two efficiencies; along a grey line the target is reached equally fast."""
+    """Plot each cell by its two efficiencies. Points on one grey line reach the target equally fast."""
     chosen = Selection(table).with_speedup("time_to_target")
     known = chosen.kept
     if len(known) < 2:
@@ -31,7 +31,7 @@ def efficiency_plane(table: Table) -> go.Figure | None:
 
 
 def time_and_bytes(table: Table) -> go.Figure | None:
-    """Return each cell by the time to the target and the bytes sent until then; grey steps are the Pareto frontier."""
+    """Plot each cell by its time and its bytes sent to reach the target. Grey steps mark the Pareto frontier."""
     chosen = Selection(table).keep(lambda look: look.line.reach.reached, MISSED)
     known = chosen.keep(lambda look: sent_bytes(look.cell), "nothing was sent").kept
     if table.key != TARGET or len(known) < 2:
@@ -49,14 +49,14 @@ def time_and_bytes(table: Table) -> go.Figure | None:
 
 
 def sent_bytes(cell: Cell) -> float:
-    """Return the bytes that a cell sends until the target, in the mean; 0 where it sends nothing or misses it."""
+    """Return the mean bytes that a cell sends until the target; 0 if it sends nothing or misses the target."""
     keys = "comm/bytes_total", "stat/epochs_to_target", "progress/epoch"
     found = [[run.summary[key] for key in keys] for run in cell.runs if all(run.summary.get(key) for key in keys)]
     return fmean(sent * until / epochs for sent, until, epochs in found) if found else 0
 
 
 def _paths(known: Sequence[Look], places: Sequence[tuple[float, ...]]) -> list[Line]:
-    """Return a line through the cells of each series; those of one clock are labelled with their numbers of workers."""
+    """Return a line through the cells of each series. One clock's cells are labelled with their numbers of workers."""
     at = {id(look): place for look, place in zip(known, places, strict=True)}
     labelled: set[str] = set()
     found = []

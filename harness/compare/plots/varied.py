@@ -1,4 +1,4 @@
-"""The result over a number that varies among the runs, such as the learning rate, a period or a bandwidth."""
+"""Plots the result against a numeric setting that varies among the runs, such as the learning rate or a bandwidth."""
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -18,9 +18,9 @@ from harness.compare.quantities import quantity, tokens_per_s
 from harness.compare.ranking import RANKED_BY, TARGET, Table
 
 WORKERS = "hardware.num_workers"
-SPAN = 4  # ratio of the largest to the smallest value from which an axis is logarithmic
+SPAN = 4  # an axis is logarithmic if its largest value is at least this many times its smallest
 TICKS = 8  # an axis has a tick at each value, up to this many
-SHOWN = 8  # lines that are visible at first; a click on a name shows another one
+SHOWN = 8  # the number of lines that are visible at first; a click on a name shows another one
 
 
 @dataclass(frozen=True)
@@ -33,10 +33,10 @@ class _Point:
 
 
 def numbers(table: Table) -> list[str]:
-    """Return the numeric settings that a sweep varies, or in which alone some cells differ.
+    """Return the numeric settings that a sweep varies, or that are the only difference between some cells.
 
-    The first table of a problem stands for all its tables, which differ in a setting of the problem or the target.
-    Workers count only where no figure of speedups shows them.
+    The first table of a problem stands for all its tables, which differ in a setting of the problem or the target. The
+    number of workers is included only if no speedup figure shows it.
     """
     own, whole = _points(table, WORKERS), _points(table, "problem")
     names = [name for point in own for name in point.settings if not _is_of_problem(name)]
@@ -51,7 +51,7 @@ def numbers(table: Table) -> list[str]:
 
 
 def result_over(table: Table, name: str) -> go.Figure | None:
-    """Return what the table is ranked by over a setting; if no run reached the target, its metric at the end."""
+    """Plot the ranked quantity against a setting; if no run reached the target, plot the target's final metric."""
     points = _with_number(_points(table, name), name)
     y, measure, size = _result(table, [point.line for point in points])
     groups = _series(points, name)
@@ -106,13 +106,13 @@ def _varies(points: Sequence[_Point], name: str) -> bool:
 
 
 def _others(points: Sequence[_Point], name: str) -> list[dict[str, Any]]:
-    """Return the settings of each cell, without one setting and those that only repeat it, as `${...}` does."""
+    """Return each cell's settings, except `name` and the settings that only repeat its value, as `${...}` does."""
     own = {key for point in points for key, value in point.settings.items() if value != point.settings[name]}
     return [{key: value for key, value in point.settings.items() if key in own} for point in points]
 
 
 def _series(points: Sequence[_Point], name: str) -> list[list[_Point]]:
-    """Group the cells that differ in one setting alone."""
+    """Group the cells that differ only in the setting `name`."""
     groups: dict[tuple, list[_Point]] = {}
     for point, others in zip(points, _others(points, name), strict=True):
         groups.setdefault((*_options(point), frozenset(others.items())), []).append(point)
@@ -125,7 +125,7 @@ def _options(point: _Point) -> tuple[str, str, str]:
 
 
 def _names(groups: Sequence[Sequence[_Point]], name: str) -> list[str]:
-    """Return a name for each series, with what tells it from the others. Cells that no line joins share a name."""
+    """Name each series by what distinguishes it from the others. Cells that no line joins share a name."""
     firsts = [group[0] for group in groups]
     is_joined = any(len(group) > 1 for group in groups)
     machines, kinds = {_options(point)[1:] for point in firsts}, {_options(point)[2] for point in firsts}
@@ -157,7 +157,7 @@ Measure = Callable[[ranking.Line], Sequence[float]]
 
 
 def _result(table: Table, found: Sequence[ranking.Line]) -> tuple[Axis, Measure, float]:
-    """Return the axis of results, how to measure a cell, and the size of the axis' unit."""
+    """Return the axis of results, a function that measures a cell, and the size of the axis's unit."""
     clocks = {line.cell.runs[0].clock for line in found}
     virtual = "virtual " if clocks == {"virtual"} else ""
     if table.unit:
@@ -186,7 +186,7 @@ def _times(line: ranking.Line) -> list[float]:
 
 
 def _lines(points: Sequence[_Point], name: str, measure: Measure, size: float, look: dict[str, Any]) -> Iterator[Line]:
-    """Yield the line of a series, and apart from it the cells that missed the target, at the time that they ran."""
+    """Yield the line of a series, and separate points for the cells that missed the target, at their run time."""
     is_real = points[0].line.cell.kind == "real"
     if known := [(point, [value / size for value in found]) for point in points if (found := measure(point.line))]:
         x, y = [point.settings[name] for point, _ in known], [values[0] for _, values in known]

@@ -1,1 +1,1 @@
-"""Comparisons with figures, as they leave Twinclock: an HTML page, files for a paper, or a run on W&B."""
+"""Exports comparisons with their figures: as an HTML page, as files for a paper, or as a run on W&B."""

@@ -55,9 +55,9 @@ def save(figures: Mapping[Path, go.Figure]) -> None:
         {"fig": _as_printed(figure), "path": path, "opts": _size(figure, path)} for path, figure in figures.items()
     ]
     browser = Chromium.find_browser(skip_local=False)
-    if not browser or not Path(browser).is_file():  # Kaleido would leave threads behind
+    if not browser or not Path(browser).is_file():  # check first, since a failed Kaleido leaves threads behind
         raise UserError(f"{NEEDED}: {f'BROWSER_PATH={browser} is no file' if browser else 'none was found'}")
-    settings = {"path": browser, "mathjax": False}  # Kaleido would download it
+    settings = {"path": browser, "mathjax": False}  # otherwise Kaleido would download MathJax
     logging.getLogger("choreographer").setLevel(logging.CRITICAL)  # it reports the browser's normal exit as an error
     try:
         asyncio.run(kaleido.write_fig_from_object(asked, cancel_on_error=True, kopts=settings))
@@ -70,7 +70,7 @@ def _size(figure: go.Figure, path: Path) -> dict[str, float]:
 
 
 def _as_printed(figure: go.Figure) -> go.Figure:
-    """Return a figure without the lines that a reader would have to click on to see."""
+    """Return a figure without the lines that are hidden until a reader clicks on them."""
     return go.Figure([trace for trace in figure.data if trace.visible != "legendonly"], figure.layout)
 
 
@@ -80,5 +80,6 @@ def _named(runs: Sequence[Run], metrics: Sequence[str]) -> Iterator[tuple[str, P
     for table in tables(runs, metrics):
         problem = re.sub(r"[^\w.,=()-]+", "_", table.problem)
         seen[problem] += 1
-        prefix = problem if seen[problem] == 1 else f"{problem}-{seen[problem]}"  # without a target, for example
+        # A problem may have several tables, such as one without a target.
+        prefix = problem if seen[problem] == 1 else f"{problem}-{seen[problem]}"
         yield from ((f"{prefix}-{plot.name}", plot, figure) for plot, figure in drawn(table))

@@ -24,8 +24,8 @@ from harness.compare.runs import Run, Skipped
 from harness.compare.sentences import counted
 from harness.compare.table import conclusions, parts, title
 
-OPEN_LINES = 16  # a longer ranking is folded
-OPEN_NAMES = 3  # a longer list of what a figure leaves out is folded
+OPEN_LINES = 16  # a ranking with more lines is collapsed
+OPEN_NAMES = 3  # a longer list of the cells that a figure leaves out is collapsed
 STYLE = """
 body { font: 15px/1.5 Arial, Helvetica, "Liberation Sans", sans-serif; color: #222; margin: 0 auto; padding: 0 16px;
   max-width: 1280px }
@@ -92,7 +92,7 @@ def html(runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str]
     """Return the report of a comparison.
 
     Args:
-        runs, skipped: from `read_runs`.
+        runs, skipped: the results of `read_runs`.
         metrics: keys of `summary.json` to show too.
     """
     figures: list[str] = []
@@ -112,9 +112,9 @@ def page(title: str, body: Iterable[str], figures: Iterable[str]) -> str:
     """Return an HTML page that works offline.
 
     Args:
-        title: in plain text.
+        title: the title, in plain text.
         body: lines of HTML, with an element `figure0`, `figure1`, ... for each figure.
-        figures: as Plotly's JSON.
+        figures: each figure as Plotly's JSON.
     """
     library = (files("plotly") / "package_data" / "plotly.min.js").read_bytes()
     return PAGE.substitute(
@@ -146,7 +146,8 @@ def _section(table: Table, figures: list[str]) -> Iterator[str]:
 
 def _figure(plot: Plot, figure: go.Figure, figures: list[str]) -> str:
     """Return the HTML of a figure with its caption, and append its JSON to `figures`."""
-    heading, figure.layout.title = figure.layout.title.text, None  # the page shows the title, which it can wrap
+    # The page shows the title itself, so that it can wrap.
+    heading, figure.layout.title = figure.layout.title.text, None
     canvas = f'<div id="figure{len(figures)}" style="height: {figure.layout.height:.0f}px"></div>'
     figures.append(figure.to_json())
     caption = [escape(plot.reading)]
@@ -167,7 +168,7 @@ def _folded(heading: str, content: Iterable[str], is_open: bool = False) -> str:
 
 
 def _grid(grid: Grid) -> Iterator[str]:
-    """Yield a table of the terminal as HTML."""
+    """Convert a terminal table to lines of HTML."""
     sides = ["left" if column.justify == "left" else "right" for column in grid.columns]
     heads = [_cell("th", side, Text(str(column.header))) for side, column in zip(sides, grid.columns, strict=True)]
     yield f'<div class="wide"><table><thead><tr>{"".join(heads)}</tr></thead><tbody>'
