@@ -4,7 +4,7 @@ OWN_KERNELS = "use torch's operators or a Triton kernel instead"
 _KERNELS = f"CUDA code cannot run on a simulated GPU, whose values the CPU computes: {OWN_KERNELS}"
 _FLASH = (
     "simulated GPUs have stand-ins for flash_attn's attention functions, bert_padding, apply_rotary_emb and "
-    f"layer_norm_fn, and for nothing else of it: {OWN_KERNELS}"
+    f"layer_norm_fn only: {OWN_KERNELS}, or set TWINCLOCK_FLASH_ATTN=0 if the script can do without the package"
 )
 _MODULES = {
     "triton": "simulated GPUs interpret Triton's kernels, but need the package: pip install triton",

@@ -26,7 +26,7 @@ _FLASH = {
     flex.BACKWARD: _aten._scaled_dot_product_flash_attention_backward.default,
 }
 _TORCHS = {"aten", "c10d", "_c10d_functional", "_dtensor", "fsdp", "prim", "profiler"}  # namespaces of operators
-_CONTROL_FLOW = ("cond", "while_loop", "map_impl", "scan")  # all that they compute is in the functions that they take
+_ONLY_CALLING = ("cond", "while_loop", "map_impl", "scan", "triton_kernel_wrapper_mutation")  # functions or kernels
 _STAGED_BYTES = 2**16  # copies to the GPU up to this size do not block, even from pageable memory (CUDA's guide)
 
 
@@ -138,7 +138,7 @@ class Costs(Operators):
             return call
 
         if func.name() != "run_dtensor_rng_op":
-            if func.name() not in _CONTROL_FLOW:
+            if func.name() not in _ONLY_CALLING:
                 self.meter.unpriced[func.name()] += 1
             return func(*[charged(each) if callable(each) else each for each in args], **kwargs)
         shard_offset, whole_offset, operator, tensor, *others = args  # modes below this one may not know the operator

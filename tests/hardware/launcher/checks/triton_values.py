@@ -93,6 +93,17 @@ def check_a_tuned_matmul_with_descriptors_in_all_dtypes():
         torch.testing.assert_close(out, left.float() @ right.float().T)
 
 
+def check_block_pointers_advance_and_pad():
+    @triton.jit
+    def shift(x, out):
+        block = tl.make_block_ptr(x, (6,), (1,), (0,), (4,), (0,)).advance((4,))
+        tl.store(out + tl.arange(0, 4), tl.load(block, boundary_check=(0,), padding_option="zero"))
+
+    x = torch.arange(6, device="cuda", dtype=torch.bfloat16)
+    shift[(1,)](x, x)
+    assert x.tolist() == [4, 5, 0, 0, 4, 5]
+
+
 def check_atomics_add_each_value():
     @triton.jit
     def count(bins, lock):

@@ -21,6 +21,9 @@ from triton.runtime.interpreter import interpreter_semantic as semantic
 
 def patch_language() -> None:
     """Let the functions of `triton.language` compute with the interpreter, permanently."""
+    if pointer := getattr(tl.core, "_block_ptr", None):  # since triton 3.8, whose interpreter leaves this method out
+        advance = pointer.advance
+        pointer.advance = lambda block, offsets, _semantic=None: advance(block, offsets, _semantic=semantic)
     interpreter._patch_lang(FunctionType((lambda: None).__code__, {"tl": tl, "core": tl.core}))
     cuda.gdc_wait = cuda.gdc_launch_dependents = lambda: None  # kernels run one after the other
     for module in (cuda, cuda.libdevice, libdevice):
