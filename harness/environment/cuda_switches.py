@@ -1,4 +1,4 @@
-"""Torch's global switches for kernels on GPUs, which real GPUs obey and simulated ones are priced by."""
+"""Sets torch's global switches for GPU kernels. They affect real GPUs, and the costs of simulated ones."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,8 +11,8 @@ import torch
 def switched(tf32: bool | None, cudnn_benchmark: bool = False) -> Iterator[None]:
     """Run a block with the settings `hardware.tf32` and `hardware.cudnn_benchmark`. The defaults change nothing.
 
-    It sets `allow_tf32`, which sets torch's newer `fp32_precision` too. Setting only that would break code that reads
-    the older switch.
+    It sets `allow_tf32`, which sets torch's newer `fp32_precision` too. Setting only the newer switch would break code
+    that reads the older one.
     """
     backends: Any = torch.backends
     precisions = {each: each.fp32_precision for each in (backends.cuda.matmul, backends.cudnn.conv, backends.cudnn.rnn)}

@@ -1,4 +1,4 @@
-"""Shortens the end of a process that has imported torch, whose objects Python would take apart for over a second."""
+"""Speeds up the exit of a process that has imported torch, whose objects take Python over a second to destroy."""
 
 import atexit
 import gc
@@ -9,13 +9,13 @@ _FILES = {io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom}
 
 
 def end_quickly() -> None:
-    """Let this process leave its objects to the system when it ends, after the exit handlers that are added later."""
+    """Skip the destruction of objects at exit. Exit handlers that are registered later still run first."""
     atexit.register(_leave_objects)
 
 
 def _leave_objects() -> None:
     """Flush the files that are still open, and hide all objects from the garbage collector."""
     for file in [each for each in gc.get_objects() if type(each) in _FILES]:
-        with suppress(OSError, ValueError):  # it is closed, or nothing reads it
+        with suppress(OSError, ValueError):  # the file is closed, or its pipe is broken
             file.flush()
     gc.freeze()

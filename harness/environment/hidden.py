@@ -1,19 +1,18 @@
 """Keeps the values that settings have taken from environment variables out of messages and paths that are recorded.
 
-`harness.settings.from_environment` finds these values. They are known to the whole process, since any error may quote
-one.
+`harness.settings.from_environment` finds these values. They are stored globally, since any error may quote one.
 """
 
 import os
 import re
 
-SHORTEST = 4  # characters of a value that is looked for; a shorter one would be found in unrelated words and numbers
+SHORTEST = 4  # the shortest value to hide; a shorter one would match unrelated words and numbers
 _REFERENCE = re.compile(r"\$\{oc\.env:(\w+)\}")
 _variables: dict[str, str] = {}  # the name of each hidden value's variable
 
 
 def hide(value: str, variable: str) -> None:
-    """Let `scrubbed` replace a value, also as `repr` writes it, from now on."""
+    """Register a value, and its `repr` form, for `scrubbed` to replace from now on."""
     if len(value) >= SHORTEST:
         _variables.update(dict.fromkeys((value, repr(value)[1:-1]), variable))
 
@@ -32,5 +31,5 @@ def scrubbed(text: str) -> str:
 
 
 def unscrubbed(text: str) -> str:
-    """Return a text of `scrubbed` with the values that its variables have now."""
+    """Undo `scrubbed`, using the current values of the environment variables."""
     return _REFERENCE.sub(lambda found: os.environ.get(found[1], found[0]), text)

@@ -1,4 +1,4 @@
-"""Imports torch and the runner without the garbage collector, which would search their objects again and again."""
+"""Imports torch and the runner with the garbage collector off, since it would scan their objects repeatedly."""
 
 import gc
 import sys
@@ -8,14 +8,14 @@ from importlib import import_module
 
 
 def import_without_collecting(module: str) -> None:
-    """Import a module, unless it is loaded, and put the objects that exist then into the oldest generation."""
+    """Import a module with the garbage collector off, and then move all objects into the oldest generation."""
     if module in sys.modules or not gc.isenabled():
         return
     gc.disable()
     try:
         import_module(module)
     finally:
-        if not gc.get_freeze_count():  # otherwise this would thaw what the caller has frozen
+        if not gc.get_freeze_count():  # otherwise `unfreeze` would undo the caller's own `gc.freeze`
             gc.freeze()
             gc.unfreeze()
         gc.enable()
@@ -23,7 +23,7 @@ def import_without_collecting(module: str) -> None:
 
 @contextmanager
 def rare_full_collections() -> Iterator[None]:
-    """Spare the garbage collector most of its visits to all objects, which take a second each, during a block."""
+    """Make full garbage collections, which take a second each, rare within this block."""
     before = gc.get_threshold()
     gc.set_threshold(*before[:2], 1000)
     try:

@@ -9,8 +9,8 @@ import torch
 
 @contextmanager
 def eager() -> Iterator[None]:
-    """Run a block in which compiled models run uncompiled, in all threads. Build one such model before the block."""
-    # without the compiler nothing is compiled, and loading it takes a second
+    """Run a block in which compiled models run eagerly, in all threads. Call `torch.compile` before the block."""
+    # If dynamo is not imported, nothing is compiled, and importing it would take a second.
     is_loaded = "torch._dynamo" in sys.modules
     with torch.compiler.set_stance("force_eager") if is_loaded else nullcontext():
         yield

@@ -1,4 +1,4 @@
-"""Backward passes of trials, which never hold the gradients of a whole model."""
+"""Backward passes for trial passes, which never hold the gradients of a whole model at once."""
 
 from collections.abc import Iterable
 from contextlib import ExitStack
@@ -9,14 +9,14 @@ from torch import nn
 
 from harness.state.parameters import trainable
 
-COMPARED = 2**14  # the elements of each gradient that trials compare
+COMPARED = 2**14  # how many elements of each gradient the trial passes compare
 
 
 def backward_without_memory(model: nn.Module, losses: Iterable[torch.Tensor], kept: int = 0) -> dict[str, torch.Tensor]:
     """Run the backward passes of some losses, and free each gradient as soon as it is computed.
 
     Returns:
-        at most `kept` evenly spaced elements of the sum of each parameter's gradients, if it has got any.
+        for each parameter that got a gradient, at most `kept` evenly spaced elements of its summed gradient.
     """
     found: dict[str, torch.Tensor] = {}
 

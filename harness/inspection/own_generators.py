@@ -1,6 +1,7 @@
 """Random number generators that a dataset keeps itself, such as `self.rng = np.random.default_rng(0)`.
 
-Left alone, each real worker would draw the same numbers from its copy, while simulated ranks would share one.
+Without reseeding, each real worker would draw the same numbers from its copy, while simulated ranks would share one
+generator.
 """
 
 import pickle
@@ -26,7 +27,7 @@ _MAX_OBJECTS, _MAX_ITEMS = 20_000, 200  # bound the search, since a dataset may 
 
 
 def generators_in_use(owner: object, use: Callable[[], object]) -> list[Any]:
-    """Return all generators that an object refers to, if `use` draws from one of them. Otherwise return none."""
+    """Return all generators that an object refers to, if `use` draws from any of them; else []."""
     if not (generators := _reachable(owner)):
         return []
     before = [*map(_state, generators)]

@@ -18,7 +18,7 @@ from harness.state.buffers import ChangedBuffers
 from harness.state.parameters import trainable
 from harness.state.random_streams import GeneratorStates, RandomStream
 
-TRIAL_SAMPLES = 2  # the smallest batch that BatchNorm takes
+TRIAL_SAMPLES = 2  # the smallest batch that BatchNorm accepts
 
 
 @dataclass(frozen=True)
@@ -27,13 +27,13 @@ class Traits:
 
     Args:
         shapes: the shapes of the trainable parameters, by name.
-        unused: the trainable parameters that got no gradient. Other batches may leave out others.
+        unused: the trainable parameters that got no gradient. Other batches may leave other parameters unused.
         rewritten: the frozen parameters that the forward pass has written to, even if their values are the same.
         is_random: whether the loss may draw from a global generator, as dropout and augmentation do.
         batch_norm: the name of a BatchNorm layer that cannot train on a single sample; None if there is none.
         constrained: the trainable parameters that the forward pass has written to in place.
-        replaced: the trainable parameters that it has given other memory, as `weight.data = ...` does.
-        cleared: the trainable parameters whose `grad` it has replaced, as `zero_grad` does.
+        replaced: the trainable parameters whose storage the forward pass has replaced, as `weight.data = ...` does.
+        cleared: the trainable parameters whose `grad` the forward pass has replaced, as `zero_grad` does.
         hooked: the trainable parameters that have a hook on their gradient.
         strided: the trainable parameters that are not contiguous, such as those in `torch.channels_last`.
         sync_batch_norms: the names of the `SyncBatchNorm` layers in train mode.
@@ -55,7 +55,7 @@ class Traits:
 
     @property
     def min_batch_size(self) -> int:
-        """The fewest samples that a forward pass takes in train mode."""
+        """The fewest samples that a forward pass accepts in train mode."""
         return 1 if self.batch_norm is None else 2
 
     def refuse_constraints(self, loser: str) -> None:
@@ -97,7 +97,7 @@ def trial_pass(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
     with torch.enable_grad(), eager(), writes, frozen_writes if frozen else nullcontext():
         value = loss()
     cleared = tuple(name for name, parameter in parameters.items() if parameter.grad is not gradients.pop(name))
-    with eager():  # checkpoints run forward again
+    with eager():  # activation checkpointing runs the forward pass again
         used = backward_without_memory(model, [value])
     changed = {*buffers.copies(), *frozen_writes.written, *frozen_writes.replaced(frozen)}
     return Traits(
@@ -117,7 +117,7 @@ def trial_pass(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
 
 
 def _unset_gradient(parameter: nn.Parameter) -> torch.Tensor:
-    """Return a gradient that takes no memory: a CPU's pages take none until they are written to."""
+    """Return a placeholder gradient that takes no memory. CPU pages take none until they are written to."""
     return torch.empty_like(parameter) if parameter.is_cpu else parameter.new_zeros(()).expand(parameter.shape)
 
 
@@ -126,7 +126,7 @@ def _has_hook(parameter: nn.Parameter) -> bool:
 
 
 def embeddings_of(model: nn.Module) -> tuple[str, ...]:
-    """Return the parameters of embeddings, and of the last linear layer if it has an output for each row of one."""
+    """Return the names of the embeddings' parameters, and of the last linear layer's if it is a vocabulary head."""
     tables = [each for each in model.modules() if isinstance(each, nn.Embedding | nn.EmbeddingBag)]
     last = [each for each in model.modules() if isinstance(each, nn.Linear)][-1:]
     heads = [each for each in last if each.out_features in {table.num_embeddings for table in tables}]

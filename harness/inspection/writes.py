@@ -11,7 +11,7 @@ from harness.environment.torch_private import TorchDispatchMode, tree_leaves
 
 
 class ParameterWrites(TorchDispatchMode):
-    """Watches the operators in a block, since a write through `.data` leaves the version counter as it is.
+    """Detects writes to parameters by watching operators, since a write through `.data` skips the version counter.
 
     Attributes:
         written: the names of the parameters that were written in place, even if no value has changed.
@@ -26,14 +26,14 @@ class ParameterWrites(TorchDispatchMode):
         self.written: set[str] = set()
 
     def replaced(self, parameters: Mapping[str, nn.Parameter]) -> tuple[str, ...]:
-        """Return which of these parameters are new, or have other memory than at first."""
+        """Return the names of the parameters that are new, or whose storage was replaced."""
         now = {name: each.untyped_storage() for name, each in parameters.items()}
         return tuple(name for name, storage in now.items() if storage is not self._storages.get(name))
 
     @classmethod
     @override
     def _should_skip_dynamo(cls) -> bool:
-        return False  # the inherited answer loads torch's compiler, which takes a second
+        return False  # the default would import dynamo, which takes a second
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         for position, argument in enumerate(func._schema.arguments if hasattr(func, "_schema") else ()):

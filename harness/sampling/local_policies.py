@@ -4,10 +4,10 @@
     by_label   a few shards of the samples sorted by label: workers see different labels
     dirichlet  every label divided at random, less equally the smaller `alpha` is
 
-A worker goes through its own samples again and again, in a fresh permutation every time, which is a function of (seed,
-rank, time). All workers share one budget: synchronous workers take equal batches, however many samples they
-have; asynchronous ones claim the next batch as soon as they ask, so that a fast worker visits its own samples more
-often. A single worker has all samples.
+A worker goes through its own samples again and again, in a fresh permutation every time, which depends on the seed, the
+rank and the number of the pass. All workers share one budget: synchronous workers take equal batches, however many
+samples they have; asynchronous ones claim the next batch as soon as they ask, so that a fast worker visits its own
+samples more often. A single worker has all samples.
 """
 
 from abc import abstractmethod
@@ -30,7 +30,7 @@ from harness.sampling.splits import IID, Split
 class LocalData(DataPolicy):
     """A data policy under which every worker has samples of its own."""
 
-    option: ClassVar[str]  # what the user types to choose it
+    option: ClassVar[str]  # the override that selects this policy
     remedy: ClassVar[str] = "use fewer workers (hardware.num_workers)"  # the advice if a worker has no samples
 
     order: Unpermuted
@@ -79,7 +79,7 @@ class ByLabel(LocalData):
     """Every worker has some shards of the samples sorted by label.
 
     Args:
-        shards: shards per worker.
+        shards: the number of shards per worker.
     """
 
     option: ClassVar[str] = "data=by_label"
@@ -102,7 +102,7 @@ class Dirichlet(LocalData):
     """Every worker has a random fraction of each label's samples; workers have different numbers of samples.
 
     Args:
-        alpha: concentration; the larger, the more equal are the fractions.
+        alpha: the concentration; a larger one gives more equal fractions.
     """
 
     option: ClassVar[str] = "data=dirichlet"

@@ -9,24 +9,23 @@ import numpy as np
 import torch
 from typing_extensions import override
 
-BLOCK = 2**22  # samples, over all orders of a run: 16 MiB, some 50 ms to draw
-MAX_BLOCKS = 2  # blocks kept in memory: a data server's workers are not all in the same block
+BLOCK = 2**22  # samples per block, summed over a run's orders: 16 MiB, some 50 ms to draw
+MAX_BLOCKS = 2  # blocks kept in memory, since a data server's workers may be in different blocks
 
 
 class Order:
-    """The row at every position of an order, int32, on the worker's device.
+    """Maps each position in a sample order to its row index, int32, on the worker's device.
 
-    The first block is drawn at once, which is all of most runs. The others are drawn when they are needed, off the
-    clock.
+    The first block is drawn at once, and covers most runs. Later blocks are drawn on demand, off the clock.
 
     Args:
         draw: returns the rows of some positions on the CPU, given the first epoch and the number of positions.
-        epoch_rows: positions of an epoch.
+        epoch_rows: the number of positions in an epoch.
         length: the most positions that can be needed.
-        usual: the positions that are likely to be needed.
-        block: positions to draw at a time, rounded up to whole epochs.
+        usual: the number of positions that are likely to be needed.
+        block: the number of positions to draw at a time, rounded up to whole epochs.
         device: the worker's device.
-        paused: returns a context of code that stops the worker's clock.
+        paused: returns a context that stops the worker's clock.
     """
 
     def __init__(
@@ -89,7 +88,7 @@ class Order:
 
 
 class StreamOrder(Order):
-    """The order of a stream, in which a sample's index is its position, int64. Epochs do not begin at 0 again."""
+    """The order of a stream: a sample's index is its position, int64, and keeps growing across epochs."""
 
     def __init__(self, device: torch.device) -> None:
         self._device = device

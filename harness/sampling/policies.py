@@ -1,6 +1,6 @@
 """Which samples a worker sees, in which order, and in whose memory their rows lie.
 
-The order is a function of (seed, epoch), never of arrival. A *position* counts samples over the whole run: position
+The order is a function of (seed, epoch), never of timing. A *position* counts samples over the whole run: position
 `epoch * rows + i` is the i-th sample of that epoch's permutation.
 
     partitioned          one order of all rows; every worker takes the next part of it
@@ -40,12 +40,12 @@ class Share:
         first: the first row.
         stop: one beyond the last row.
         workers: the number of workers that take turns in one order of these rows.
-        index: the worker's number among them.
+        index: this worker's index among those workers.
         pool: the number of the counter from which asynchronous workers claim samples.
-        budget: samples that are claimed from that counter, over the run.
-        stream: part of the random seed, so that different orders differ.
+        budget: the number of samples that are claimed from that counter in the whole run.
+        stream: a part of the random seed that makes this order differ from others.
         node: the node whose memory holds the rows; None leaves that to the hardware's settings.
-        own: the rows to visit, int32, ascending, counted from the first; None for all of them.
+        own: the rows to visit, int32, ascending, counted from `first`; None for all rows.
     """
 
     first: int
@@ -65,7 +65,7 @@ class Share:
 
     @property
     def extent(self) -> int:
-        """The number of samples that its pool draws in an epoch."""
+        """The number of samples that the share's pool draws in an epoch."""
         return self.stop - self.first
 
 
@@ -106,7 +106,7 @@ class DataPolicy(Component, ABC):
 
         Args:
             num_samples: size of the data set.
-            budget: global samples.
+            budget: the number of samples in the whole run, over all workers.
             nodes: the node of every rank.
         """
 
@@ -122,7 +122,7 @@ class DataPolicy(Component, ABC):
         visits = sequence.visits()
         return (
             visits if share.own is None else torch.from_numpy(share.own[visits.numpy()])
-        )  # not metered, being numpy's
+        )  # numpy indexes, so the simulator charges nothing
 
 
 @dataclass(frozen=True)
@@ -199,7 +199,7 @@ def shared_by_all(num_samples: int, budget: int, rank: int, num_workers: int) ->
 
 
 class _Sequence:
-    """Some epochs of an order. The first thread that needs it draws it; others wait."""
+    """Some epochs of a sample order. The first thread that needs them draws them, and the others wait."""
 
     def __init__(self, rows: int, length: int, key: tuple[int, ...], shuffled: bool, epoch: int) -> None:
         self._rows, self._length, self._key, self._shuffled, self._epoch = rows, length, key, shuffled, epoch

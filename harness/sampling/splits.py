@@ -28,14 +28,14 @@ _STREAM = 7_368_787  # a salt that separates this random stream from others with
 class Split(Component, ABC):
     """A rule that assigns every sample to one part."""
 
-    option: ClassVar[str]  # what the user types to choose it
+    option: ClassVar[str]  # the option's name, as the user types it
 
     def check_labels(self, problem: Problem, group: str, instead: str) -> None:
         """Refuse a problem without labels if the rule needs them.
 
         Args:
             group: the option group in which the rule was chosen, such as "data".
-            instead: the option that needs no labels.
+            instead: the option to suggest instead, which needs no labels.
 
         Raises:
             UserError: naming the option.
@@ -77,7 +77,7 @@ class ByLabel(Labelled):
     """Samples sorted by label, cut into shards of equal size that are assigned to the parts at random.
 
     Args:
-        shards: shards per part.
+        shards: the number of shards per part.
     """
 
     option: ClassVar[str] = "by_label"
@@ -97,7 +97,7 @@ class Dirichlet(Labelled):
     """Every label's samples, divided in random proportions. Parts differ in size, and some may be empty.
 
     Args:
-        alpha: concentration; the larger, the more equal are the proportions.
+        alpha: the concentration; a larger one gives more equal proportions.
     """
 
     option: ClassVar[str] = "dirichlet"

@@ -34,8 +34,8 @@ class Streamed(DataPolicy):
     """One global order, divided as by `Partitioned` among workers that receive the rows from data servers.
 
     Args:
-        num_servers: ranks beyond the workers and the algorithm's own servers, each with the whole training set.
-        prefetch: batches that a worker has requested beyond its current one; with 0 it asks when it needs one.
+        num_servers: the number of data servers, which are extra ranks that each hold the whole training set.
+        prefetch: how many batches a worker requests beyond its current one; with 0 it asks only when it needs one.
     """
 
     order: Annotated[Literal["index", "storage"], Why("servers gather the rows of every batch anyway")]
@@ -44,7 +44,7 @@ class Streamed(DataPolicy):
 
     @property
     def credits(self) -> int:
-        """The number of requests that a worker may have open at a time."""
+        """The number of requests that a worker may have in flight."""
         return max(self.prefetch, 1)
 
     @override
@@ -105,7 +105,7 @@ class Stream:
             yield received
 
     def close(self) -> None:
-        """Receive the batches still in flight, then send one goodbye per credit, which ends the server's receives."""
+        """Receive the batches in flight, then send one stop request per credit, which ends the server's receives."""
         self._take_all()
         for work in [self._send(0, 0) for _ in range(self._data.credits)]:
             work.wait()
@@ -115,7 +115,7 @@ class Stream:
             self._requested.popleft().received()
 
     def _ask(self, problem: Problem, order: Order, positions: Iterator[tuple[float, int, int]], most: int) -> None:
-        """Request batches until `most` of them are open."""
+        """Request batches until `most` of them are in flight."""
         while len(self._requested) < most and (following := next(positions, None)) is not None:
             elapsed, position, size = following
             request = self._send(position, size)
@@ -128,7 +128,7 @@ class Stream:
             )
 
     def _send(self, position: int, size: int) -> dist.Work:
-        """Send a request; a size of 0 says goodbye."""
+        """Send a request; a size of 0 is a stop request."""
         return self._group.send([torch.tensor([position, size])], self._server, REQUEST)
 
 
@@ -156,15 +156,15 @@ class _RequestedBatch:
 def serve(
     data: Streamed, group: dist.ProcessGroup, problem: Problem, order: Order, num_workers: int, seed: int = 0
 ) -> None:
-    """Run a data server until all its workers have said goodbye.
+    """Run a data server until all its workers have sent their stop requests.
 
-    One receive is posted per credit; it gets either the next request or a goodbye.
+    One receive is posted per credit; it gets either the next request or a stop request.
 
     Args:
         group: a process group of all ranks.
         order: the order of the samples.
-        num_workers: the workers of the run.
-        seed: decides augmentation together with a batch's position, so that all who ask for a batch get the same rows.
+        num_workers: the number of workers in the run.
+        seed: seeds augmentation together with a batch's position, so that all workers get the same rows for a batch.
     """
     workers = [rank for rank in range(num_workers) if data.server_of(rank, group.size()) == group.rank()]
     posted = deque(_Request(group) for _ in range(len(workers) * data.credits))
@@ -193,7 +193,7 @@ class _Request:
         self._work = group.recv_anysource([self._message], REQUEST)
 
     def received(self) -> tuple[int, int, int]:
-        """Wait for the request. Return its sender, the first position and the number of samples, 0 for goodbye."""
+        """Wait for the request. Return its sender, the first position and the number of samples, 0 to stop."""
         self._work.wait()
         position, size = (int(number) for number in self._message)
         return self._work._source_rank(), position, size

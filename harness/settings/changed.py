@@ -50,7 +50,7 @@ def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str,
         return min(kin, key=lambda name: len(_differing(wanted, options[name])), default=wanted["_target_"])
 
     name = nearest(part)
-    if name not in options:  # the component belongs to no group, as a mesh does not
+    if name not in options:  # a component without an option group, such as a mesh
         return {f"{key}.{field}": value for field, value in _differing(part, {**part, **(usual or {})}).items()}
     usual_name = nearest(usual) if usual is not None else ""
     chosen = {} if usual_name == name else {key: name}

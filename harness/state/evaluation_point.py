@@ -8,17 +8,17 @@ from typing import Protocol
 
 
 class Evaluated(Protocol):
-    """An optimizer that trains at one point, and is evaluated at another."""
+    """An optimizer whose training weights differ from the weights to evaluate."""
 
     def evaluating(self) -> AbstractContextManager[None]:
-        """Return a context in which the weights are those to evaluate. Afterwards they are as before, to the bit."""
+        """Return a context in which the model has the weights to evaluate. They are restored exactly afterwards."""
 
 
 _of_this_rank: ContextVar[weakref.WeakSet[Evaluated] | None] = ContextVar("evaluated optimizers", default=None)
 
 
 class EvaluationPoint:
-    """The optimizers of one rank that have an evaluation point."""
+    """The optimizers of one rank whose weights to evaluate differ from their training weights."""
 
     def __init__(self) -> None:
         self._optimizers = weakref.WeakSet[Evaluated]()
@@ -26,7 +26,7 @@ class EvaluationPoint:
 
     @contextmanager
     def collecting(self) -> Iterator[None]:
-        """Return a context in which `announce` of this thread adds to this object."""
+        """Return a context in which `announce` registers this thread's optimizers with this object."""
         token = _of_this_rank.set(self._optimizers)
         try:
             yield
@@ -35,7 +35,7 @@ class EvaluationPoint:
 
     @property
     def moves_weights(self) -> bool:
-        """Whether the weights to evaluate differ from those at which the rank trains."""
+        """Whether the weights to evaluate differ from the rank's training weights."""
         return bool(self._optimizers)
 
     def keep(self) -> None:
@@ -45,7 +45,7 @@ class EvaluationPoint:
 
     @contextmanager
     def entered(self) -> Iterator[None]:
-        """Return a context in which the weights of all these optimizers are those to evaluate."""
+        """Return a context in which every registered optimizer has swapped in its weights to evaluate."""
         with ExitStack() as stack:
             for optimizer in self._optimizers:
                 stack.enter_context(optimizer.evaluating())
@@ -53,6 +53,6 @@ class EvaluationPoint:
 
 
 def announce(optimizer: Evaluated) -> None:
-    """Let the snapshots of the calling rank be taken at an optimizer's evaluation point."""
+    """Register an optimizer, so that the calling rank's snapshots use its weights to evaluate."""
     if (optimizers := _of_this_rank.get()) is not None:
         optimizers.add(optimizer)

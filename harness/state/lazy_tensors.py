@@ -25,9 +25,10 @@ class Source:
     """The source of the values of a lazy tensor and of its aliases.
 
     Args:
-        read: returns them.
+        read: returns the values.
         postpones: whether operators return lazy tensors too. Otherwise they read their arguments and compute.
-        base: the source of which they are a view. A write does not reach it, so that it cannot be read afterwards.
+        base: the source of the tensor that this one is a view of. A write to the view does not reach the base, which
+            then becomes unreadable.
     """
 
     read: Read
@@ -49,7 +50,7 @@ class LazyTensor(torch.Tensor):
 
     @property
     def data(self) -> torch.Tensor:
-        """An alias. Torch's own setter would leave the source as it is."""
+        """An alias of the tensor. It is overridden since torch's setter would not update the source."""
         return self.detach()
 
     @data.setter
@@ -95,7 +96,7 @@ def values_of(tensor: torch.Tensor) -> torch.Tensor:
 
 
 def memory_of(tensor: torch.Tensor) -> int:
-    """Return a number that a tensor, lazy or not, shares with its aliases."""
+    """Return an id of a tensor's memory, which its aliases share. It works for lazy tensors too."""
     return id(tensor.source) if isinstance(tensor, LazyTensor) else tensor.data_ptr()
 
 
@@ -117,7 +118,7 @@ def make_lazy_(model: nn.Module, device: torch.device, read: Callable[[str], tor
 
 @contextmanager
 def read_for_forward(model: nn.Module) -> Iterator[None]:
-    """Let modules have the values of their own lazy parameters during `forward`, as kernels outside of torch need."""
+    """Materialize each module's lazy parameters during its `forward`, as kernels outside of torch need."""
     replaced: list[tuple[nn.Module, dict[str, Any]]] = []
 
     def begin(module: nn.Module, _: Any) -> None:
@@ -167,7 +168,7 @@ def _compute(func: Any, args: tuple, kwargs: dict) -> Any:
 
 
 def _written(func: Any, target: LazyTensor, args: tuple, kwargs: dict) -> LazyTensor:
-    """Apply an operator that writes into its first argument: when that is read, or now, and keep the result."""
+    """Apply an in-place operator to a lazy tensor: at its next read if the source postpones, else now."""
     base = target.source.base
     while base is not None:
         base.read, base = partial(_refuse, func), base.base
@@ -190,7 +191,7 @@ def _postponed(func: Any, args: tuple, kwargs: dict, compute: Callable[[], Any],
     meta_args, meta_kwargs = tree_map_only(torch.Tensor, on_meta, (args, kwargs))
     try:
         results = func(*meta_args, **meta_kwargs | ({"device": torch.device("meta")} if "device" in kwargs else {}))
-    except RuntimeError:  # NotImplementedError is one too
+    except RuntimeError:  # this includes NotImplementedError
         return compute()
     numbers, base = iter(range(len(tree_leaves(results)))), args[0].source if func.is_view else None
 

@@ -14,7 +14,7 @@ class Slot(NamedTuple):
 
     Args:
         name: the parameter's name in the unsharded model.
-        shape: its shape in the unsharded model.
+        shape: the parameter's shape in the unsharded model.
     """
 
     name: str
@@ -23,7 +23,7 @@ class Slot(NamedTuple):
     stop: int
 
     def view(self, vector: torch.Tensor) -> torch.Tensor:
-        """Return a view of these elements: in the parameter's shape if they are all of it, else flat."""
+        """Return a view of these elements: in the parameter's shape if they are the whole parameter, else flat."""
         elements = vector[self.start : self.stop]
         return elements.view(self.shape) if len(elements) == self.shape.numel() else elements
 
@@ -43,8 +43,8 @@ def layout_of(model: nn.Module, length: int | None = None) -> list[Slot]:
     """Return the slot of each trainable parameter in `flat_parameters(model)`.
 
     Args:
-        length: the length of the vector. If it is that of `parameters_to_vector(model.parameters())`, the slots are
-            those in that vector, which also has the frozen parameters.
+        length: the length of the vector. If it equals the length of `parameters_to_vector(model.parameters())`, the
+            slots refer to that vector, which also has the frozen parameters.
     """
     has_frozen = length == sum(parameter.numel() for parameter in model.parameters())
     layout, start = [], 0
@@ -57,7 +57,7 @@ def layout_of(model: nn.Module, length: int | None = None) -> list[Slot]:
 
 
 def layout_of_shard(layout: Sequence[Slot], start: int, stop: int) -> list[Slot]:
-    """Return the layout of `vector[start:stop]`, given that of the vector."""
+    """Return the layout of `vector[start:stop]`, given the layout of the whole vector."""
     inside = [slot for slot in layout if slot.start < stop and start < slot.stop]
     return [slot._replace(start=max(slot.start, start) - start, stop=min(slot.stop, stop) - start) for slot in inside]
 

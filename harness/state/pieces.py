@@ -12,7 +12,7 @@ class Piece(NamedTuple):
     """A box of an unsharded tensor, like a chunk of `torch.distributed.checkpoint`.
 
     Args:
-        offsets: the index of its first element in the unsharded tensor.
+        offsets: the index of the piece's first element in the unsharded tensor.
         values: a view of the rank's own tensor, with as many dimensions as the unsharded one.
     """
 
@@ -20,16 +20,17 @@ class Piece(NamedTuple):
     values: torch.Tensor
 
     def of(self, full: torch.Tensor) -> torch.Tensor:
-        """Return the view of an unsharded tensor that this piece stands for."""
+        """Return the view of an unsharded tensor that corresponds to this piece."""
         return full[tuple(slice(at, at + size) for at, size in zip(self.offsets, self.values.shape, strict=True))]
 
 
 def pieces_of(local: torch.Tensor, indices: Sequence[Sequence[range]], elements: range | None = None) -> list[Piece]:
-    """Return the pieces of a shard. None of them is empty.
+    """Return the non-empty pieces of a shard.
 
     Args:
         indices: for each dimension, the ranges of the unsharded tensor that the shard has, one after the other.
-        elements: if the rank has only some elements of that shard, their flat indices in it; `local` is then flat.
+        elements: the range of flat indices that the rank holds, if it has only a part of the shard; `local` is then
+            flat.
 
     >>> [each.offsets for each in pieces_of(torch.zeros(4), [[range(2, 4)], [range(3)]], range(1, 5))]
     [(2, 1), (3, 0)]
@@ -61,7 +62,7 @@ def _boxes(flat: torch.Tensor, shape: Sequence[int], start: int) -> list[Piece]:
 
 
 def _overlaps(ranges: Sequence[range], start: int, size: int) -> Iterator[tuple[int, slice]]:
-    """Yield where a box meets each range along a dimension: the index in the unsharded tensor, and the box's own."""
+    """Yield a box's overlap with each range of a dimension: the unsharded index, and the slice of the box."""
     position = 0
     for each in ranges:
         begin, end = max(start, position), min(start + size, position + len(each))

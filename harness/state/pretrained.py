@@ -1,7 +1,7 @@
-"""A model of transformers, in the files that `from_pretrained` reads.
+"""Saves and loads models of transformers in the files that `from_pretrained` reads.
 
-These may have other names and shapes than the model's `state_dict`, as for GPT-NeoX and Mixtral. transformers converts
-both ways. It is an optional library, so it is imported only once a model of it is seen.
+The files may have other names and shapes than the model's `state_dict`, as for GPT-NeoX and Mixtral. transformers
+converts both ways. It is an optional library, so it is imported only once one of its models is seen.
 """
 
 from collections.abc import Iterator, Mapping
@@ -37,7 +37,7 @@ def base_of(model: nn.Module) -> Any:
         return None
     base = _bare_copy(model)
     if base._hf_peft_config_loaded:
-        base._hf_peft_config_loaded, base._weight_conversions = False, None  # these may be those of the adapter's file
+        base._hf_peft_config_loaded, base._weight_conversions = False, None  # these may come from the adapter's file
     vars(base).pop("peft_config", None)
     if any(map(parametrize.is_parametrized, base.modules())):
         _apply_added_parametrizations_(base)
@@ -49,12 +49,12 @@ def save_pretrained(base: Any, folder: Path) -> None:
     state = base.state_dict(keep_vars=True)
     tied = {name for name, of in getattr(base, "all_tied_weights_keys", {}).items() if state.get(name) is state.get(of)}
     generation = base.generation_config if base.can_generate() else None
-    if generation is not None:  # transformers would refuse to save any weights beside, say, a temperature without use
+    if generation is not None:  # transformers refuses to save with an invalid one, such as an unused temperature
         base.generation_config = type(generation)()
     kept = {name: each for name, each in state.items() if name not in tied}
     with quiet():
         base.save_pretrained(folder, state_dict={} if has_lazy(kept) else separate(kept), max_shard_size=2**62)
-        if has_lazy(kept):  # transformers would read all of them at once
+        if has_lazy(kept):  # transformers would read all lazy tensors at once
             (folder / FILE).unlink(missing_ok=True)
             kept = {
                 name: each.detach() for name, each in kept.items() if name not in (base._keys_to_ignore_on_save or ())
@@ -65,7 +65,7 @@ def save_pretrained(base: Any, folder: Path) -> None:
 
 
 def converted(base: Any, saved: Mapping[str, torch.Tensor]) -> dict[str, torch.Tensor]:
-    """Return the tensors of a file under the names of `base.state_dict()`. Those that do not fit have only a shape."""
+    """Return a file's tensors under the names of `base.state_dict()`. Those that do not fit are meta tensors."""
     loading, copy = import_module("transformers.modeling_utils"), _bare_copy(base)
     config = loading.LoadStateDictConfig(weight_mapping=loading.get_model_conversion_mapping(copy))
     before = copy.state_dict(keep_vars=True)
@@ -130,7 +130,7 @@ def _apply_added_parametrizations_(base: Any) -> None:
     try:
         with torch.device("meta"), quiet():
             expected = type(base)(base.config).state_dict().keys()
-    except TypeError:  # a class with further arguments
+    except TypeError:  # the constructor needs further arguments
         return
     for path, module in [*base.named_modules()]:
         names = [*module.parametrizations] if parametrize.is_parametrized(module) else []

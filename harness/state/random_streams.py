@@ -1,7 +1,7 @@
 """Separate streams of the global random number generators of torch, numpy and Python.
 
-Dropout and data augmentation draw from these generators, of which a process has one set. A stream is a state of that
-set, which is put in place while its owner computes.
+Dropout and data augmentation draw from these generators, of which a process has one set. A stream is a saved state of
+that set, which is swapped in while its owner computes.
 """
 
 import random
@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import torch
 
-_RANK = 8_675_309  # separates the streams of ranks from others of the same seed
+_RANK = 8_675_309  # a salt that separates the ranks' streams from others with the same seed
 
 
 class GeneratorStates(NamedTuple):
@@ -25,12 +25,12 @@ class GeneratorStates(NamedTuple):
 
     @classmethod
     def now(cls, torch_only: bool = False) -> "GeneratorStates":
-        """Return the present states. Those of torch take 1 us to copy, the others 70 us."""
+        """Return the current states. Copying torch's takes 1 us, and numpy's and Python's take 70 us."""
         of_torch = torch.get_rng_state(), torch.cuda.get_rng_state() if torch.cuda.is_initialized() else None
         if torch_only:
             return cls(*of_torch)
         legacy: Any = np.random.get_state()
-        return cls(*of_torch, (legacy[0], legacy[1].tolist(), *legacy[2:]), random.getstate())  # lists load faster
+        return cls(*of_torch, (legacy[0], legacy[1].tolist(), *legacy[2:]), random.getstate())  # a list loads faster
 
     def restore(self) -> None:
         """Put the generators into these states."""
@@ -51,11 +51,11 @@ class GlobalGenerators:
     """The global generators as an object that a checkpoint can track."""
 
     def state_dict(self) -> tuple[Any, ...]:
-        """Return their states."""
+        """Return the states of the global generators."""
         return tuple(GeneratorStates.now())
 
     def load_state_dict(self, state: Sequence[Any]) -> None:
-        """Restore their states."""
+        """Restore the states of the global generators."""
         GeneratorStates(*state).restore()
 
 
@@ -70,7 +70,7 @@ def seed_generators(seed: int) -> None:
 
 @contextmanager
 def forked_generators(seed: int | None = None) -> Iterator[None]:
-    """Run a block after which the global generators are as they were before. A seed seeds them for the block."""
+    """Run a block, and restore the global generators afterwards. With `seed`, they are seeded for the block."""
     before = GeneratorStates.now()
     try:
         if seed is not None:
@@ -108,11 +108,11 @@ class RandomStream:
             self._states.restore()
 
     def suspend(self, torch_only: bool = False) -> None:
-        """Remember how far the global generators have come in this stream."""
+        """Save the current states of the global generators as this stream's position."""
         self._states = GeneratorStates.now(torch_only)
 
     def state_dict(self) -> tuple[Any, ...]:
-        """Return how far the stream had come when it was last suspended."""
+        """Return the stream's position when it was last suspended."""
         return tuple(self._states or ())
 
     def load_state_dict(self, state: Sequence[Any]) -> None:
@@ -121,7 +121,7 @@ class RandomStream:
 
     @contextmanager
     def once(self) -> Iterator[None]:
-        """Run a block that draws from this stream, which does not remember that."""
+        """Run a block that draws from this stream, without advancing the stream."""
         with forked_generators():
             self.resume()
             yield
@@ -148,7 +148,7 @@ class RankStreams:
         self._rank: int | None = None
 
     def switch(self, rank: int) -> None:
-        """Give the global generators to the rank whose turn begins."""
+        """Switch the global generators to the stream of the rank whose turn begins."""
         if rank == self._rank:
             return
         if self._rank is not None:

@@ -41,7 +41,7 @@ class Stateful:
 
 
 def is_in_place(value: object) -> bool:
-    """Return whether `load_` keeps the tensors of an object where they are."""
+    """Return whether `load_` restores an object in place: a tensor, a generator, or one with `load_state_dict`."""
     return isinstance(value, torch.Tensor | torch.Generator) or hasattr(value, "load_state_dict")
 
 
@@ -55,7 +55,7 @@ def state_of(value: Any) -> Any:
 
 
 def load_(target: Any, state: Any) -> None:
-    """Restore what `state_of` has returned for an object of `is_in_place`, a dict or a list.
+    """Load the result of `state_of` into a dict, a list, or an object for which `is_in_place` is true.
 
     Raises:
         ValueError: if a tensor has another shape or dtype.
@@ -63,7 +63,7 @@ def load_(target: Any, state: Any) -> None:
     if isinstance(target, torch.Generator):
         target.set_state(state)
     elif isinstance(target, torch.Tensor):
-        # earlier versions kept such a sum in bfloat16
+        # Earlier versions saved some sums in bfloat16 that are float32 now.
         is_widened = (state.dtype, target.dtype) == (torch.bfloat16, torch.float32)
         if target.shape != state.shape or (target.dtype != state.dtype and not is_widened):
             raise ValueError(f"{state.dtype} {tuple(state.shape)} was saved for {target.dtype} {tuple(target.shape)}")
@@ -84,7 +84,7 @@ def plain(state: Any, path: str) -> Any:
         path: the name of the state, for errors.
 
     Raises:
-        UserError: naming a value of any other type.
+        UserError: if a value has any other type; the message names it.
     """
     if type(state) in _PLAIN:
         return state

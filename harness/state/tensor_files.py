@@ -14,7 +14,7 @@ from harness.state.lazy_tensors import LazyTensor, values_of
 
 FILE = "model.safetensors"
 INDEX = f"{FILE}.index.json"  # lists the shards of a large model
-MAX_SHARD_BYTES = 5 * 10**9  # of a file that is written from lazy tensors
+MAX_SHARD_BYTES = 5 * 10**9  # the largest file that is written from lazy tensors
 
 _DTYPES = {"float64": "F64", "float32": "F32", "float16": "F16", "bfloat16": "BF16", "complex64": "C64", "bool": "BOOL"}
 _DTYPES |= {"float8_e4m3fn": "F8_E4M3", "float8_e5m2": "F8_E5M2"}
@@ -22,7 +22,7 @@ _DTYPES |= {f"{kind}{bits}": f"{kind[0].upper()}{bits}" for kind in ("int", "uin
 
 
 def write(tensors: Mapping[str, Any], path: Path) -> None:
-    """Write the dense tensors of a mapping. Lazy ones are read one at a time, and a large model of them is sharded."""
+    """Write the dense tensors of a mapping. Lazy tensors are read one at a time, and sharded over files if large."""
     if not has_lazy(tensors):
         save_file(separate(tensors), path, {"format": "pt"})
         return
@@ -47,7 +47,7 @@ def has_lazy(tensors: Mapping[str, Any]) -> bool:
 
 
 def read(path: Path, field: str) -> dict[str, torch.Tensor]:
-    """Return the tensors of a file, or of all shards of an index. They are mapped, and read when they are used.
+    """Return the tensors of a file, or of all shards of an index. They are memory-mapped, and read on use.
 
     Args:
         field: the setting that names the file, for errors.
@@ -90,8 +90,8 @@ def separate(state: Mapping[str, Any]) -> dict[str, torch.Tensor]:
 
 
 def write_one_by_one(tensors: Mapping[str, torch.Tensor], path: Path) -> None:
-    """Write the format of safetensors, whose own writer takes all tensors at once: a length, a header, the bytes."""
-    tensors = dict(sorted(tensors.items(), key=lambda item: -item[1].itemsize))  # so that each is aligned
+    """Write a safetensors file one tensor at a time. The library's own writer needs all tensors at once."""
+    tensors = dict(sorted(tensors.items(), key=lambda item: -item[1].itemsize))  # keeps every tensor aligned
     header: dict[str, Any] = {"__metadata__": {"format": "pt"}}
     end = 0
     for name, each in tensors.items():
@@ -111,7 +111,7 @@ def _bytes(tensors: Mapping[str, torch.Tensor]) -> int:
 
 
 def _own_storage(tensor: torch.Tensor) -> torch.Tensor:
-    """Return the same memory as a storage of its own, since savers take views of one vector for tied weights."""
+    """Return the same memory under a separate storage, since savers mistake views of one vector for tied weights."""
     if not tensor.numel():
         return tensor
     raw = torch.from_numpy(tensor.reshape(-1).view(torch.uint8).numpy())

@@ -1,7 +1,8 @@
-"""Notices during a run what a model does to its own parameters. A trial pass sees only what it does at first.
+"""Detects during a run that a model modifies its own parameters. A trial pass sees only the first step.
 
-A write in place raises the version of the tensor that it goes through. `parameter.data` is a new tensor with a version
-of its own, so `nn.Parameter.data` is wrapped, to remember those that it returns. No check reads the values of a step.
+An in-place write increments the version counter of the tensor used for it. `parameter.data` is a new tensor with a
+version of its own, so `nn.Parameter.data` is wrapped, to track the aliases that it returns. No check reads the values
+of a step.
 """
 
 import sys
@@ -28,7 +29,7 @@ _FIXES = {
 
 
 class _Seen(NamedTuple):
-    """A parameter as it was before the first batch. `version` is None if writes to it are kept."""
+    """A parameter as it was before the first batch. `version` is None if the algorithm preserves writes to it."""
 
     name: str
     attribute: str
@@ -40,25 +41,27 @@ class _Seen(NamedTuple):
 
 
 class WatchedParameters:
-    """The parameters of the models that one rank has built.
+    """Watches the parameters of the models that one rank has built.
 
     Args:
         lost: the kinds of parameters whose changes by a forward pass the algorithm would lose.
-        rewritten: returns the frozen parameters that a trial pass has changed. The algorithm keeps or refuses those.
+        rewritten: returns the frozen parameters that a trial pass has changed. They are not watched, since the
+            algorithm either preserves their changes or refuses the model.
     """
 
     def __init__(self, lost: Collection[Kind], rewritten: Callable[[], Collection[str]]) -> None:
         self._lost, self.rewritten = lost, rewritten
-        self._models: list[WeakValueDictionary[str, nn.Module]] = []  # a pipeline stage frees the modules of others
+        # weak: a pipeline stage frees other stages' modules.
+        self._models: list[WeakValueDictionary[str, nn.Module]] = []
         self._seen = WeakKeyDictionary[nn.Module, list[_Seen]]()
         self._copies: list[_Seen] = []
-        self._guarded: dict[int, _Seen] = {}  # those that must not be written to, by the id of the parameter
+        self._guarded: dict[int, _Seen] = {}  # the parameters that must not be written to, by id
         self._aliases: list[tuple[_Seen, torch.Tensor]] = []
         self._checksums: dict[int, int] = {}
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Return a context in which the functions of this module mean this object, for this thread."""
+        """Return a context in which this object is the calling thread's `watched_parameters()`."""
         token = _of_this_rank.set(self)
         try:
             yield
@@ -79,14 +82,14 @@ class WatchedParameters:
                 self._checksums[key] = checksum(seen.parameter)
 
     def add_copies(self) -> None:
-        """Also watch the parameters that modules have only during a pass, as the gathered ones of FSDP."""
+        """Also watch the parameters that exist only during a pass, such as the ones that FSDP gathers."""
         for path, module in self.modules():
             if any(_is_plain(each) and id(each) not in self._guarded for each in module._parameters.values()):
                 known = set(self._guarded)
                 self._copies += [each for each in self._record(path, module) if id(each.parameter) not in known]
 
     def check(self) -> None:
-        """Refuse what the model has done since `begin`, between two steps.
+        """Refuse any write or replacement of a parameter since `begin`. Call it between two steps.
 
         Raises:
             UserError: naming the parameter.
@@ -103,7 +106,7 @@ class WatchedParameters:
                 _check_place(seen, module)
 
     def check_values(self) -> None:
-        """Refuse a frozen parameter that has other values, which compiled code and numpy can write unnoticed."""
+        """Refuse a frozen parameter whose values have changed. Compiled code and numpy bypass version counters."""
         for key, before in self._checksums.items():
             if checksum(self._guarded[key].parameter) != before:
                 raise _changed(self._guarded[key])
@@ -137,12 +140,12 @@ _of_this_rank: ContextVar[WatchedParameters | None] = ContextVar("watched parame
 
 
 def watched_parameters() -> WatchedParameters | None:
-    """Return the object of the calling rank; None outside of a run."""
+    """Return the calling rank's `WatchedParameters`; None outside of a run."""
     return _of_this_rank.get()
 
 
 def _is_plain(parameter: nn.Parameter | None) -> bool:
-    """Return whether this is a dense parameter, and no DTensor: modules compute with gathered copies of those."""
+    """Return whether a parameter is dense and not a DTensor, of which modules only use gathered copies."""
     return type(parameter) is nn.Parameter and parameter.layout == torch.strided
 
 
@@ -180,7 +183,7 @@ def _changed(seen: _Seen) -> UserError:
 
 @cache
 def _wrap_data() -> None:
-    """Let `nn.Parameter.data` report what it returns, once in a process. It does what it did before."""
+    """Wrap `nn.Parameter.data`, once per process, so that it reports the aliases that it returns."""
     original: Any = torch.Tensor.data
 
     def get(parameter: nn.Parameter) -> torch.Tensor:

@@ -37,7 +37,7 @@ def save_weights(
 
     Args:
         changed: the names of the buffers that training has changed.
-        home: the folder to which the files will be moved, if they will.
+        home: the folder to which the files will be moved; None if they stay.
         is_original: see `adapters.save_adapter`.
 
     Raises:
@@ -72,7 +72,7 @@ def save_merged(model: nn.Module, folder: Path, changed: Collection[str] = (), h
 
 
 def rename_for_member(folder: Path, member: int) -> None:
-    """Give the weights in a folder the names of an ensemble's further member, such as model-1.safetensors."""
+    """Rename the weight files in a folder for a further member of an ensemble, as in model-1.safetensors."""
     for path in (*files_of(folder / FILE), *files_of(folder / UNMERGED / FILE)):
         if path.suffix == ".safetensors" and path.exists():
             path.rename(path.with_name(path.name.replace("model", f"model-{member}")))
@@ -100,8 +100,8 @@ def files_of(path: Path) -> list[Path]:
 def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> None:
     """Copy saved weights into a model. A tied tensor needs only one of its names.
 
-    Saved adapters go into the model's adapters if these are alike, and are otherwise merged into its weights. LoRA
-    adapters that get no values are reset, so that they change nothing.
+    Saved adapters go into the model's adapters if their type, shapes and scaling match, and are otherwise merged into
+    its weights. LoRA adapters that get no values are reset, so that they change nothing.
 
     Args:
         field: the setting that names the file, for errors.
@@ -114,7 +114,7 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> 
     rest = read(_rest_of(path), field) if _rest_of(path).exists() else {}
     for name, buffer in model.named_buffers():
         found = None if _plain(name) in own else rest.pop(_plain(name), None)
-        # otherwise the buffer is a cache, or depends on the batch size
+        # A buffer of another shape is a cache, or depends on the batch size, and is skipped.
         if found is not None and found.shape == buffer.shape:
             _assign_(buffer, found)
     in_base = {} if base is None else _state(base)
@@ -138,7 +138,7 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> 
 
 
 def _copy_(own: Tensors, targets: Tensors, values: Tensors, named: str, fix: str) -> None:
-    """Copy values into the targets of the same names, or refuse them unless they cover a model's own tensors."""
+    """Copy values into the targets of the same names. Refuse them unless they cover all tensors in `own`."""
     wrong, first = [], dict[int, str]()
     for name in sorted(values):
         if name not in targets:

@@ -11,8 +11,8 @@ from torch import Tensor
 from harness.inspection.losses.reductions import Labelled
 
 Rows = Sequence[Tensor]
-_PADDING = (-100, -1, 0, 255)  # usual values of labels that do not count
-TASKS = 8  # a tensor with at most this many columns may have the labels of one task in each
+_PADDING = (-100, -1, 0, 255)  # common values of ignored labels
+TASKS = 8  # a tensor with at most this many columns may hold one task's labels per column
 
 
 @dataclass(frozen=True)
@@ -20,13 +20,13 @@ class Rule:
     """Counts elements of one tensor of a batch's rows.
 
     Args:
-        row: which tensor.
-        counted: which elements count: those that differ from `value`, are at least `value`, or are no nan; or each
-            element by its own value, as in a mask.
+        row: the index of that tensor among the rows.
+        counted: which elements count: "other" those that differ from `value`, "at_least" those >= `value`, "number"
+            those that are not nan. "sum" adds up their values, as for a mask.
         columns: the range of dimension 1 that counts, such as all but the first position of a language model, or the
             labels of one task; None for all.
         weights: the weight of each class; empty if each label counts once.
-        scale: the denominator for each counted element, such as the features of a masked position.
+        scale: what each counted element adds to the denominator, such as the number of features of a masked position.
     """
 
     row: int
@@ -77,14 +77,14 @@ def candidates(rows: Rows, samples: int, labelled: Labelled | None, guess: bool)
         if guess:
             rules += [Rule(row, "sum"), Rule(row, "number"), Rule(row, "other"), Rule(row, "at_least")]
         for rule in dict.fromkeys(rules):
-            # If the first label is always ignored, leaving it out is right whether or not the loss shifts.
+            # Try without the first label first: if it is always ignored, that is right whether or not the loss shifts.
             yield from [replace(rule, columns=(1, None)), rule] if values.dim() > 1 else [rule]
         for column in range(values.shape[1]) if values.dim() == 2 and values.shape[1] <= TASKS else ():
             yield from (replace(rule, columns=(column, column + 1)) for rule in rules[: 1 if labelled else None])
 
 
 def fitting(rules: Sequence[Rule], seen: Sequence[tuple[Rows, float]]) -> list[Rule]:
-    """Return the rules that give the denominators of some batches, each with its scale; those with 1 come first."""
+    """Return the rules that reproduce the denominators of some batches, each with its scale; scale 1 comes first."""
     found = []
     for rule in (replace(each, scale=1.0) for each in rules):
         pairs = [(rule.of(rows), count) for rows, count in seen]

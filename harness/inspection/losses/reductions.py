@@ -1,4 +1,4 @@
-"""Watches a loss reduce tensors to scalars, and notes the denominator of each reduction.
+"""Watches a loss reduce tensors to scalars, and records the denominator of each reduction.
 
 cross_entropy(scores, labels)         a mean; its count is the labels that are not ignored, or their class weights
 errors.mean()                         a mean; its count is the elements
@@ -38,7 +38,7 @@ _thread = threading.local()
 
 
 class Labelled(NamedTuple):
-    """The arguments of a cross entropy or NLL loss whose targets are classes. `scores` is None if they are not made."""
+    """The arguments of a cross entropy or NLL loss on class labels. `scores` is None for `linear_cross_entropy`."""
 
     scores: Tensor | None
     labels: Tensor
@@ -53,7 +53,7 @@ class Labelled(NamedTuple):
         )
 
     def denominator_on_device(self) -> Tensor:
-        """Return it as a scalar of float64, without waiting for the device."""
+        """Return the denominator as a float64 scalar on the device, without synchronizing."""
         counted = self.labels != self.ignored
         each = counted if self.weights is None else self.weights.double()[self.labels.long() * counted] * counted
         return each.sum(dtype=torch.float64)
@@ -61,14 +61,15 @@ class Labelled(NamedTuple):
 
 @dataclass
 class Reduction:
-    """One call that has made a scalar.
+    """One call that has reduced a tensor to a scalar, or divided a scalar.
 
     Args:
-        count: the denominator of a mean, the elements of a sum, or the divisor. See `Reductions` for a tensor.
-        used: what it has divided by. That is 1 in place of 0, so the mean of nothing is no nan.
+        count: the denominator of a mean, the number of elements of a sum, or the divisor. It is a tensor with
+            `leaves_on_gpu` of `Reductions`.
+        used: the number actually divided by. It is 1 if `count` is 0, so that an empty mean is not nan.
         value: the result.
         node: the node of the result in the autograd graph; None if it has no gradient.
-        code: the function that has made the call.
+        code: the code object of the calling function.
         is_loss: whether the call is one of torch's losses.
         reads_values: whether the count comes from the values of a tensor, apart from ignored labels.
     """
@@ -85,18 +86,18 @@ class Reduction:
 
 
 class Reductions(TorchFunctionMode):
-    """The reductions of one computation of a loss, which runs in the block of `watching`.
+    """Records the reductions of one computation of a loss, which runs inside `watching()`.
 
     Args:
         in_model: whether to watch the model too, if the problem calls it apart from the loss.
-        pooled: returns the result that replaces the computed one of a site, or its divisor; None to leave it.
-        leaves_on_gpu: whether the count of a loss on classes stays on its GPU, as a tensor, so that nothing waits.
+        pooled: given a site, returns a value to replace its result or its divisor; None to leave it.
+        leaves_on_gpu: whether the count of a classification loss stays a GPU tensor, so that the host does not wait.
 
     Attributes:
         found: the reductions, in the order of their calls.
-        labelled: the calls of losses on classes, with any reduction.
+        labelled: the calls of classification losses, with any reduction.
         selecting: the functions that have selected elements by a mask.
-        branching: those that have read a tensor's value in Python.
+        branching: the functions that have read a tensor's value in Python.
     """
 
     def __init__(
@@ -117,7 +118,7 @@ class Reductions(TorchFunctionMode):
 
     @contextmanager
     def watching(self) -> Iterator["Reductions"]:
-        """Watch the calling thread. Compiled code runs uncompiled meanwhile, or its calls would not be seen."""
+        """Watch the calling thread. Compiled code runs eagerly meanwhile, since its calls would not be seen."""
         self._start()
         try:
             yield self
@@ -217,11 +218,12 @@ class Reductions(TorchFunctionMode):
         code = caller().f_code
         self.found[site] = Reduction(kind, count, used, value.detach().clone(), value.grad_fn, code, *more)
         pooled = None if kind == "divisor" else self._pooled(site)
-        return value if pooled is None else value - value.detach() + pooled  # the loss may differentiate it
+        # Keeps the autograd graph, which the loss may need.
+        return value if pooled is None else value - value.detach() + pooled
 
 
 def outside_of_loss(function: Callable, /, *args: Any, **kwargs: Any) -> Any:
-    """Call a model, or read a batch. That is watched only if the model is known to have reductions that count."""
+    """Call a model or read a batch, unwatched unless the model is known to compute terms of the loss."""
     watcher = getattr(_thread, "reductions", None)
     if watcher is None or watcher.in_model:
         return function(*args, **kwargs)
@@ -233,7 +235,7 @@ def outside_of_loss(function: Callable, /, *args: Any, **kwargs: Any) -> Any:
 
 
 def _size(name: str, given: Mapping[str, Any]) -> int:
-    """Return a number in proportion to the denominator of one of torch's losses."""
+    """Return a number that is proportional to the denominator of one of torch's losses."""
     first = next(iter(given.values()))
     if name == "ctc_loss":
         return first.shape[1] if first.dim() == 3 else 1

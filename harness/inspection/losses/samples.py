@@ -1,4 +1,4 @@
-"""Reads many samples before a run, to find those whose labels are missing and to choose a telling trial batch."""
+"""Reads many samples before a run, to find those with missing labels and to choose an informative trial batch."""
 
 from collections.abc import Callable, Iterator
 
@@ -9,19 +9,19 @@ from harness.inspection.losses.counts import TASKS, Rows
 from harness.inspection.losses.trial_passes import Inspected
 from harness.state.random_streams import GeneratorStates
 
-INSPECTED_BYTES = 2**25  # the rows that are read at most
-_AT_ONCE = 32  # samples
+INSPECTED_BYTES = 2**25  # the most bytes of rows to read
+_AT_ONCE = 32  # samples per read
 
 
 class InspectedSamples:
     """The rows of some samples of a problem; none if it has no `gather`.
 
     Args:
-        device: that of the problem's data. The rows are kept on the CPU.
+        device: the device of the problem's data. The rows are kept on the CPU.
 
     Attributes:
         indices: the samples, in the order of `Problem.samples_to_inspect`.
-        are_all: whether they are all that a run can meet.
+        are_all: whether these are all the samples that a run can see.
     """
 
     def __init__(self, problem: Inspected, device: torch.device | str = "cpu") -> None:
@@ -36,18 +36,18 @@ class InspectedSamples:
         self.are_all = is_fixed and len({*self.indices}) == problem.num_samples
 
     def of_each(self, count: Callable[[Rows], Tensor]) -> Tensor:
-        """Return a number for each sample, given a function that returns those of a batch."""
+        """Return a count for each sample, given a function that returns the counts for the rows of a batch."""
         return torch.cat([count(rows) for _, rows in self._read])
 
     def most_with(self, value: int) -> int | None:
-        """Return the sample that has a value most often in its integer targets; None if none has it."""
+        """Return the sample whose integer targets contain `value` most often; None if no sample has it."""
         counts = self._summed(lambda targets: (targets == value) & (targets.dtype == torch.int64))
         return self.indices[int(counts.argmax())] if counts.any() else None
 
     def trial_batches(self) -> Iterator[list[int]]:
-        """Yield batches of four samples. In the first, one sample lacks the most labels and three have the most.
+        """Yield batches of four samples. The first has the sample with the fewest labels, and three with the most.
 
-        So both of its halves have labels, and they differ in their number if any samples do.
+        So both halves of that batch have labels, and their label counts differ if those of any samples do.
         """
         if self._read:
             lacking = self._summed(_lacks)
@@ -57,7 +57,7 @@ class InspectedSamples:
             ]
             largest = int(
                 self._summed(lambda targets: targets.double().nan_to_num()).argmax()
-            )  # it may be `ignore_index`
+            )  # the largest label may be `ignore_index`
             others = [*self._of_other_tasks(good[:1]), *([largest] if largest in good else []), *good[1:3]]
             chosen = [*dict.fromkeys([*good[:1], *others])] or [worst]
             yield [self.indices[each] for each in (worst, *(chosen * 3)[:3])]
@@ -65,7 +65,7 @@ class InspectedSamples:
             yield (self.indices[first : first + 4] * 4)[:4]
 
     def _of_other_tasks(self, chosen: list[int]) -> Iterator[int]:
-        """Yield samples that have a label in columns of the targets in which the chosen ones have none."""
+        """Yield samples that have labels for tasks (target columns) that the chosen samples lack."""
         narrow = [[_lacks(each) < 1 for each in _targets(*read) if each.shape[1] <= TASKS] for read in self._read]
         if not narrow[0] or len({tuple(each.shape[1] for each in parts) for parts in narrow}) > 1:
             return
@@ -80,13 +80,13 @@ class InspectedSamples:
 
 
 def _targets(samples: int, rows: Rows) -> list[Tensor]:
-    """Return the tensors of a batch but the first of several, which is the input, each of shape (samples, elements)."""
+    """Return a batch's targets, each of shape (samples, elements): all its tensors but the first of several."""
     plain = [each for each in rows[len(rows) > 1 :] if each.layout == torch.strided and not each.is_complex()]
     return [each[..., None].flatten(1) for each in plain if each.shape[:1] == (samples,)]
 
 
 def _lacks(targets: Tensor) -> Tensor:
-    """Return for each element how likely it is to be no label. A zero may be padding, or a class like any other."""
+    """Score how likely each element is a missing label. A zero scores low: it may be padding, or a real class."""
     values = targets.double()
     is_missing = values.isnan() | (values == -100) | (values == -1) | (values == 255)
     return is_missing * 1e6 + (values == 0)

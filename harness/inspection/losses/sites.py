@@ -1,4 +1,4 @@
-"""Names the place of a call in a user's code, so that it is found again in other batches and processes."""
+"""Identifies a call site in a user's code, so that it is recognized in other batches and processes."""
 
 import dis
 import sys
@@ -14,10 +14,10 @@ _NOT_THE_LOSS = (f"{Path(torch.__file__).parent}/", f"{Path(__file__).parent}/")
 
 
 class Site(NamedTuple):
-    """The place of a reduction: the line that calls it, and the function called.
+    """The call site of a reduction: the line that calls it, and the function called.
 
     Args:
-        turn: how often the last `if` on a tensor has been passed before, so that a loop may skip a task.
+        turn: the loop iteration, counted by the last `if` on a tensor, so that a loop may skip a task.
         number: how often the line has made the call before, in that turn.
     """
 
@@ -35,13 +35,13 @@ class Sites:
         self._calls, self._last_if = Counter[tuple](), dict[CodeType, int]()
 
     def note_branch(self) -> None:
-        """Note that the caller has asked for the truth of a tensor."""
+        """Record that the caller has branched on a tensor's truth value."""
         frame = caller()
         self._last_if[frame.f_code] = frame.f_lasti
         self._calls[frame.f_code, frame.f_lasti] += 1
 
     def of_call(self, function: str) -> Site:
-        """Return the site of the caller's call of a function."""
+        """Return the site at which the user's code is now calling `function`."""
         frame, turn = caller(), 0
         if (branch := self._last_if.get(code := frame.f_code)) is not None:
             is_over = any(branch in loop and frame.f_lasti not in loop for loop in _loops(code))
@@ -61,7 +61,7 @@ def caller() -> Any:
 
 @cache
 def _loops(code: CodeType) -> list[range]:
-    """Return the offsets of the instructions of each loop in a function, which ends with a jump back."""
+    """Return the range of bytecode offsets of each loop in a function. A loop ends with a backward jump."""
     back = [each for each in dis.get_instructions(code) if "JUMP_BACKWARD" in each.opname]
     return [
         range(start, max(each.offset for each in back if each.argval == start) + 1)

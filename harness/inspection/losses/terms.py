@@ -1,8 +1,8 @@
 """The weights with which the parts of a batch give the gradient of the whole batch.
 
-A part, which is a micro-batch of a rank, has the share w of the samples, and its loss is multiplied by w. That is right
-for a mean over samples, and for what does not depend on the batch, such as a penalty on weights. The gradient of any
-other reduction gets a factor of its own, from its count d in the part and D in the whole batch:
+A part, which is a micro-batch of a rank, has the fraction w of the samples, and its loss is multiplied by w. That is
+right for a mean over samples, and for what does not depend on the batch, such as a penalty on weights. The gradient of
+any other reduction gets a factor of its own, from its count d in the part and D in the whole batch:
 
     mean     d / (D w)          sum     1 / w          divisor     d / D
 """
@@ -24,9 +24,9 @@ class Term:
     """A reduction over the samples of a batch.
 
     Args:
-        is_counted: whether its count differs between samples. Otherwise d / D is w.
-        rule: gives that count before the forward pass; None if only the loss itself does.
-        is_injected: whether the model adds its gradient in the backward pass, so that it lacks the factor w.
+        is_counted: whether the term's count differs between samples. Otherwise d / D is w.
+        rule: computes that count before the forward pass; None if only the loss itself can.
+        is_injected: whether the model adds the term's gradient in the backward pass, so that it lacks the factor w.
     """
 
     kind: Kind
@@ -35,7 +35,7 @@ class Term:
     is_injected: bool = False
 
     def factor(self, share: float, count_share: float) -> float:
-        """Return the factor of its gradient, given w and d / D."""
+        """Return the factor for the term's gradient, given w and d / D."""
         count_share = count_share if self.is_counted else share
         return {"mean": count_share / share, "sum": 1 / share, "divisor": count_share}[self.kind]
 
@@ -45,19 +45,19 @@ class LossTerms:
     """The properties of a loss that trial passes have shown. The defaults are those of a mean over samples.
 
     Args:
-        terms: its reductions over samples.
-        is_weighted: whether their gradients need factors. If not, training does not watch the loss.
-        is_sum: whether the whole loss is a sum over samples, of which no term was seen.
+        terms: the loss's reductions over samples.
+        is_weighted: whether the terms' gradients need factors. If not, training does not watch the loss.
+        is_sum: whether the whole loss is a sum over samples, although no term was seen.
         in_model: whether some of the terms are computed inside the model.
         sites: all reductions that were seen.
-        loops: the lines that are passed more often in a larger batch.
-        may_ignore: whether labels may be ignored in samples that were not inspected, although none is counted.
-        difference: how far the gradient of two halves of a batch is from that of the batch, as a fraction of it; 0 if
-            they are equal.
-        is_untested: whether the loss has noise or state that made that comparison useless, or its passes fit no device.
+        loops: the call sites that run more often for a larger batch.
+        may_ignore: whether uninspected samples may have ignored labels, although no term counts labels.
+        difference: the relative error of the gradient from two halves of a batch, against the whole batch; 0 if equal.
+        is_untested: whether that comparison was impossible, since the loss has noise or state, or its passes fit no
+            device.
         needs_pairs: whether a batch of one sample has no gradient.
         labelled: some samples that have labels, for other trial passes; empty if the first ones do.
-        takes_rows: whether the loss takes the rows that were read for counting, so that they are not read again.
+        takes_rows: whether the loss accepts the rows that were read for counting, so that they are not read again.
     """
 
     terms: Mapping[Site, Term] = field(default_factory=dict)
@@ -100,11 +100,11 @@ class LossTerms:
         totals: Mapping[Site, Any],
         multiplier: float,
     ) -> None:
-        """Let the backward pass multiply the gradient of each term of a part by its factor.
+        """Register hooks that multiply the gradient of each term of a part by its factor.
 
         Args:
             found: the reductions of the part.
-            share: w.
+            share: w, the part's fraction of the batch's samples.
             totals: D of the counted terms, as numbers or as scalars on a GPU.
             multiplier: the number by which the caller multiplies the part's loss. It is w times the number of ranks, if
                 these average their gradients.

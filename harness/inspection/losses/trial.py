@@ -1,4 +1,4 @@
-"""Finds the terms of a loss before the run, and checks that the halves of a batch then give its gradient."""
+"""Finds the terms of a loss before the run, and checks that two weighted half batches give the full gradient."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -15,11 +15,11 @@ from harness.inspection.losses.sites import Site
 from harness.inspection.losses.terms import LossTerms, Term
 from harness.inspection.losses.trial_passes import Inspected, Pass, TrialPasses
 
-_BATCHES, _ROUNDS = 8, 5  # the most batches that are tried for a gradient; the most rounds to distinguish rules
+_BATCHES, _ROUNDS = 8, 5  # the most batches tried to get a gradient; the most rounds to tell rules apart
 
 
 def find_terms(problem: Inspected, model: nn.Module, has_values: bool = True) -> LossTerms:
-    """Return the terms of a problem's loss, given a new model. If its gradients have no values, none are compared."""
+    """Return the terms of a problem's loss, given a new model. Without `has_values`, gradients are not compared."""
     passes = TrialPasses(problem, model)
     return replace(_Trial(problem, passes, has_values).result(), takes_rows=passes.takes_rows)
 
@@ -48,7 +48,7 @@ class _Trial:
                 return reading
             least = min(least, difference)
         again = self._passes.gradient(self._passes.forward(self._batches[2]).loss)
-        if self._passes.difference(again, self._expected):  # it has noise or state of its own
+        if self._passes.difference(again, self._expected):  # the loss has noise or state of its own
             first, second, whole = (abs(float(each.loss.detach())) for each in self._seen)
             is_sum, has_sums = whole > 0.75 * (first + second), _has_free_sums(terms)
             is_weighted = bool(terms.counted) or is_sum
@@ -92,7 +92,7 @@ class _Trial:
         loops = frozenset(site[:3] for site in seen[2].found if site not in in_halves and site.number + site.turn)
         for site, reduction in seen[2].found.items():
             counts = [each.found[site].count if site in each.found else 0.0 for each in seen]
-            if site[:3] in loops:  # over the samples, or over chunks of them
+            if site[:3] in loops:  # a loop over the samples, or over chunks of them
                 terms |= {site: Term("sum")} if reduction.kind == "sum" else {}
             elif counts[2] == 0 or not all(agree(count, counts[2]) for count in counts):
                 terms[site] = term = self._term(site, reduction, seen)
@@ -128,7 +128,7 @@ class _Trial:
         if not counts.all():
             self._labelled = tuple(self._inspected.indices[index] for index in counts.nonzero()[:4, 0].tolist())
         varies = not agree(float(counts.min()), float(counts.max()))
-        # any constant would fit a mask without ignored labels
+        # A guessed rule is trusted only if counts vary, since any constant fits a mask that ignores no label.
         is_trusted = self._problem.counting != "forward" and (varies or not guess)
         return Term(reduction.kind, is_counted or varies, rules[0] if is_trusted else None)
 
@@ -139,7 +139,7 @@ class _Trial:
             if sample is not None:
                 batch = self._passes.batch([sample, self._samples[1]])
                 passes.append(self._passes.forward(batch, seen[0].watcher.in_model))
-                self._passes.gradient(passes[-1].loss)  # this frees its activations
+                self._passes.gradient(passes[-1].loss)  # the backward pass frees the activations
             known = [(each.rows or (), each.found[site].count if site in each.found else 0.0) for each in passes]
             if not (rules := fitting(rules, known)):
                 break

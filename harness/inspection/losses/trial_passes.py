@@ -1,6 +1,7 @@
 """Passes of a throw-away model that compare the gradient of a batch with that of its parts.
 
-Dropout and other noise are constant in them, and BatchNorm is in eval mode: both are known to differ in parts.
+Dropout and other noise are constant in them, and BatchNorm is in eval mode, since both would differ between a batch and
+its parts.
 """
 
 from collections.abc import Callable, Sequence, Sized
@@ -41,8 +42,8 @@ class _WithoutNoise(TorchDispatchMode):
     """Gives all elements of a random tensor one value, which is the same in every pass. Dropout drops nothing.
 
     Args:
-        level: the value of random floats. After many draws it varies, or rejection sampling would never end.
-            None leaves all noise as it is.
+        level: the value of all random floats; None leaves the noise unchanged. The value varies after many draws, so
+            that rejection sampling ends.
     """
 
     supports_higher_order_operators = True
@@ -53,14 +54,14 @@ class _WithoutNoise(TorchDispatchMode):
 
     @classmethod
     def _should_skip_dynamo(cls) -> bool:
-        return False  # the inherited answer loads torch's compiler, which takes a second
+        return False  # the default would import dynamo, which takes a second
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         result, name = func(*args, **(kwargs or {})), getattr(func, "__name__", "")
-        # a generator of the caller's own may make data, not noise
+        # A caller with its own generator may be making data, not noise.
         if self._level is None or (kwargs or {}).get("generator") is not None:
             return result
-        if name.startswith("native_dropout."):  # the dropout of GPUs
+        if name.startswith("native_dropout."):  # the dropout operator of GPUs
             return args[0] / (1 - args[1] if args[2] and args[1] < 1 else 1), result[1].fill_(True)
         if name.startswith("bernoulli"):
             return result.fill_(1)
@@ -97,11 +98,11 @@ class Pass:
 
 
 class TrialPasses:
-    """A problem's model, and its passes.
+    """Runs trial passes of a problem's model.
 
     Attributes:
         takes_rows: whether the problem's `loss` has taken rows in place of indices.
-        device: that of the model.
+        device: the device of the model.
     """
 
     def __init__(self, problem: Inspected, model: nn.Module) -> None:
@@ -112,7 +113,8 @@ class TrialPasses:
         first = next(iter(self._parameters.values()))
         dtype, self.device, self.takes_rows = first.dtype, first.device, problem.has_rows
         self._noise: float | None = 0.1  # the constant that replaces random floats; None for true noise
-        self.tolerance = 0.1 if dtype.itemsize == 2 else 1e-5 if dtype == torch.float64 else 1e-3  # losses may round
+        # Allows for rounding in losses.
+        self.tolerance = 0.1 if dtype.itemsize == 2 else 1e-5 if dtype == torch.float64 else 1e-3
 
     def batches(self, samples: Sequence[int]) -> list[Read]:
         """Return the two halves of a batch, and the batch, all with the same augmentation."""
@@ -135,7 +137,7 @@ class TrialPasses:
                 return self._forward(rows, batch, in_model)
             except torch.OutOfMemoryError:
                 raise
-            except Exception:  # a user's `loss` may need indices; any other fault shows again with indices
+            except Exception:  # a user's `loss` may need indices; any other error recurs with indices
                 self.takes_rows = False
         try:
             return self._forward(batch.indices, batch, in_model)
@@ -146,7 +148,7 @@ class TrialPasses:
             return self.forward(batch, in_model)
 
     def change_noise(self) -> None:
-        """Give random floats another value, in case a mask has left nothing."""
+        """Switch the constant that replaces random floats, in case a random mask has selected nothing."""
         self._noise = self._noise and 1 - self._noise
 
     def _forward(self, samples: Sized, batch: Read, in_model: bool) -> Pass:
@@ -156,7 +158,7 @@ class TrialPasses:
 
     def gradient(self, *losses: Tensor) -> list[Tensor]:
         """Return some elements of each parameter's gradient of the sum of these losses."""
-        with _WithoutNoise(self._noise):  # checkpoints run forward again
+        with _WithoutNoise(self._noise):  # activation checkpointing runs the forward pass again
             found = backward_without_memory(self._model, [each for each in losses if each.requires_grad], COMPARED)
         return [found[name] if name in found else each.new_zeros(1) for name, each in self._parameters.items()]
 
@@ -169,7 +171,7 @@ class TrialPasses:
         return passes, self.gradient(*(each.loss * (1.0 if terms.is_sum else 0.5) for each in passes))
 
     def injected(self, batch: Read) -> set[Site]:
-        """Return the reductions that get a gradient even if the loss's own is zero, as injected auxiliary losses do."""
+        """Return the reductions that get a gradient even from a zeroed loss, as injected auxiliary losses do."""
         done, sites = self.forward(batch, in_model=True), set[Site]()
 
         def note(site: Site) -> Any:
@@ -183,7 +185,7 @@ class TrialPasses:
         return sites
 
     def difference(self, found: Sequence[Tensor], expected: Sequence[Tensor]) -> float:
-        """Return the distance of two gradients as a fraction of the second; 0 if they differ only by rounding."""
+        """Return the relative error of a gradient against the expected one; 0 if they differ only by rounding."""
         norms = torch.stack([each.norm().double() for each in expected])
         errors = torch.stack([(one - other).norm().double() for one, other in zip(found, expected, strict=True)])
         if not norms.isfinite().all() or (errors <= self.tolerance * (norms + 0.03 * norms.max())).all():

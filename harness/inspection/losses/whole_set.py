@@ -26,7 +26,7 @@ def whole_loss(
     """Return the loss of all samples of some batches; None if none of them has a label.
 
     Each term is pooled over the batches. If the loss is more than one term, a second pass computes it from the pooled
-    values. What is no term, such as the load-balancing loss of experts, is averaged over the batches.
+    values. Any other part of the loss, such as the load-balancing loss of experts, is averaged over the batches.
 
     Args:
         seen: is called after the first pass of each batch.
@@ -62,12 +62,12 @@ def whole_loss(
         if reductions[0].kind != "divisor" and [float(each.value) for each in reductions] == losses:
             return pooled[site]
 
-    def pooled_at(site: Site) -> float | None:  # further chunks of a sum are in the value of its term
+    def pooled_at(site: Site) -> float | None:  # a sum's term already includes its further chunks
         return pooled.get(site, 0.0 if terms.site_of(site) else None)
 
     needed = {site for site, reductions in by_term.items() if any(each.count for each in reductions)}
     complete = [number for number, each in enumerate(found) if needed <= each.keys()]
-    if not complete:  # each batch has skipped a term for want of labels
+    if not complete:  # every batch has skipped some term for lack of labels
         return _term_by_term(batches, loss_of, terms, found, pooled)
     for number in complete:
         with Reductions(terms.in_model, pooled_at).watching():
@@ -82,7 +82,7 @@ def _term_by_term(
     found: Sequence[Mapping[Site, Reduction]],
     pooled: Mapping[Site, float],
 ) -> float:
-    """Return a loss that is a sum of terms: its value without them, plus what each adds in a batch that has it."""
+    """Return an additive loss: its value without any term, plus each term's part from a batch that has it."""
 
     def loss_with(number: int, kept: Site | None) -> float:
         def value_at(site: Site) -> float | None:
@@ -99,7 +99,7 @@ def _term_by_term(
 
 
 def _is_term(terms: LossTerms, site: Site, reduction: Reduction, watcher: Reductions) -> bool:
-    """Return whether a reduction is a term: one of the trial, or a mean that only some batches or eval mode compute."""
+    """Return whether a reduction is a term: known from the trial, or a mean that only some batches or modes have."""
     is_new = site not in terms.sites and site[:3] not in terms.loops and reduction.kind == "mean"
     return bool(terms.site_of(site)) or (is_new and (reduction.is_loss or reduction.code in watcher.selecting))
 

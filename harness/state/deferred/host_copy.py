@@ -1,4 +1,4 @@
-"""Builds a model that needs its values once for all processes of a host, which then map one copy of them.
+"""Builds a model that cannot be deferred once per host. All processes of the host then memory-map that copy.
 
 The first process to bind an abstract socket builds the model, saves it to a file without a name, and passes that file
 to each process of the same user that connects. The kernel removes both when the processes end, however they end.
@@ -21,7 +21,7 @@ from torch import nn
 
 
 def can_be_shared(model: nn.Module) -> bool:
-    """Return whether other processes can get this model from a file: it can be pickled, which drops no hook."""
+    """Return whether other processes can load this model from a file: it can be pickled, and has no gradient hooks."""
 
     class WithoutTensors(pickle.Pickler):
         def persistent_id(self, value: Any) -> int | None:
@@ -40,8 +40,8 @@ def once_a_host(key: str, build: Callable[[], nn.Module], owner: object) -> nn.M
     """Return a model whose tensors are mapped from the host's copy. Writes to them stay in this process.
 
     Args:
-        key: the same in all processes that want this model, and known to no others.
-        owner: if this process builds the model, it passes it on for as long as this object lives.
+        key: a secret that is equal in all processes that want this model.
+        owner: if this process builds the model, it serves the file for as long as this object lives.
     """
     address = f"\0twinclock-model-{key}"
     _offer(address, build, owner)
@@ -52,7 +52,7 @@ def once_a_host(key: str, build: Callable[[], nn.Module], owner: object) -> nn.M
                 return torch.load(f"/proc/self/fd/{descriptor}", mmap=True, weights_only=False)
             finally:
                 os.close(descriptor)
-    return build()  # the other process has failed, has found no room for the file, or has ended
+    return build()  # the other process has failed, has run out of disk space, or has ended
 
 
 def _offer(address: str, build: Callable[[], nn.Module], owner: object) -> None:
@@ -66,7 +66,7 @@ def _offer(address: str, build: Callable[[], nn.Module], owner: object) -> None:
         listener.close()
         with suppress(OSError):
             file.close()
-        if isinstance(error, OSError | RuntimeError):  # another process is first, or the disk is full
+        if isinstance(error, OSError | RuntimeError):  # another process has bound the socket, or the disk is full
             return
         raise
     threading.Thread(target=_serve, args=(listener, file), name="model of the host", daemon=True).start()

@@ -1,4 +1,4 @@
-"""Finds the file from which a tensor is mapped, and reads it from there. Mapped pages count as a process's memory."""
+"""Reads a memory-mapped tensor directly from its file, since mapped pages count as a process's memory."""
 
 import os
 import weakref
@@ -16,7 +16,7 @@ class OpenFile:
         weakref.finalize(self, os.close, self._descriptor)
 
     def read_(self, offset: int, part: torch.Tensor, first: int) -> None:
-        """Fill a vector of bytes with those of the file from `offset + first` on."""
+        """Fill a byte vector from the file, starting at `offset + first`."""
         rest, at = memoryview(part.numpy()), offset + first  # type: ignore[arg-type]
         while rest:
             if not (count := os.preadv(self._descriptor, [rest], at)):
@@ -33,12 +33,12 @@ class MappedFiles:
     def find(self, storage: torch.UntypedStorage) -> tuple[OpenFile, int] | None:
         """Return the file that has a storage's bytes, and their offset in it; None if they are in ordinary memory."""
         address = storage.data_ptr()
-        with suppress(OSError):  # only Linux lists them
+        with suppress(OSError):  # only Linux has /proc/self/maps
             for line in Path("/proc/self/maps").read_bytes().splitlines():
                 start, stop = (int(each, 16) for each in line.partition(b" ")[0].split(b"-"))
                 if start <= address < stop:
                     _, access, offset, *file = os.fsdecode(line).split(maxsplit=5)
-                    is_shared = "w" in access and "s" in access  # others may write to it
+                    is_shared = "w" in access and "s" in access  # other processes may write to the mapping
                     if is_shared or address + storage.nbytes() > stop or not file[-1].startswith("/"):
                         return None
                     if (key := tuple(file)) not in self._opened:

@@ -1,7 +1,7 @@
 """The history of a storage, from which any range of its bytes can be computed.
 
-Writes that are overwritten later are not replayed. If all others can compute a part of their target, as random draws,
-constants and copies can, only the range is computed. Otherwise the whole storage is.
+Writes that are overwritten later are not replayed. If all remaining writes can compute a slice of their target, as
+random draws, constants and copies can, only the range is computed. Otherwise the whole storage is.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,10 +13,10 @@ import torch
 
 from harness.environment.torch_private import tree_leaves, tree_map_only
 
-_ALIGNMENT = 16  # the largest element
-_RECENT = 6  # results that are kept, so that a loop which reads each one several times takes linear time
+_ALIGNMENT = 16  # bytes of the largest dtype
+_RECENT = 6  # how many results are cached, so that a loop that reads each several times takes linear time
 
-Recent = dict[tuple["Memory", int], torch.Tensor]  # whole storages by their version, the latest last
+Recent = dict[tuple["Memory", int], torch.Tensor]  # whole storages by (memory, version), newest last
 
 
 @dataclass(eq=False)
@@ -24,7 +24,7 @@ class Memory:
     """The writes to a storage, in order.
 
     Args:
-        depth: the length of the chain of operators whose result it is, without pointwise ones.
+        depth: the length of the chain of operators that produced the storage, not counting pointwise ones.
         is_of_file: whether the storage is mapped from a file, which its first write reads.
     """
 
@@ -34,7 +34,7 @@ class Memory:
     writes: list["Fill | Call"] = field(default_factory=list)
 
     def whole(self) -> "View":
-        """Return all bytes of the storage as they are now."""
+        """Return a view of all bytes of the storage after its writes so far."""
         return View(self, len(self.writes), torch.uint8, (self.nbytes,), (1,), 0)
 
     def computed(self, version: int, span: range, recent: Recent) -> torch.Tensor:
@@ -62,7 +62,7 @@ class Memory:
 
 @dataclass(frozen=True)
 class View:
-    """A tensor in a `Memory`, as it was after `version` writes to that."""
+    """A tensor in a `Memory`, as it was after the first `version` writes."""
 
     memory: Memory
     version: int
@@ -73,19 +73,19 @@ class View:
 
     @classmethod
     def of(cls, tensor: torch.Tensor, memory: Memory) -> "View":
-        """Return a tensor as it is now."""
+        """Return the view that describes a tensor after its memory's writes so far."""
         place = tuple(tensor.shape), tensor.stride(), int(tensor.storage_offset())
         return cls(memory, len(memory.writes), tensor.dtype, *place)
 
     @property
     def span(self) -> range:
-        """The bytes from its first element to its last."""
+        """The byte range from the view's first element to its last."""
         reach = 1 + sum((size - 1) * step for size, step in zip(self.shape, self.stride, strict=True))
         size = self.dtype.itemsize
         return range(self.offset * size, (self.offset + (reach if all(self.shape) else 0)) * size)
 
     def box(self, offsets: Sequence[int], shape: Sequence[int]) -> "View":
-        """Return the part of this shape that begins at these indices."""
+        """Return the sub-view of this shape that starts at these offsets."""
         first = self.offset + sum(at * step for at, step in zip(offsets, self.stride, strict=True))
         return replace(self, shape=tuple(shape), offset=first)
 
@@ -99,7 +99,7 @@ class View:
         )
 
     def inside(self, block: torch.Tensor, start: int) -> torch.Tensor:
-        """Return this view of the memory's bytes from `start` on."""
+        """Return this view as a tensor over `block`, which holds the memory's bytes from `start` on."""
         return (
             block[self.span.start - start : self.span.stop - start].view(self.dtype).as_strided(self.shape, self.stride)
         )
@@ -110,7 +110,7 @@ class Fill:
     """A write that can compute any part of its contiguous target.
 
     Args:
-        fill_: takes a vector, and the flat index in the target of its first element.
+        fill_: fills a vector, given the flat index in the target at which the vector starts.
     """
 
     target: View
@@ -118,7 +118,7 @@ class Fill:
     overwrites = True
 
     def apply_(self, block: torch.Tensor, start: int, recent: Recent) -> None:
-        """Write into the memory's bytes from `start` on."""
+        """Apply the write to `block`, which holds the memory's bytes from `start` on."""
         own = self.target.span
         first, stop = max(own.start, start), min(own.stop, start + len(block))
         part = block[first - start : stop - start].view(self.target.dtype)
@@ -130,9 +130,9 @@ class Call:
     """A call of an operator, with views in place of its large tensors.
 
     Args:
-        output: which of its results the target gets; None if it writes to its first argument, which is the target.
-        state: that of its generator, if it draws random numbers.
-        overwrites: whether it sets all bytes in the target's span, without reading them.
+        output: the index of the result that the target gets; None if the operator works in place on the target.
+        state: the state of the operator's generator, if it draws random numbers.
+        overwrites: whether the operator sets all bytes in the target's span without reading them.
     """
 
     target: View
@@ -144,7 +144,7 @@ class Call:
     overwrites: bool = False
 
     def apply_(self, block: torch.Tensor, start: int, recent: Recent) -> None:
-        """Write into all bytes of the memory."""
+        """Apply the call to `block`, which must hold all bytes of the memory."""
 
         def tensor_of(view: View) -> torch.Tensor:
             is_read = view.memory is not self.target.memory or self.overwrites
@@ -173,7 +173,7 @@ def generator_in(state: torch.Tensor) -> torch.Generator:
 
 
 def copy_part_(source: View, part: torch.Tensor, first: int) -> None:
-    """Fill a vector with the elements of a contiguous view from `first` on."""
+    """Fill `part` with the elements of a contiguous view, starting at index `first`."""
     flat = replace(source, shape=(prod(source.shape),), stride=(1,))
     part.copy_(flat.box([first], part.shape).value({}))
 

@@ -17,18 +17,18 @@ from harness.environment.torch_private import _disable_current_modes, _swap_tens
 from harness.state.deferred.memory import View
 from harness.state.deferred.recording import Recording, is_plain
 
-_NO_THREADS = "HF_DEACTIVATE_ASYNC_LOAD"  # or transformers would load weights in threads, which nothing records
+_NO_THREADS = "HF_DEACTIVATE_ASYNC_LOAD"  # without it transformers loads weights in threads, which are not recorded
 
 
 class OnMeta:
-    """A new model whose parameters have no values yet. Its buffers and other tensors have.
+    """A new model whose parameters are on "meta". Its buffers and other tensors have their values.
 
     Args:
-        recording: the one in which the model was built; None if it has its values.
-        is_reused: whether others refer to its parameters. A copy of its modules is then made.
+        recording: the recording in which the model was built; None if it was built with values.
+        is_reused: whether other code refers to the model's parameters. Its modules are then copied.
 
     Attributes:
-        model: the model. Tied parameters are tied.
+        model: the model on "meta". Tied parameters stay tied.
     """
 
     def __init__(self, model: nn.Module, recording: Recording | None, is_reused: bool = False) -> None:
@@ -52,12 +52,13 @@ class OnMeta:
             return whole.clone()
 
     def move_others_(self, device: torch.device, attributes_too: bool = False) -> None:
-        """Move all but the parameters on "meta" to a device.
+        """Move the model's tensors to a device, except the parameters on "meta".
 
         Args:
             attributes_too: whether to move the tensors and devices that modules keep as plain attributes.
         """
-        moved: dict[int, tuple[torch.Tensor, torch.Tensor]] = {}  # the old tensor stays alive, and so its id its own
+        # Holds the old tensor too, so that its id is not reused.
+        moved: dict[int, tuple[torch.Tensor, torch.Tensor]] = {}
 
         def there(each: Any) -> Any:
             if isinstance(each, torch.device) and each.type == "cpu":
@@ -77,7 +78,7 @@ class OnMeta:
 
 @contextmanager
 def recorded(min_bytes: int) -> Iterator[Recording]:
-    """Run a block in which tensors of at least this size are hollow. Those that outlive it get their values."""
+    """Run a block in which tensors of at least `min_bytes` are hollow. Those that outlive it are materialized."""
     recording = Recording(min_bytes)
     with _disable_current_modes(), ExitStack() as undo:
         if _NO_THREADS not in os.environ:
@@ -90,7 +91,7 @@ def recorded(min_bytes: int) -> Iterator[Recording]:
             traceback.clear_frames(error.__traceback__)
             raise
         finally:
-            if recording.hollow_bytes >= 2**26:  # a collection takes as long as 64 MB of random numbers
+            if recording.hollow_bytes >= 2**26:  # gc.collect() takes as long as drawing 64 MB of random numbers
                 gc.collect()
             recording.settle_all()
 
@@ -104,7 +105,7 @@ def deferred(build: Callable[[], nn.Module], min_bytes: int) -> OnMeta:
 
 
 def replace_parameters_(model: nn.Module, new: Callable[[str, nn.Parameter], torch.Tensor | None]) -> None:
-    """Give each parameter the tensor that a function returns for it, if any, on whatever device.
+    """Replace each parameter's data by `new(name, parameter)`, on any device, unless that is None.
 
     The parameter stays the same object, so that ties, hooks and lists of parameters keep working.
     """
@@ -123,12 +124,12 @@ def replace_(parameter: nn.Parameter, tensor: torch.Tensor) -> None:
 
 
 def swap_(parameter: nn.Parameter, other: torch.Tensor) -> None:
-    """Exchange what is inside of two tensor objects. The first keeps its hooks."""
+    """Swap the contents of two tensor objects. `parameter` keeps its hooks."""
     hooks = parameter._backward_hooks, parameter._post_accumulate_grad_hooks
     _swap_tensor_impl(parameter, other)
     for name, each in zip(("_backward_hooks", "_post_accumulate_grad_hooks"), hooks, strict=True):
         if each:
-            setattr(parameter, name, each)  # this registers them again
+            setattr(parameter, name, each)  # setting the attribute registers the hooks again
 
 
 def bytes_of(parameter: torch.Tensor) -> int:

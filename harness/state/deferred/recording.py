@@ -2,7 +2,8 @@
 
 Such a tensor is hollow: an ordinary CPU tensor whose memory is never touched, so that it takes none. Constructors see
 the devices, dtypes, ties and generators that they always see. Small tensors are computed at once. A constructor that
-reads a hollow tensor gets its true values: for one operator, or for good if the memory leaves torch.
+reads a hollow tensor gets its true values: for one operator, or permanently if the memory leaves torch, as in
+`numpy()`.
 """
 
 import mmap
@@ -31,8 +32,8 @@ _FILLED_BY |= {"rand": Tensor.uniform_, "randn": Tensor.normal_}
 _DRAWS = {aten.normal_.default: Tensor.normal_, aten.uniform_.default: Tensor.uniform_}
 _CONSTANTS = {aten.fill_.Scalar, aten.zero_.default}
 _LEAVES_TORCH = {"numpy", "tolist", "__array__", "__dlpack__", "__reduce_ex__", "share_memory_", "apply_", "map_"}
-_DEPTH = 4  # results of longer chains of operators, as in a forward pass, are not computed again but kept
-_MARK = 0xFF  # the first bytes of a hollow tensor, which are NaN in every floating-point dtype
+_DEPTH = 4  # results of longer operator chains, as in a forward pass, are stored instead of recorded
+_MARK = 0xFF  # fills the first bytes of a hollow tensor; it reads as NaN in every floating-point dtype
 
 
 class NotRecorded(Exception):
@@ -40,7 +41,7 @@ class NotRecorded(Exception):
 
 
 class Recording(TorchDispatchMode):
-    """The hollow tensors of one constructor.
+    """Records the writes to the hollow tensors of one constructor.
 
     Args:
         min_bytes: the size from which a storage is hollow.
@@ -62,10 +63,10 @@ class Recording(TorchDispatchMode):
             self._recent.clear()
 
     def view_of(self, tensor: Tensor) -> View | None:
-        """Return a hollow tensor, or one that is mapped from a file, as it is now; None for any other.
+        """Return the current `View` of a hollow or memory-mapped tensor; None for any other tensor.
 
         Raises:
-            NotRecorded: if its memory was written to.
+            NotRecorded: if the tensor's memory was written to without being recorded.
         """
         if not self._is_large(tensor):
             return None
@@ -84,19 +85,19 @@ class Recording(TorchDispatchMode):
         return sum(memory.nbytes for memory in self._memories.values() if memory and not memory.is_of_file)
 
     def settle(self, tensor: Tensor) -> None:
-        """Give a tensor its values for good."""
+        """Materialize a hollow tensor permanently."""
         if self._is_large(tensor):
             self._settle(tensor.untyped_storage())
 
     def settle_all(self) -> None:
-        """Give all tensors that are still in use their values."""
+        """Materialize all hollow tensors that are still in use."""
         for storage in [*self._memories]:
             self._settle(storage)
 
     @classmethod
     @override
     def _should_skip_dynamo(cls) -> bool:
-        return False  # the inherited answer loads torch's compiler, which takes a second
+        return False  # the default would import dynamo, which takes a second
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if any(each.__torch_dispatch__ is not Tensor.__torch_dispatch__ for each in types):
@@ -129,7 +130,7 @@ class Recording(TorchDispatchMode):
         return self._now(func, args, kwargs)
 
     def _allocated_and_filled(self, name: str, args: tuple, kwargs: dict) -> Tensor | None:
-        """Run an operator such as `randn` or `clone` as the two that torch makes of it; None for other operators."""
+        """Run an operator such as `randn` or `clone` as an allocation and a fill; None for other operators."""
         options = {key: each for key, each in kwargs.items() if key not in ("generator", "non_blocking")}
         if "out" in options or "names" in options or (args and isinstance(args[0], Tensor) and not is_plain(args[0])):
             return None
@@ -169,7 +170,7 @@ class Recording(TorchDispatchMode):
         call = Call(
             target, func, self._kept(args), self._kept(kwargs), None, state, overwrites=is_copy and is_contiguous
         )
-        # the operator may draw random numbers, or raise an error
+        # Run the operator now as well, since it may advance a generator or raise an error.
         if state is not None or not (is_copy or torch.Tag.pointwise in func.tags):
             self._now(func, (target.value({}), *args[1:]), kwargs)
         return call
@@ -200,7 +201,7 @@ class Recording(TorchDispatchMode):
             if (target := self.view_of(made)) is None:
                 return output
             target.memory.depth = depth
-            # the default dtype may have changed when this is computed
+            # Record the dtype, since the default may have changed by the time of the replay.
             dtype = {"dtype": output.dtype} if not tensors else {}
             target.memory.writes.append(Call(target, func, kept[0], kept[1] | dtype, numbers[id(output)], state))
             return made
@@ -208,7 +209,7 @@ class Recording(TorchDispatchMode):
         return tree_map_only(Tensor, hollow, result) if any(map(self._is_large, tree_leaves(result))) else result
 
     def _now(self, func: Any, args: tuple, kwargs: dict) -> Any:
-        """Run an operator on the values of its arguments."""
+        """Run an operator at once, on the computed values of its arguments."""
 
         def value(tensor: Tensor) -> Tensor:
             return view.value(self._recent) if (view := self.view_of(tensor)) else tensor
@@ -223,7 +224,7 @@ class Recording(TorchDispatchMode):
         return isinstance(value, Tensor) and is_plain(value) and value.untyped_storage().nbytes() >= self._min_bytes
 
     def _hollowed(self, new: Tensor) -> Tensor:
-        """Give a new tensor pages of its own. In malloc's heap it would leave holes, which fill up over time."""
+        """Make a large new tensor hollow, on mmap pages of its own. In malloc's heap its holes would fill up."""
         if self._is_large(new):
             pages = mmap.mmap(-1, new.untyped_storage().nbytes(), flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
             new.set_(torch.frombuffer(pages, dtype=torch.uint8).untyped_storage(), 0, new.shape, new.stride())
@@ -255,7 +256,7 @@ class Recording(TorchDispatchMode):
 
 
 class _Exits(TorchFunctionMode):
-    """Settles a tensor whose memory is about to be read without an operator."""
+    """Materializes a tensor whose memory is about to be read without an operator, as by `numpy()`."""
 
     def __init__(self, recording: Recording) -> None:
         super().__init__()
@@ -269,7 +270,7 @@ class _Exits(TorchFunctionMode):
 
 
 def is_plain(tensor: Tensor) -> bool:
-    """Return whether a tensor is dense and on the CPU, and has nothing but its bytes."""
+    """Return whether a tensor is a plain dense CPU tensor, whose bytes alone give its values."""
     if type(tensor).__torch_dispatch__ is not Tensor.__torch_dispatch__ or is_lazy(tensor):
         return False
     is_dense = tensor.layout == torch.strided and not (tensor.is_quantized or tensor.is_nested or tensor.is_conj())
