@@ -2,7 +2,7 @@
 
 execution/      the ranks of one run, and their state
 engine/         lets ranks take turns, and advances virtual time
-torch_backend/  the `torch.distributed` backend, and all else that uses torch's internals
+torch_backend/  the `torch.distributed` backend, and everything else that uses torch's internals
 communication/  matches the ranks' collectives, sends and receives
 network/        the time of transfers
 costs/          the time of operators

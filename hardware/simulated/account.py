@@ -16,7 +16,7 @@ ROUNDING = 1e-12  # rounding error of sums of intervals, relative to a run's tim
 
 @dataclass(frozen=True)
 class Split:
-    """The seconds of one rank; the first four sum to the time at which it finished.
+    """How one rank spent its seconds. The first four fields sum to the time at which the rank finished.
 
     Args:
         compute_s: time in which it computes, on any stream.
@@ -42,11 +42,11 @@ class Account:
 
     Attributes:
         computing: intervals of computing on its host or default stream.
-        communicating: from the arrival of the last rank to the end of this rank's part, for each exchange.
+        communicating: from the arrival of the last rank to the end of this rank's part, for each collective or message.
         issuing: intervals in which the host of an accelerator issues work.
         waiting: intervals in which an accelerator's streams wait for events or other streams.
         streams: the computing of each stream.
-        exchanges, waits, steps: for a timeline, the first `events_kept` of each; a step happens when it begins.
+        exchanges, waits, steps: the first `events_kept` of each, for a timeline; a step is recorded by its start time.
     """
 
     def __init__(self) -> None:
@@ -65,7 +65,7 @@ class Account:
         return self.streams[-1]
 
     def exchanged(self, part: Part) -> None:
-        """Record a finished collective or send/recv; one that was aborted before it began took no time."""
+        """Record a finished collective or send/recv. An operation that was aborted before it began took no time."""
         exchange, end_s = part.exchange, part.ended.at_s
         if exchange is None or exchange.began_s > end_s:
             return
@@ -76,7 +76,7 @@ class Account:
             self.exchanges.append(Exchanged(part.name, exchange.number, part.size_bytes, came_s, begin_s, end_s, call))
 
     def waited(self, name: str, begin_s: float, end_s: float) -> None:
-        """Record for a timeline that the rank waited, but not for an exchange."""
+        """Record a wait for the timeline, other than a wait for a collective or message."""
         if begin_s < end_s and len(self.waits) < self.events_kept:
             self.waits.append(Waited(name, begin_s, end_s))
 
@@ -118,7 +118,7 @@ class Intervals:
             self._end_s[-1] = self._last_end_s = end_s
 
     def within(self, begin_s: float, end_s: float) -> float:
-        """Return the seconds between two times that are in an interval; intervals were added in the order of time."""
+        """Return the seconds from `begin_s` to `end_s` that the intervals cover. They must be in the order of time."""
         total_s = 0.0
         for place in reversed(range(bisect_left(self._begin_s, end_s))):
             if self._end_s[place] <= begin_s:
@@ -127,7 +127,7 @@ class Intervals:
         return total_s
 
     def until(self, end_s: float) -> np.ndarray:
-        """Return the intervals that began before `end_s`, cut there, in seconds, shape (intervals, 2)."""
+        """Return the intervals that began before `end_s`, clipped to `end_s`, shape (intervals, 2)."""
         intervals = np.array([self._begin_s, self._end_s]).T
         return np.minimum(intervals[intervals[:, 0] < end_s], end_s)
 

@@ -59,7 +59,7 @@ class Simulated(Hardware):
         protocol: the communication library, which makes plans of collectives.
         memory: cores and caches that workers share, or None if they share no memory.
         stragglers: factor of a rank's computing time, by rank: 4 is four times as slow, 0.5 a device twice as fast.
-        slowdowns: by rank, further factors, each from a virtual time in seconds on.
+        slowdowns: further factors of a rank's computing time, by rank and by their virtual start time.
         deaths: virtual time in seconds at which a rank dies, by rank.
         collapse: "auto" simulates one rank for each set of symmetric ranks, if tensors are fake; "none"
             simulates all.
@@ -70,7 +70,7 @@ class Simulated(Hardware):
         values_on: what really computes the values: a number of threads, or "cuda". Virtual times do not depend on it.
         replay_equal_work: whether equal blocks and micro-batches of fake tensors are recorded once and replayed on
             accelerators. Virtual times and memory do not depend on it.
-        compute_from_rank: by rank, another kind of device that it has, and the following ranks up to the next entry.
+        compute_from_rank: another kind of device for the ranks from each key up to the next key.
         tf32: whether float32 matmuls and convolutions get the rate of TF32; None leaves torch's switches as they are.
     """
 
@@ -160,7 +160,7 @@ class Simulated(Hardware):
     def check_there(self) -> None:
         values = RealValues(self.values_on)
         values.check(self.compute)
-        values.share_heap()  # before loading the data starts threads
+        values.share_heap()  # call this before loading the data starts any thread
 
     @override
     def check(self, num_servers: int = 0) -> list[str]:
@@ -282,7 +282,7 @@ class Simulated(Hardware):
         return execution
 
     def _facts(self, simulation: Simulation) -> dict[str, Any]:
-        """Return where workers and shared tensors lay, and what each link has carried, for the manifest."""
+        """Return the placement of workers and shared tensors, and the traffic of each link, for the manifest."""
         machine, facts = simulation.machine, dict[str, Any]()
         if self.memory is not None:
             facts["sockets"] = [self.memory.socket(rank) for rank in range(machine.num_ranks)]
@@ -336,7 +336,7 @@ class Simulated(Hardware):
             named: returns the name of a rank for messages.
             symmetry: if given, only the first rank of each of its classes is simulated.
             num_servers: how many of the last ranks are servers.
-            replays: whether its devices can record and play tapes.
+            replays: whether the devices can record repeated work and replay it.
         """
         one_by_one = self.workers_offered // (symmetry.size if symmetry else 1)
         SIMULATED_RANKS.check(one_by_one, "hardware.num_workers", "lower it, or keep the ranks symmetric")

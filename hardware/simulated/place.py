@@ -59,7 +59,7 @@ class SimulatedPlace(Place):
         """Run `body` as this rank's main activity.
 
         Args:
-            num_peers: the number of first ranks that get a default process group, which lasts as long as their helpers.
+            num_peers: how many first ranks get a default process group, which lasts until their background work ends.
         """
         engine, store = self._machine.engine, self._machine.store
         group: AbstractContextManager[None] = nullcontext()
@@ -123,7 +123,7 @@ class SimulatedPlace(Place):
 
     @override
     def count(self, samples: int, updates: int, alone: bool) -> tuple[int, int]:
-        before = self.add("samples", samples), self.add("updates", updates)  # no time passes between the two
+        before = self.add("samples", samples), self.add("updates", updates)  # no time passes between the adds
         if self._machine.has_rounds:
             sent_bytes = sum(self._machine.fabric.sent_bytes)
             self.steps.reports.append(Report(self.timelines.mark(), before[0] + samples, sent_bytes))
@@ -132,7 +132,7 @@ class SimulatedPlace(Place):
     def shared(self, name: str, tensor: torch.Tensor, node: int | None) -> torch.Tensor:
         """Return one tensor that all ranks see; handing it out costs no virtual time.
 
-        It lies on the node, or where hardware.memory.memory_policy says.
+        The tensor is placed on `node`, or where hardware.memory.memory_policy says.
 
         Raises:
             UserError: on a machine without shared memory, or if ranks differ in shape, dtype or node.
@@ -172,7 +172,7 @@ class SimulatedPlace(Place):
         fresh: bool = False,
         sequential: bool = False,
     ) -> Rows:
-        """Return the kernel itself, or one copy of its rows for all nodes, since their location changes only the cost.
+        """Return the kernel, or one copy of its rows for all nodes, since the rows' location changes only the cost.
 
         Rows without an explicit node lie where hardware.memory.memory_policy says.
         """
@@ -210,7 +210,7 @@ class SimulatedPlace(Place):
         access: Access,
         salt: int,
     ) -> None:
-        """Run a native kernel: update by update on a shared model, at once on a private one.
+        """Run a native kernel: update by update on a shared model, and in one call on a private model.
 
         Raises:
             UserError: if the hardware has no cost of kernels, or the model is a view into a shared one.
@@ -224,13 +224,13 @@ class SimulatedPlace(Place):
             )
         if machine.models is not None and not machine.placement:
             machine.placement[kernel.rows_name] = machine.placed(None)  # rows stay where they were loaded
-        machine.engine.current.owe(0.0)  # the kernel's own cost replaces that of the batch
+        machine.engine.current.owe(0.0)  # the kernel's cost replaces the batch's cost
         if machine.models is not None and access.locking != "none":
             machine.models.adopt(whole, self.node)  # private models too, since their locks cost time as well
         if machine.models is not None and machine.models.holds(whole):
             begin_s = self.clock.now()
             machine.models.run(self.rank, kernel, model, samples, learning_rate, access, salt)
-            # the sum of all waits, which the account shows at the end of the chunk
+            # the total wait, which the account records at the end of the chunk
             waited_s = machine.models.waited_s(self.rank)
             end_s = self.clock.now()
             self.timelines.account.computing.add(begin_s, end_s - waited_s)
@@ -253,7 +253,7 @@ class SimulatedPlace(Place):
         self.timelines.charge(0.0, len(samples) * each_s + nonzeros * nonzero_s + stall_s)
 
     def merge(self, model: torch.Tensor, known: torch.Tensor, common: torch.Tensor, share: float) -> None:
-        """Merge, and charge the time of the pass and of the lines that move between cores.
+        """Merge a replica, and charge the pass over the tensors and the cache lines that move between cores.
 
         Tensors that fit into the core's cache cost as much per parameter as in a kernel. Larger ones, or all if no
         kernel's cost is known, are read and written at the bandwidth of the socket's memory.
@@ -335,7 +335,7 @@ class SimulatedPlace(Place):
             self.timelines.account.computing.add(begin_s, activity.local_s)
 
     def dealt(self, num_samples: int) -> None:
-        """Charge the cost of a batch; if memory is shared, let the earlier writes of others land first.
+        """Charge the cost of a batch. With shared memory, first apply the earlier writes of other ranks.
 
         With fake tensors this is the beginning of a step, and all ranks begin the first one together.
         """
@@ -388,7 +388,7 @@ class SimulatedPlace(Place):
 
     @contextmanager
     def _waiting(self, name: str) -> Iterator[None]:
-        """Show the time of this block, where it is not computing, as waiting in the timeline."""
+        """Show the time of this block as waiting in the timeline, except where the rank computes."""
         activity = self._machine.engine.current
         begin_s = activity.local_s
         yield
@@ -396,7 +396,7 @@ class SimulatedPlace(Place):
 
     @contextmanager
     def _computing(self) -> Iterator[None]:
-        """Charge the torch operators of this block to the current activity; those on shared models take turns."""
+        """Charge this block's torch operators to the current activity. Operators on shared models run in turn."""
         activity, models = self._machine.engine.current, self._machine.models
         activity.pay = spend = partial(self.timelines.charge, 0.0)
         compute = self._machine.compute_of(self.rank)

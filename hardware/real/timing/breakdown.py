@@ -162,7 +162,7 @@ class Recorded:
         )  # fmt: skip
 
     def split(self, arrivals: dict[str, np.ndarray]) -> tuple[float, float]:
-        """Return the seconds blocked in collectives before and after the last rank's call: idle, communication."""
+        """Return the seconds blocked in collectives before the last rank's call (idle) and after it (communication)."""
         idle_s = comm_s = 0.0
         for name, table in self.collectives.items():
             begin_s, end_s = self.blocked(table)

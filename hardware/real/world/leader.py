@@ -123,7 +123,7 @@ class _Leader:
         return self._store.add("failures", 0) > 0
 
     def _watch(self) -> None:
-        """Fail if a rank has stopped reporting, which nothing else notices if no launcher ends the world."""
+        """Fail the run if a rank's heartbeat has stopped; unless a launcher ends the world, nothing else notices."""
         now_s = time.monotonic()
         if now_s < self._watched_s + BEAT_S:
             return

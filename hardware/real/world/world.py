@@ -97,7 +97,7 @@ def _of_torchrun(environment: Mapping[str, str]) -> World:
 
 def _of_srun(environment: Mapping[str, str]) -> World:
     def of_step(name: str, default: str = "") -> str:
-        """Return a variable of the step, which may have fewer tasks and nodes than its job, or else of the job."""
+        """Return a variable of the Slurm step, or else of the job; a step may be smaller than its job."""
         return environment.get(f"SLURM_STEP_{name}") or environment.get(f"SLURM_{name}") or default
 
     rank, job = int(environment["SLURM_PROCID"]), int(environment.get("SLURM_JOB_ID", 0))

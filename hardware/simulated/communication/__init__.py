@@ -1,1 +1,1 @@
-"""Matches the collectives, sends and receives of ranks, moves their values, and has the network time them."""
+"""Matches the ranks' collectives, sends and receives, copies their values, and times them on the network."""

@@ -3,7 +3,7 @@
 A rank takes part in two steps: it *calls* the exchange, which hands in its tensors, and it *arrives*, at the virtual
 time at which its device reaches the exchange (at once on a host; on an accelerator, when its stream has finished
 earlier work). Values are copied when the last rank has called, since no rank may read them before `wait`. A collective
-begins when the last rank has arrived, a message when both sides have.
+begins when the last rank has arrived, and a message begins when both sides have arrived.
 """
 
 import sys
@@ -32,16 +32,16 @@ class Exchange:
     """One collective or send/recv pair. Each rank has an index in the group (in a message 0 sends and 1 receives).
 
     Args:
-        ranks: the ranks of the run, by index.
+        ranks: the global ranks, by index.
         carry: called with the exchange when all ranks have arrived and all values have been copied.
         is_permutation: whether it is a collective in which each rank sends one message, as around a ring.
 
     Attributes:
-        valued: happens when all ranks have called and the values have been copied.
+        valued: the signal that happens when all ranks have called and the values have been copied.
         has_values: False if the tensors of one of the ranks are fake, so that nothing is copied.
         is_made_up: whether one of the ranks has sent placeholders.
         began_s: virtual time at which the last rank arrived; infinite until known.
-        number: its number in the order in which exchanges begin.
+        number: the exchange's number in the order in which exchanges begin.
         parts: by index, the parts of the ranks that have called.
     """
 
@@ -65,20 +65,20 @@ class Exchange:
         self._begin()
 
     def ended(self, indices: np.ndarray, at_s: float) -> None:
-        """End the parts with these indices at `at_s`."""
+        """Complete the parts of the ranks with these indices at `at_s`."""
         for index in indices.tolist():
             part = self.parts[index]
             assert part is not None
-            if not part.ended.happened:  # it may have been aborted
+            if not part.ended.happened:  # the part may have been aborted
                 part.ended.happen(at_s)
 
     def missing(self, by_s: float) -> list[int]:
-        """Return the ranks of the run that have not arrived by then."""
+        """Return the global ranks that have not arrived by `by_s`."""
         parts = zip(self.ranks, self.parts, strict=True)
         return [rank for rank, part in parts if part is None or not part.arrived_s <= min(by_s, _EVER_S)]
 
     def unended(self) -> list[int]:
-        """Return the ranks of the run whose part has not ended."""
+        """Return the global ranks whose part has not ended."""
         return [rank for rank, part in zip(self.ranks, self.parts, strict=True) if part and not part.ended.happened]
 
     def _begin(self) -> None:
@@ -95,17 +95,17 @@ class Part:
 
     Args:
         name: the name in a timeline, such as "all_reduce" or "send".
-        size_bytes: payload that this rank hands in; for messages that of the sender, on both sides.
-        why: returns why a part has not ended by a virtual time, in words.
-        breaks: returns the times at which connections break that the part may need, with the dead ranks of the run, in
+        size_bytes: payload that this rank hands in; for a message, the sender's payload on both sides.
+        why: returns a text that explains why a part has not ended by a virtual time.
+        breaks: returns the times at which connections break that the part may need, with the dead global ranks, in
             the order of time.
-        peer: the rank of the run on the other side of a message, if known.
+        peer: the global rank on the other side of a message, if known.
 
     Attributes:
         description: the call, in words.
         lane: exchanges of the same lane run in order on a device: a lane is the stream of an NCCL communicator.
-        route: that of a message.
-        joins: whether it is in one batch with the part before it on its lane, and begins together with that.
+        route: the route of a message.
+        joins: whether the part is in one batch with the previous part on its lane, so that both begin together.
         buffered: whether it is a send that later exchanges of its lane do not wait for.
         gives: whether this rank only sends, so that it need not wait for values.
         exchange: None until the other side of a message is known.
@@ -143,40 +143,40 @@ class Part:
         self._why, self._breaks, self.peer = why, breaks, peer
 
     def waited_for(self) -> str:
-        """Return in words what this part is, and why it has not ended, for the error of a rank that waits for it."""
+        """Describe this part and why it has not ended, for the error message of a rank that waits for it."""
         return ": ".join(filter(None, (self.description, self.why(float("inf")))))
 
     def why(self, by_s: float) -> str:
-        """Return in words why this part has not ended by the given time; "" if unknown."""
+        """Return a text that explains why this part has not ended by `by_s`; "" if the reason is unknown."""
         return self._why(self, by_s)
 
     def breaks(self) -> list[tuple[float, int]]:
-        """Return the times at which connections that this part may need break, each with the dead rank, in order."""
+        """Return (time, dead rank) for each connection that this part may need and that breaks, earliest first."""
         return self._breaks(self)
 
     def needs(self, rank: int, by_s: float) -> bool:
-        """Return whether this part may still depend on a given rank at that time."""
+        """Return whether this part may still depend on `rank` at `by_s`."""
         return rank in self.missing(by_s) or (self.exchange is not None and rank in self.exchange.unended())
 
     def missing(self, by_s: float) -> list[int]:
-        """Return the ranks of the run that should have arrived by then and have not, as far as they are known."""
+        """Return the global ranks that should have arrived by `by_s` and have not, as far as they are known."""
         if self.exchange is None:
             return [] if self.peer is None else [self.peer]
         return self.exchange.missing(by_s)
 
     @property
     def slows_kernels(self) -> bool:
-        """Whether it takes a fraction of its GPU. Messages do not: between hosts they have only two thread blocks."""
+        """Whether the part slows concurrent kernels. Messages do not: between hosts they use two thread blocks."""
         return not (self.is_message or (self.exchange is not None and self.exchange.is_permutation))
 
     @property
     def is_message(self) -> bool:
-        """Whether it is one side of a message, not a part in a collective."""
+        """Whether this part is one side of a message, and not a part in a collective."""
         return self.name in ("send", "receive")
 
     @property
     def is_from_anyone(self) -> bool:
-        """Whether it is a receive that names no sender."""
+        """Whether this part is a receive from any rank."""
         return self.name == "receive" and self.peer is None
 
     @property
@@ -185,14 +185,14 @@ class Part:
         return float("inf") if self.exchange is None else self.exchange.began_s
 
     def begin(self, at_s: float) -> None:
-        """Start the operation at `at_s`, when the device has reached it, or later if no gloo thread is free."""
+        """Start the operation at `at_s`, when the device reaches it, or later if no gloo thread is free."""
         if self.threads is None:
             self.arrive(at_s)
         else:
             self.threads.take(self, at_s)
 
     def arrive(self, at_s: float) -> None:
-        """Record that its rank has begun it at `at_s`."""
+        """Record that the rank has started this part at `at_s`."""
         self.arrived_s = at_s
         if self.exchange is not None:
             self.exchange.arrived(at_s)
@@ -204,7 +204,7 @@ class Post:
 
     Args:
         rank: the rank of this side, in the group.
-        peer: the rank of the other side; None for a receiver that takes from anyone, until a sender is matched.
+        peer: the rank of the other side; None for a receive from any rank, until a sender is matched.
         place: the line of the user's code that posted it.
     """
 

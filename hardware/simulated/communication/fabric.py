@@ -34,7 +34,7 @@ from harness.core.contract.periods import SentLog
 from harness.errors import UserError, WorkerFailed
 
 ROOTED = ("broadcast", "reduce", "gather", "scatter")  # collectives with a root rank
-_LISTED = 16  # the most ranks that messages list in full
+_LISTED = 16  # the most ranks that an error message lists in full
 GroupKey = tuple[str, tuple[int, ...]]  # torch's name of a group, its global ranks
 
 
@@ -47,11 +47,11 @@ class Fabric:
     Attributes:
         links: the network links that carry the plans.
         sent_bytes: payload that each rank has handed in for others.
-        sent: the same by rank and step, for ranks whose steps are counted.
-        host_bytes: the part of it that has passed from a GPU through the host.
+        sent: the payload by rank and step, for ranks whose steps are counted.
+        host_bytes: the part of `sent_bytes` that has passed from a GPU through the host.
         direct_pairs: the ranks whose messages go over NCCL, while others pass through the host; None if there is no
             such choice, as between CPUs and in a user's script.
-        sizing: replaces the sizes of exchanges; None if they have those of their tensors.
+        sizing: replaces the sizes of exchanges; None if exchanges have the sizes of their tensors.
     """
 
     def __init__(
@@ -89,7 +89,7 @@ class Fabric:
         return channel
 
     def count_sent(self, rank: int, size_bytes: int, group: frozenset[int] | None) -> None:
-        """Count payload that a rank hands in; see `SentLog.add`."""
+        """Count the payload that a rank contributes; see `SentLog.add`."""
         self.sent_bytes[rank] += size_bytes
         self.sent[rank].add(size_bytes, group)
 
@@ -107,7 +107,7 @@ class Fabric:
         begins: Callable[[Exchange], float] = lambda exchange: exchange.began_s,
         through_host: bool = False,
     ) -> Carry:
-        """Return the function that carries an exchange of this kind over the network.
+        """Return the function that sends an exchange of this kind over the network.
 
         Args:
             begins: returns the virtual time at which its first bytes may leave.
@@ -129,7 +129,7 @@ class Fabric:
                 return
             table = parts() if callable(parts) else parts
             if isinstance(table, np.ndarray) and (table == table[0, 0]).all():
-                table = None  # the parts are equal after all
+                table = None  # the parts turn out to have equal sizes
             if isinstance(table, np.ndarray) and self.symmetry is not None:
                 self.engine.refuse(UserError(f"collapse: {kind} with parts of different sizes is not modelled: {HINT}"))
             plan = self._plans.get(GLOO if through_host else self.protocol, kind, payload_bytes, root, table, devices)
@@ -169,15 +169,15 @@ class Fabric:
         return HostRoute(self.engine, self.protocol, len(self.sent_bytes))
 
     def why(self, part: Part, by_s: float) -> str:
-        """Return why a part has not ended by then, in words; "" if unknown."""
+        """Return a text that explains why a part has not ended by `by_s`; "" if the reason is unknown."""
         missing = part.missing(by_s)
-        anyone = range(len(self.sent_bytes))  # any rank may send to a receiver from anyone
+        anyone = range(len(self.sent_bytes))  # any rank may send to a receive that names no sender
         concerned = missing or (anyone if part.exchange is None else part.exchange.unended())
         if dead := self._dead(concerned, by_s):
             return self._deaths(dead)
         if missing:
             who = f"{self.engine.named(missing[0])} has" if len(missing) == 1 else f"ranks {listed(missing)} have"
-            others = self._dead(anyone, by_s)  # the missing ranks may be waiting for these
+            others = self._dead(anyone, by_s)  # the missing ranks may be waiting for these dead ranks
             return f"{who} not come" + (f", and {self._deaths(others)}" if others else "")
         broken = self.links.broken()
         return f"nothing passes link {', '.join(broken)}" if broken else ""
@@ -185,7 +185,7 @@ class Fabric:
     def breaks(self, part: Part) -> list[tuple[float, int]]:
         """Return the times at which connections break; see `Part.breaks`.
 
-        A receive from anyone may depend on any rank.
+        A receive that names no sender may depend on any rank.
         """
         if not (self.engine.deaths and self.protocol.notices_deaths):
             return []
@@ -224,7 +224,7 @@ class Fabric:
         return ", ".join(f"{self.engine.named(rank)} died at {self.engine.deaths[rank]:.6g} s" for rank in ranks)
 
     def _dead(self, ranks: Sequence[int], by_s: float) -> list[int]:
-        """Return those of the ranks that have died by then."""
+        """Return the ranks in `ranks` that have died by `by_s`."""
         deaths = self.engine.deaths
         return [rank for rank in ranks if rank in deaths and deaths[rank] <= by_s]
 
@@ -238,7 +238,7 @@ class _Meeting:
 
 
 def _parts(calls: dict[int, Call]) -> np.ndarray:
-    """Return the bytes from each rank to each, shape (ranks, ranks); a rank with one tensor sends it to all."""
+    """Return the bytes between all ranks, shape (ranks, ranks); a rank with one tensor sends it to every rank."""
     rows = [[nbytes(tensor) for tensor in calls[rank].inputs] for rank in sorted(calls)]
     return np.broadcast_to(np.array(rows, np.float64), (len(calls), len(calls)))
 
@@ -250,8 +250,8 @@ class Channel:
         ranks: global ranks, by rank in the group.
 
     Attributes:
-        members: by rank in the group, the threads that execute the collectives of those that use this channel; None if
-            their devices order them.
+        members: the gloo threads of each group rank that uses this channel; None for a rank whose device orders its
+            collectives.
     """
 
     def __init__(self, fabric: Fabric, ranks: Sequence[int]) -> None:
@@ -291,7 +291,7 @@ class Channel:
         root: int,
         unequal: bool,
     ) -> Part:
-        """Call collective `number` of this group as `rank` of the group. Its device reaches it later.
+        """Call the group's collective `number` as group rank `rank`. The rank's device reaches it later.
 
         If another rank has called something else at this number, the run ends.
 
@@ -367,11 +367,11 @@ class Channel:
         joins: bool = False,
         size_bytes: int | None = None,
     ) -> Post:
-        """Post one side of a message now; its exchange is known when the other side has been posted too.
+        """Post a send or a receive now. Its exchange is created once the other side has been posted too.
 
         Args:
             joins: whether it is in one batch with the message that this rank has posted before.
-            size_bytes: the size to time it with; None for the tensor's.
+            size_bytes: the size with which it is timed; None for the tensor's size.
         """
         fabric, engine, device = self._fabric, self._fabric.engine, None if peer is None else self.ranks[peer]
         if fabric.symmetry is not None and peer not in self._places:
@@ -394,5 +394,5 @@ class Channel:
 
 
 def listed(ranks: Sequence[int]) -> str:
-    """Return ranks in words; of many, only the first and the last: "[0, 1, 2, ..., 1023]"."""
+    """Format ranks for a message, and abbreviate a long list: "[0, 1, 2, ..., 1023]"."""
     return str(list(ranks)) if len(ranks) <= _LISTED else f"[{', '.join(map(str, ranks[:3]))}, ..., {ranks[-1]}]"

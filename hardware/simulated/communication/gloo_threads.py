@@ -25,7 +25,7 @@ class GlooThreads:
         self._running: list[Part] = []
 
     def take(self, part: Part, at_s: float) -> None:
-        """Execute a collective, which the rank called at `at_s`, when its turn comes."""
+        """Execute a collective that the rank called at `at_s`, as soon as a thread is free."""
         running = self._running = [each for each in self._running if not each.ended.happened]
         if len(running) == self._number:
             self._waiting.append((part, at_s))
@@ -39,7 +39,7 @@ class GlooThreads:
             part.arrive(at_s)
 
     def _arrive_after(self, before: Sequence[Part], part: Part, at_s: float) -> None:
-        """Let a barrier arrive when the collectives before it have ended."""
+        """Let the rank arrive at a barrier once its earlier collectives have ended."""
         if not before:
             part.arrive(at_s)
             return
@@ -51,7 +51,7 @@ class GlooThreads:
         first = part, called_s = self._waiting[0]
 
         def take(ended: Part) -> None:
-            if self._waiting and self._waiting[0] is first:  # no other thread has taken it
+            if self._waiting and self._waiting[0] is first:  # no other thread has taken this collective
                 self._waiting.popleft()
                 self.take(part, max(ended.ended.at_s, called_s))
                 if self._waiting:

@@ -13,7 +13,7 @@ GLOO = Gloo({}, segment_bytes=2**20, segments=2, in_flight=2, setup_s=0.0, overh
 
 
 class HostRoute:
-    """The sockets of all ranks. One core serves those of a rank, which limits what it sends and what it receives.
+    """The sockets of all ranks. One core serves a rank's sockets, which limits the rank's send and receive rates.
 
     Attributes:
         latency_s: the latency between the sockets of two ranks.
@@ -30,7 +30,7 @@ class HostRoute:
 
 
 def after_both(ended: Callable[[np.ndarray], None]) -> Callable[[np.ndarray], None]:
-    """Return a callback for two transfers of one message, which ends a side when both transfers have ended it."""
+    """Return a callback for the two transfers of a message, which ends a side once both transfers have ended there."""
     counts = np.zeros(2, np.int64)
 
     def count(sides: np.ndarray) -> None:

@@ -23,7 +23,7 @@ UNCONNECTED = "all ranks must take part in the first call of an NCCL group: call
 
 
 class Mailbox:
-    """The messages of one group that wait for their other side.
+    """Holds the sends and receives of one group that are not matched yet.
 
     Args:
         ranks: global ranks, by rank in the group.
@@ -31,13 +31,13 @@ class Mailbox:
 
     def __init__(self, fabric: "Fabric", ranks: Sequence[int]) -> None:
         self._fabric, self._ranks = fabric, ranks
-        self._sends = defaultdict[int | None, list[Post]](list)  # by receiver, as are the receives
+        self._sends = defaultdict[int | None, list[Post]](list)  # keyed by the receiver, like the receives
         self._receives = defaultdict[int | None, list[Post]](list)
         self._joined, self._connected = set[int](), Signal()
         self._carry = lru_cache(4096)(self._new_carry)  # programs send equal messages again and again
 
     def join(self, rank: int) -> None:
-        """Note that a rank has used the group's communicator, which NCCL creates once all ranks have."""
+        """Record that a rank has used the group's communicator. NCCL creates it once all ranks have used it."""
         if not self._connected.happened:
             self._joined.add(rank)
             if len(self._joined) == len(self._ranks):
@@ -48,7 +48,7 @@ class Mailbox:
         self._connected.happen(self._fabric.engine.env.now)
 
     def put(self, post: Post) -> None:
-        """Take one side of a message, and begin the message if the other side is there."""
+        """Add a send or a receive, and begin the message if its other side has been posted."""
         if post.part.route == "group":
             self.join(post.rank)
             self._connected.then(partial(self._match, post))
@@ -56,7 +56,7 @@ class Mailbox:
             self._match(post)
 
     def why(self, part: Part, by_s: float) -> str:
-        """Return why a message has not ended by then, with the rule of NCCL that holds it up, if there is one."""
+        """Return why a message has not ended by `by_s`, with the NCCL rule that blocks it, if there is one."""
         why = self._fabric.why(part, by_s)
         rule = self._rule(part, by_s) if part.route in OVER_NCCL and not self._fabric.engine.deaths else ""
         return f"{why} ({rule})" if rule else why
@@ -71,7 +71,7 @@ class Mailbox:
         return MIXED if any(map(own.matches, posts)) else ""
 
     def _queues(self, post: Post) -> tuple[list[Post], list[Post]]:
-        """Return the waiting posts with the same receiver: those of the same side, and those of the other."""
+        """Return the two queues of unmatched posts for this receiver: the post's own side, then the opposite side."""
         if post.sends:
             return self._sends[post.peer], self._receives[post.peer]
         return self._receives[post.rank], self._sends[post.rank]
@@ -104,7 +104,7 @@ class Mailbox:
             )
         if has_values := not (is_fake(sender.tensor) or is_fake(receiver.tensor)):
             with unwatched((sender.tensor, receiver.tensor)):
-                buffer = receiver.tensor.data  # autograd ignores changes to it
+                buffer = receiver.tensor.data  # autograd does not track writes to `.data`
                 if buffer.shape != sender.tensor.shape:
                     buffer = buffer.view(-1)[: sender.tensor.numel()].view(sender.tensor.shape)
                 buffer.copy_(sender.tensor)

@@ -9,7 +9,7 @@ from hardware.simulated.network.plans import Plan
 from hardware.simulated.network.protocol import Protocol
 
 _KEPT_BYTES = 32 * 2**20  # size of the cache
-Targets = tuple[int, ...]  # the one rank to which each rank of an all-to-all sends its whole payload
+Targets = tuple[int, ...]  # for each rank of an all-to-all, the one rank that gets its whole payload
 
 
 class PlanCache:

@@ -1,8 +1,8 @@
 """TCP's slow start, which delays the first large messages over a connection.
 
-A connection moves one window in a round trip. The window of a new one is small, and doubles in every round trip that it
-limits (RFC 5681, section 3.1), until the link is busy all the time. It is assumed to keep its size from then on, also
-while the connection is idle (Linux: tcp_slow_start_after_idle=0).
+A connection moves one window in a round trip. The window of a new connection is small, and doubles in every round trip
+that it limits (RFC 5681, section 3.1), until the link is busy all the time. It is assumed to keep its size from then
+on, also while the connection is idle (Linux: tcp_slow_start_after_idle=0).
 """
 
 from collections import defaultdict
@@ -14,7 +14,7 @@ from hardware.simulated.network.plans import Plan
 
 
 class SlowStart:
-    """The windows of all connections.
+    """The TCP windows of all connections.
 
     Args:
         first_bytes: the window of a new connection, in bytes of payload.
@@ -26,7 +26,7 @@ class SlowStart:
         self._windows: defaultdict[tuple[int, int], float] = defaultdict(lambda: first_bytes)
 
     def delay_s(self, plan: Plan, devices: np.ndarray) -> float:
-        """Return how much longer a plan takes because of small windows, and enlarge these.
+        """Return how much longer a plan takes because of small windows, and grow the windows.
 
         Args:
             plan: the transfers.

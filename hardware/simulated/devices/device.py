@@ -26,10 +26,10 @@ __all__ = ["RELOADING", "ConnectionLost", "Device", "ExchangeFailed", "ExchangeT
 
 
 class ExchangeFailed(dist.DistBackendError, TimedOut):
-    """Torch's error for an exchange that does not end. It can be sent between processes.
+    """Torch's error for a collective or message that does not complete. It can be sent between processes.
 
     Attributes:
-        missing: ranks of the run that had not arrived by then.
+        missing: the global ranks that had not arrived at the time of the error.
     """
 
     missing: list[int]
@@ -55,7 +55,7 @@ class ExchangeTimedOut(ExchangeFailed):
     Args:
         part: the part that did not end.
         timeout_s: virtual seconds of the timeout.
-        by_s: virtual time at which it expired.
+        by_s: virtual time at which the timeout expired.
     """
 
     def __init__(self, part: Part, timeout_s: float, by_s: float) -> None:
@@ -80,13 +80,13 @@ class ConnectionLost(ExchangeFailed):
 
 
 class Device(ABC):
-    """The timelines of one rank.
+    """The simulated device of one rank, with the timelines of its host and its streams.
 
     Attributes:
         streams: whether the host issues work ahead, and streams execute it.
         account: records how time is spent.
         futures: futures of exchanges that have no value yet.
-        memory: the content of its memory, if tensors are fake.
+        memory: counts the device's memory, if tensors are fake.
     """
 
     streams: ClassVar[bool]
@@ -99,7 +99,7 @@ class Device(ABC):
     def host_work(
         self, part: Part, tensors: Sequence[torch.Tensor], source: Callable[[], int], timeout_s: float
     ) -> dist.Work:
-        """Let the host itself take part in an exchange, at once, even if its device is busy; see `work`."""
+        """Let the host take part in an exchange at once, even if its device is busy; see `work`."""
         part.ended.then(partial(self.account.exchanged, part))
         part.begin(self._engine.current.now())
         return ExchangeWork(self, part, tensors, source, timeout_s, partial(self._block_host, part))
@@ -150,7 +150,7 @@ class Device(ABC):
         timeout_s: float,
         blocks: bool = False,
     ) -> dist.Work:
-        """Take part in an exchange, which begins now.
+        """Start this rank's part in an exchange now, and return its `Work` handle.
 
         Args:
             tensors: the value of the work's future.
@@ -161,7 +161,7 @@ class Device(ABC):
 
     @abstractmethod
     def handed(self, tensor: torch.Tensor) -> torch.Tensor:
-        """Return the tensor that a send reads from, such that the sender may overwrite its own after `wait`."""
+        """Return the tensor that a send reads from, so that the sender may overwrite its own tensor after `wait`."""
 
     @abstractmethod
     def synchronize(self) -> None:
@@ -169,17 +169,17 @@ class Device(ABC):
 
     @abstractmethod
     def mark(self) -> Signal:
-        """Return a signal that happens when the device has finished the work that it has been given so far."""
+        """Return a signal that happens when the device has finished all work issued so far."""
 
 
 class HostDevice(Processor[Part], Device):
-    """A CPU: it issues and computes on one timeline, and `wait` blocks it.
+    """A CPU, which issues work and computes on one timeline. `wait` blocks that timeline.
 
     Args:
-        core: what exchanges and background activities cost it.
+        core: the core time that exchanges and background activities take.
     """
 
-    host_work = Device.host_work  # `Processor` does not implement it
+    host_work = Device.host_work  # `Processor` leaves this method abstract
 
     def __init__(self, engine: Engine, pace: Pace, core: SharedCore = UNSHARED) -> None:
         Processor.__init__(self, engine, pace, core)
@@ -211,10 +211,11 @@ class HostDevice(Processor[Part], Device):
             self._occupy(lost_s)  # the core makes up the computing time that the exchange has taken from it
 
     def _get_core(self, until_s: float, offers: int) -> None:
-        """Block a background activity with a message until its worker waits, yields, or uses up its time slice.
+        """Block a background activity until its worker waits, yields the core, or uses up its time slice.
 
         Args:
-            offers: how often the worker must give way. A message from anyone needs the core for its notice first.
+            offers: how often the worker must yield. A receive from any rank first needs the core for the sender's
+                notice.
         """
         current, worker, enough = self._engine.current, self._engine.current.beside, self._offers + offers
         while (
@@ -252,7 +253,7 @@ class ExchangeWork(dist.Work):
         self._over = False
 
     def wait(self, timeout: timedelta | None = None) -> bool:
-        """Wait for the end: the host of a CPU waits, or the current stream of an accelerator."""
+        """Wait for the operation: on a CPU the host waits, and on an accelerator the current stream waits."""
         self._block(timeout.total_seconds() if timeout else self._timeout_s)
         self._over = True
         if self._future is not None:

@@ -13,14 +13,14 @@ import torch
 
 from harness.environment.torch_private import FakeTensor
 
-BLOCK_BYTES = 512  # allocations are rounded up to multiples of it (torch's CUDACachingAllocator.cpp: kMinBlockSize)
+BLOCK_BYTES = 512  # the unit to which allocations are rounded up (kMinBlockSize in CUDACachingAllocator.cpp)
 
 
 class DeviceMemory:
     """Counts the bytes of storages from when they are first seen until they are freed.
 
     Attributes:
-        now_bytes: the bytes of all present storages.
+        now_bytes: the bytes of all live storages.
         peak_bytes: the maximum since `begin`.
         begun_bytes: the bytes at the first `begin`.
         kept_bytes: the bytes at the last `step`: parameters, the optimizer's state and other persistent tensors.
@@ -41,7 +41,7 @@ class DeviceMemory:
         self.kept_bytes = self.now_bytes
 
     def seen(self, made: Any) -> None:
-        """Count the output of an operator, a tensor or several; tensors with values, or on "meta", are the host's."""
+        """Count the output tensors of an operator. Real tensors and "meta" tensors are the host's, and do not count."""
         if isinstance(made, FakeTensor):
             if made.fake_device.type != "meta":
                 self._watch(made.untyped_storage())
@@ -78,7 +78,7 @@ class DeviceMemory:
 
 @contextmanager
 def resizes_seen(memory_of_thread: Callable[[], DeviceMemory | None]) -> Iterator[None]:
-    """Count storages that are resized in this block, which no operator shows.
+    """Count the storages that are resized in this block, since resizing dispatches no operator.
 
     Args:
         memory_of_thread: returns the memory of the calling thread's rank, or None.

@@ -28,7 +28,7 @@ class Kernels:
         self._streams: dict[Queue, None] = {}  # the streams that have run kernels, as an ordered set
 
     def delay_s(self, stream: Queue, begin_s: float, alone_s: float) -> float:
-        """Return by how much other streams delay a kernel that would take `alone_s`, and delay them in turn."""
+        """Return how much other streams delay a kernel that alone takes `alone_s`, and delay those streams too."""
         self._streams[stream] = None
         if len(self._streams) == 1:
             return 0.0
@@ -49,14 +49,14 @@ class CopyEngine:
     """Copies in one direction between the host and the GPU, one copy at a time.
 
     Args:
-        copying: records when it does.
+        copying: records the intervals in which the engine copies.
     """
 
     def __init__(self, copying: Intervals) -> None:
         self._copying, self._end_s = copying, 0.0
 
     def run(self, seconds: float, issued_s: float, stream: Queue) -> None:
-        """Evaluate a copy, which is the next work of a stream."""
+        """Simulate a copy as the next work of a stream."""
         begin_s = max(stream.end_s, issued_s)
         if self._copying.within(begin_s, begin_s + seconds):
             begin_s = self._end_s

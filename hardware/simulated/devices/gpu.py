@@ -1,4 +1,4 @@
-"""The description of an accelerator that a script for GPUs can read, besides its speed."""
+"""The properties of an accelerator other than its speed, which a GPU script can query."""
 
 from dataclasses import dataclass
 
@@ -10,7 +10,7 @@ class Gpu(Component):
     """A GPU as `torch.cuda` describes it, its link to the host, and the host.
 
     Args:
-        name: the driver's name of it.
+        name: the name that the driver reports.
         capability: compute capability, such as 9.0.
         num_multiprocessors: streaming multiprocessors.
         pinned_bytes_per_s: bandwidth of copies between pinned memory of the host and the GPU, each way.

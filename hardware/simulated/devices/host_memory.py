@@ -9,7 +9,7 @@ from harness.core.contract.host_memory import HostMemory
 
 
 class SimulatedHostMemory(HostMemory):
-    """Reads see the tensor as it is when the copy begins, and updates land whole at their end, so none is lost.
+    """The host's shared memory. A read sees the tensor as of its start, and an update applies atomically at its end.
 
     Args:
         bytes_per_s: the memory bandwidth of one core of the host.
@@ -34,7 +34,7 @@ class SimulatedHostMemory(HostMemory):
             super().add(shared, update, alpha)
 
     def stream(self, size_bytes: int) -> None:
-        """Let the host read or write this many bytes of its memory, and all other ranks reach that time."""
+        """Charge the host for reading or writing `size_bytes`, and let all other ranks catch up with its time."""
         activity = self._engine.current
         begin_s = activity.now()
         activity.charge(size_bytes / self._bytes_per_s)

@@ -1,4 +1,4 @@
-"""What a simulated process group needs of its channel and its device, whether its rank is a thread or a process.
+"""The interfaces of a simulated process group's channel and device, for ranks that are threads or processes.
 
                  a thread       a process, which asks the launcher
     AnyChannel   `Channel`      `RankChannel`
@@ -37,7 +37,7 @@ class AnyPost(Protocol[Made]):
 
 
 class AnyChannel(Protocol[Made]):
-    """The rendezvous of the ranks of one group."""
+    """Matches the calls of the ranks of one group."""
 
     @property
     def ranks(self) -> Sequence[int]: ...
@@ -67,7 +67,7 @@ class AnyChannel(Protocol[Made]):
 
 
 class AnyFabric(Protocol[Made]):
-    """Makes the channels of a rank: `Fabric`, or `RankFabric`."""
+    """Creates the channels of a rank; `Fabric` and `RankFabric` implement it."""
 
     @property
     def direct_pairs(self) -> Pairs | None: ...

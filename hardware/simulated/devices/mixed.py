@@ -1,4 +1,4 @@
-"""Clusters with several kinds of devices: `hardware.compute`, and from some ranks on `hardware.compute_from_rank`."""
+"""Clusters with several kinds of devices: `hardware.compute`, and `hardware.compute_from_rank` for later ranks."""
 
 from collections.abc import Mapping, Sequence
 
@@ -27,7 +27,7 @@ def check_kinds(first: Compute, from_rank: Mapping[int, Compute]) -> None:
 
 
 def keeps_kinds(axes: Sequence[Axis], from_rank: Mapping[int, Compute]) -> bool:
-    """Return whether the ranks that do the same work have the same kind of device."""
+    """Return whether all symmetric ranks have the same kind of device."""
     if not from_rank:
         return True
     classes = Symmetry(axes).classes

@@ -13,16 +13,16 @@ _BLOCK = 1024  # random factors drawn together
 
 
 class Pace:
-    """The pace of one rank.
+    """How fast one rank computes, as factors of its compute time.
 
     Args:
         factor: factor of all its computing time: 4 for a straggler, 0.5 for a device that is twice as fast.
-        slowdowns: by virtual time in seconds, a further factor that holds from then until the next.
+        slowdowns: by virtual time in seconds, a further factor that holds from that time until the next entry.
         jitter: see `drawn`.
         seed: seeds the jitter; it includes the rank.
 
     Attributes:
-        is_even: whether every computation takes just its own time.
+        is_even: whether no factor ever changes a computation's time.
 
     >>> Pace(factor=2.0, slowdowns={10.0: 4.0, 18.0: 1.0}).stretch(6.0, at_s=6.0)  # 4 s, 8 s at a quarter, 6 s
     18.0
@@ -74,7 +74,7 @@ class _Factors:
         self._block: list[float] = []
 
     def mean(self, count: int) -> float:
-        """Return the mean of this many factors."""
+        """Draw `count` factors, and return their mean."""
         return self.next() if count == 1 else float(self._draw(self._generator, count).mean())
 
     def next(self) -> float:

@@ -1,4 +1,4 @@
-"""Charges a CPU's time for computing and for starting collectives and messages, on its rank's clock alone."""
+"""Charges a CPU's time for computing and for starting collectives and messages, using only its rank's clock."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -12,7 +12,7 @@ from hardware.simulated.devices.shared_core import SharedCore
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.engine.timekeeper import Timekeeper
 
-RELOADING = 0.5  # the most time to refill the caches after a computation, as a fraction of it; assumed
+RELOADING = 0.5  # the longest cache refill after a computation, as a fraction of its time; assumed
 
 
 class AnyPart(Protocol):
@@ -24,7 +24,7 @@ class AnyPart(Protocol):
 
     @property
     def is_message(self) -> bool:
-        """Whether it is one side of a message, and no part in a collective."""
+        """Whether this part is one side of a message, and not a part in a collective."""
 
 
 PartT = TypeVar("PartT", bound=AnyPart)
@@ -34,7 +34,7 @@ class Processor(ABC, Generic[PartT]):
     """A CPU, which issues and computes on one timeline. `Device` documents the methods.
 
     Args:
-        core: what exchanges and background activities cost it.
+        core: the core time that exchanges and background activities take.
     """
 
     streams: ClassVar[bool] = False
@@ -69,7 +69,7 @@ class Processor(ABC, Generic[PartT]):
         timeout_s: float,
         blocks: bool = False,
     ) -> dist.Work:
-        """Take part in an exchange, after the time that it takes to call it."""
+        """Charge the overhead of the call, and then start this rank's part in an exchange."""
         core = self._core
         if call_s := core.call_s + min(core.after_computing_s, RELOADING * self._since_exchange_s):
             self._occupy(call_s)
@@ -77,12 +77,12 @@ class Processor(ABC, Generic[PartT]):
         if core.skew and not part.is_message:
             activity = self._timekeeper.current
             activity.charge(core.skew * self._since_collective_s)
-            self._record(activity.local_s, activity.local_s)  # it was idle, but the launcher must learn a rank's time
+            self._record(activity.local_s, activity.local_s)  # the rank was idle, but the launcher must learn its time
             self._since_collective_s = 0.0
         return self.host_work(part, tensors, source, timeout_s)
 
     def handed(self, tensor: torch.Tensor) -> torch.Tensor:
-        """Return the tensor itself: its sender waits until it has arrived."""
+        """Return the tensor without a copy, since the sender waits until the tensor has arrived."""
         return tensor
 
     def passed(self, signal: Signal) -> bool:
@@ -93,13 +93,13 @@ class Processor(ABC, Generic[PartT]):
         """Do nothing: no work is pending."""
 
     def mark(self) -> Signal:
-        """Return a signal that has happened now."""
+        """Return a signal that has happened already, at the current time."""
         signal = Signal()
         signal.happen(self._timekeeper.current.now())
         return signal
 
     def _occupy(self, seconds: float) -> None:
-        """Let the current activity use the core. One in the background delays a worker that is computing."""
+        """Let the current activity use the core. A background activity delays its worker if that is computing."""
         activity = self._timekeeper.current
         begin_s, worker = activity.local_s, activity.beside
         activity.charge(self._pace.stretch(seconds, begin_s))

@@ -9,7 +9,7 @@ from hardware.simulated.network.protocol import Gloo, Protocol
 
 @dataclass(frozen=True)
 class SharedCore:
-    """The costs of sharing the core; `Gloo` describes them. By default there are none."""
+    """The costs of sharing a core with communication; `Gloo` describes the fields. By default all are zero."""
 
     call_s: float = 0.0
     after_computing_s: float = 0.0
@@ -25,7 +25,7 @@ class SharedCore:
 
     @classmethod
     def of(cls, protocol: Protocol, num_ranks: int) -> Self:
-        """Return the costs for each of some ranks that use a library."""
+        """Return the costs for each of `num_ranks` ranks that use the library `protocol`."""
         if not isinstance(protocol, Gloo):
             return cls()
         return cls(

@@ -8,9 +8,9 @@ ProcessGroupNCCL uses CUDA streams in the same way. The messages of a batch begi
 Values are computed when they are issued. A host that waits for an exchange is held, without spending virtual time,
 until its peers have called it and the values are there. It may then issue work at its own, earlier virtual time.
 
-A collective takes a fraction of the device from concurrent kernels. Its end is not known when these are evaluated, so
-a stream adds the lost time when it first waits for something that comes after the collective.
-Kernels of different streams share the device too; see engines.py.
+A collective takes a fraction of the device from concurrent kernels. Its end is not known when those kernels are
+evaluated, so a stream adds the lost time when it first waits for something that comes after the collective. Kernels of
+different streams share the device too; see engines.py.
 """
 # mypy: disable-error-code="call-arg, override"
 
@@ -59,18 +59,18 @@ class StreamCalls(ABC):
 
     @abstractmethod
     def put(self, signal: Signal) -> None:
-        """Append a signal to wait for."""
+        """Make the stream wait for a signal."""
 
     @abstractmethod
     def mark(self) -> Signal:
         """Return a signal that happens when all earlier work has ended, no earlier than now."""
 
     def wait_stream(self, stream: "StreamCalls") -> None:
-        """Wait for all work that another stream has been given."""
+        """Make this stream wait for all work issued to another stream so far."""
         self.put(stream.mark())
 
     def wait_event(self, event: "Event") -> None:
-        """Wait for the event, if it was recorded."""
+        """Make this stream wait for the event, if the event was recorded."""
         if event.signal is not None:
             self.put(event.signal)
 
@@ -97,7 +97,7 @@ class Stream(StreamCalls):
     """One stream of a device.
 
     Args:
-        carries: whether it is the stream of a lane of exchanges; its waits are then not counted as the device's.
+        carries: whether it is a communication stream, whose waits do not count as waits of the device.
 
     Attributes:
         end_s: virtual time at which all work that has been evaluated so far ends.
@@ -160,7 +160,7 @@ class Stream(StreamCalls):
             begin_s, end_s = collectives[self._made_up]
             self._made_up += 1
             if beside_s := self.computing.within(begin_s, end_s):
-                # computation that is made up before the collective ends is slowed as well
+                # the catch-up computation is slowed too, until the collective ends
                 lost_s = share * min(beside_s / (1 - share), beside_s + max(0.0, end_s - self.end_s))
                 self.computing.add(self.end_s, self.end_s + lost_s)
                 self.end_s += lost_s
@@ -183,7 +183,7 @@ class Event:
         self.signal: Signal | None = None
 
     def record(self, stream: StreamCalls | None = None) -> None:
-        """Record the end of the work that a stream, or the current one, has been given."""
+        """Record the event after all work issued to `stream`, or to the current stream."""
         self.signal = (stream or self.device.current_stream()).mark()
 
     def wait(self, stream: StreamCalls | None = None) -> None:
@@ -196,7 +196,7 @@ class Event:
             self.device.block(self.signal)
 
     def query(self) -> bool:
-        """Return whether it has happened by the host's time, or was never recorded."""
+        """Return whether the event has completed by the host's time, or was never recorded."""
         return self.signal is None or self.device.passed(self.signal)
 
     def elapsed_time(self, end: "Event") -> float:
@@ -212,7 +212,7 @@ class StreamDevice(Device):
 
     Args:
         launch_s: seconds in which the host issues an exchange.
-        share: the part of the device that a collective takes while it runs, in [0, 1).
+        share: the fraction of the device that a collective takes while it runs, in [0, 1).
 
     Attributes:
         collectives: the virtual times at which collectives with a share began and ended, in the order of their ends.
@@ -272,7 +272,7 @@ class StreamDevice(Device):
             lane.wait_stream(self.current_stream())
             self._launched = lane.mark()
         launched = self._launched
-        if part.buffered:  # it queues only behind earlier sends to its peer
+        if part.buffered:  # a buffered send queues only behind earlier sends to its peer
             lane = self._lane((part.lane, "buffer", part.peer))
             lane.put(launched)
             launched = lane.mark()
@@ -291,7 +291,7 @@ class StreamDevice(Device):
         return self._lanes[key]
 
     def copy(self, size_bytes: int) -> None:
-        """Copy between the device and pageable memory of the host, which waits for the current stream and the copy."""
+        """Copy between the device and pageable host memory. The host waits for the current stream and the copy."""
         self.charge(self._launch_s, 0.0)
         self.read()
         activity = self._engine.current
@@ -363,7 +363,7 @@ class StreamDevice(Device):
         """Block the host until the result tensors of an operation are filled, without spending virtual time.
 
         Raises:
-            ExchangeTimedOut: if they take too long, or it has been aborted.
+            ExchangeTimedOut: if the wait times out, or the operation has been aborted.
         """
         if part.gives:
             return
@@ -375,7 +375,7 @@ class StreamDevice(Device):
             raise self._aborted(part, timeout_s) from None
 
     def _let_stream_wait(self, part: Part, blocks: bool, timeout_s: float) -> None:
-        """Let the current stream wait and, after a barrier, the host too, as ProcessGroupNCCL does."""
+        """Make the current stream wait for an exchange, and for a barrier the host too, as ProcessGroupNCCL does."""
         self.hold(part, timeout_s)
         stream = self.current_stream()
         stream.put(part.ended)

@@ -1,1 +1,1 @@
-"""Simulated ranks take turns, and virtual time passes while they wait."""
+"""The engine that runs simulated ranks in turn, and advances virtual time while they wait."""

@@ -5,29 +5,29 @@ from collections.abc import Callable
 
 
 class Aborted(BaseException):
-    """This ends an activity because the run is over; an `except Exception` of the user does not catch it."""
+    """Raised in an activity to end it when the run is over. A user's `except Exception` does not catch it."""
 
 
 class Died(BaseException):
-    """This ends an activity whose rank has died."""
+    """Raised in an activity to end it when its rank has died."""
 
 
 class TimedOut(Exception):
     """The signal that an activity waited for did not happen in time."""
 
     def sentence(self) -> str:
-        """Return the message for users, which does not assume that they know the waiting code."""
+        """Return the message for users, who may not know the code that waited."""
         return str(self)
 
 
-Reason = str | Callable[[], str]  # why an activity waits, in words, or a function that returns them
+Reason = str | Callable[[], str]  # a text that says why an activity waits, or a function that returns the text
 
 
 class Signal:
     """An event that happens once.
 
     Attributes:
-        happened: whether it has.
+        happened: whether the signal has happened.
         at_s: virtual time at which it has happened; infinite until then.
     """
 
@@ -53,15 +53,15 @@ class Signal:
 
 
 class Activity:
-    """A thread of one rank that runs while it holds the baton.
+    """A thread of one rank. It runs only while it holds the baton, the engine's right to run.
 
     Attributes:
-        where: returns where in the user's code the rank is, if that runs in a process of its own; else None.
+        where: returns where in the user's code the rank is, if the rank runs in its own process; else None.
         local_s: virtual time up to which it has computed; never behind SimPy's clock while it runs.
-        waits_for: what it waits for.
+        waits_for: the reason of its current wait.
         alarm_s: virtual time at which it will next be woken to see whether it has waited too long.
         dies_s: virtual time at which its rank dies.
-        beside: the activity of the same rank whose core it shares, if it runs in the background.
+        beside: for a background activity, the worker's activity whose core it shares.
     """
 
     def __init__(self, rank: int, name: str, body: Callable[[], None], start_s: float) -> None:
@@ -74,8 +74,8 @@ class Activity:
         self.where: Callable[[], object] | None = None
         self.beside: Activity | None = None
         self.wake = lambda: None
-        self.uncharged = 0  # depth of blocks that cost nothing
-        self.thread: threading.Thread | None = None  # begins when it first gets the baton
+        self.uncharged = 0  # the nesting depth of blocks that cost no virtual time
+        self.thread: threading.Thread | None = None  # started when the activity first gets the baton
         self.baton = threading.Lock()
         self.baton.acquire()
         self._owed_s = 0.0

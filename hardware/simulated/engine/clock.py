@@ -1,4 +1,4 @@
-"""The virtual clock, as the activity that holds the baton reads it."""
+"""The virtual clock that the running activity reads."""
 
 from contextlib import AbstractContextManager
 
@@ -15,7 +15,7 @@ class VirtualClock(Clock):
         self._engine = engine
 
     def now(self) -> float:
-        """Return the virtual time of the calling activity, with all that it has computed so far."""
+        """Return the virtual time of the calling activity, including all its computation so far."""
         return self._engine.current.now()
 
     def paused(self) -> AbstractContextManager[None]:

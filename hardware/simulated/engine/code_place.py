@@ -1,4 +1,4 @@
-"""Find the line of the user's code at which an activity is, for messages."""
+"""Finds the line of the user's code that an activity is running, for error messages."""
 
 import sys
 from collections.abc import Iterable
@@ -17,7 +17,7 @@ _NOT_THE_USERS = (*map(str, _OURS), *LIBRARIES)
 
 
 def code_place(frame: FrameType | None) -> CodePlace:
-    """Return the innermost line of a frame's stack that is neither torch's, Python's nor ours."""
+    """Return the innermost line of a frame's stack that is not in torch, Python or Twinclock."""
     while frame is not None:
         path = frame.f_code.co_filename
         if is_the_users(path):
@@ -27,7 +27,7 @@ def code_place(frame: FrameType | None) -> CodePlace:
 
 
 def read_of_values(error: BaseException) -> str:
-    """Return a sentence about an error by which torch refuses to read the values of a fake tensor; else nothing."""
+    """Return an explanation if `error` is torch's refusal to read the values of a fake tensor, else ""."""
     if type(error).__name__ not in ("DataDependentOutputException", "DynamicOutputShapeException"):
         return ""
     for frame, line in reversed([*walk_tb(error.__traceback__)]):
@@ -40,7 +40,7 @@ def read_of_values(error: BaseException) -> str:
 
 @cache
 def is_the_users(path: str) -> bool:
-    """Return whether a file is neither torch's, Python's nor ours."""
+    """Return whether a file belongs to the user, and not to torch, Python or Twinclock."""
     return not path.startswith(_NOT_THE_USERS)
 
 

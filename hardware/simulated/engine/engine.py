@@ -5,7 +5,7 @@ activity that must wait runs the SimPy loop itself until some activity can go on
 thus costs one hand-off between threads, or none if the waiting activity is itself the next. SimPy owns the clock and
 the network. At one instant its events come first, then the actions of the ranks, by (rank, sequence).
 
-An activity computes ahead of SimPy's clock: its own computation has taken it to `Activity.local_s`. It waits for the
+An activity computes ahead of SimPy's clock, and keeps its own time in `Activity.local_s`. It waits for the
 rest of the simulation (`Engine.sync`) only where it can see or change what others do.
 
     baton threads                                   main thread
@@ -37,15 +37,15 @@ from hardware.simulated.engine.own_process import (
 from harness.errors import TwinclockError, WorkerFailed
 from harness.tracebacks import shortened
 
-USUAL_S = (600.0, 1800.0)  # torch's timeouts where a script asks for none: NCCL's and gloo's
-POLL_S = 1e-6  # virtual seconds of an unsuccessful poll, so that a loop of them ends; assumed
+USUAL_S = (600.0, 1800.0)  # torch's default timeouts for NCCL and for gloo
+POLL_S = 1e-6  # virtual seconds of an unsuccessful poll, so that a polling loop advances time; assumed
 LOOK_S = 0.25  # host seconds between two calls of `look` in the main thread
 INTERRUPT_S = 0.5  # host seconds that activities have to end after Ctrl-C, before the running one is interrupted
-END_S = 5.0  # host seconds within which another activity must end once the run is over, or the rest is given up
+END_S = 5.0  # host seconds to wait for the next activity to end after the run; then the rest are abandoned
 
 
 class _Environment(simpy.Environment):
-    """SimPy's environment, whose time is read without calling a function: each wait of an activity reads it often."""
+    """SimPy's environment with the time as a plain attribute, which is faster to read in every wait."""
 
     __slots__ = ("_now",)  # SimPy keeps the time in this attribute
 
@@ -79,7 +79,7 @@ class Engine:
         mortal: bool = False,
         named: Callable[[int], str] = "rank {}".format,
     ) -> None:
-        self.env = _Environment(0.0)  # compiled code would be compiled once more for an integer
+        self.env = _Environment(0.0)  # a float, since an integer time would make numba compile its functions again
         self.current: Activity
         self.deaths, self._mortal, self.named = deaths or {}, mortal or bool(deaths), named
         self.died: dict[int, float] = {}
@@ -96,7 +96,7 @@ class Engine:
         self._core = core_of_this_thread()
 
     def use_all_cores(self) -> None:
-        """Do not pin activities to one core, which the threads that they start would inherit."""
+        """Stop pinning activities to one core, since the threads that they start would inherit the pinning."""
         self._core = set()
 
     def spawn(self, rank: int, name: str, body: Callable[[], None], start_s: float) -> Activity:
@@ -107,7 +107,7 @@ class Engine:
         self._alive += 1
         self._put(start_s, rank, activity)
         if rank in self.deaths:
-            activity.dies_s = self._put(self.deaths[rank], rank, activity)  # as SimPy's clock will show it
+            activity.dies_s = self._put(self.deaths[rank], rank, activity)  # rounded as SimPy's clock rounds it
         return activity
 
     def run(self, look: Callable[[], None], stop: Callable[[], None] = lambda: None) -> None:
@@ -119,10 +119,11 @@ class Engine:
 
         Raises:
             TwinclockError: if an activity raised it; WorkerFailed if one raised another error, or at a deadlock.
-            KeyboardInterrupt: as soon as every thread has ended or was given up; a second Ctrl-C is raised at once.
+            KeyboardInterrupt: as soon as every thread has ended or was abandoned; a second Ctrl-C is raised at once.
 
         After Ctrl-C an activity that does not call the engine is interrupted wherever its Python code is. One that does
-        not return from C cannot be ended: its thread, and the threads that wait for it, are given up. They are daemons.
+        not return from C cannot be ended: its thread, and the threads that wait for it, are abandoned. They are
+        daemons.
         """
         with small_stacks(), old_objects_at_rest():
             try:
@@ -158,7 +159,7 @@ class Engine:
             activity.uncharged -= 1
 
     def at(self, time_s: float, rank: int, action: Callable[[], None]) -> None:
-        """Call `action` on behalf of `rank` at `time_s`, or now if that has passed, in the thread that waits then."""
+        """Call `action` for `rank` at `time_s`, or now if `time_s` has passed. A waiting thread makes the call."""
         self._put(time_s, rank, action)
 
     def next_s(self) -> float:
@@ -169,9 +170,9 @@ class Engine:
         """Suspend the current activity until `signal` has happened.
 
         Args:
-            reason: what the activity waits for, in words for the report of a deadlock.
+            reason: a text that says what the activity waits for, for the report of a deadlock.
             timed: whether the wait takes virtual time. A rank that only needs the values of others spends none.
-            timeout_s: virtual seconds after which the activity gives up; see `mortal` for those of `USUAL_S`.
+            timeout_s: virtual seconds after which the activity gives up; see `mortal` for the timeouts in `USUAL_S`.
 
         Raises:
             TimedOut: if the activity gave up.
@@ -198,7 +199,7 @@ class Engine:
         """End the run with an error, even if the current activity catches exceptions.
 
         Args:
-            placed: whether the message names a line of the user's code; else that of the current activity is added.
+            placed: whether the message names a line of the user's code; if not, the current activity's line is added.
 
         Raises:
             Aborted: always.
@@ -216,7 +217,7 @@ class Engine:
         return code_place(sys._getframe()) if self.current.where is None else self.current.where()
 
     def whereabouts(self) -> str:
-        """Return which activity runs, and where in the user's code: "rank 0, at train.py:5". Any thread may ask."""
+        """Return the running activity and its line of user code: "rank 0, at train.py:5". Any thread may call this."""
         activity = self.current
         return f"{activity.name}{_places([activity])[activity]}"
 
@@ -225,7 +226,7 @@ class Engine:
         signal.happen(self.env.now)
 
     def poll(self, signal: Signal) -> bool:
-        """Return whether a signal has happened by the current activity's time; if not, asking takes `POLL_S`."""
+        """Return whether a signal has happened by the current activity's time. A failed poll takes `POLL_S`."""
         self.sync()
         if signal.at_s <= self.current.local_s:
             return True
@@ -238,7 +239,7 @@ class Engine:
         self.catch_up()
 
     def catch_up(self) -> None:
-        """Let all other activities reach the current one's time without its deferred charges, before it reads."""
+        """Before a read, let all other activities reach the current activity's time, less its deferred charges."""
         activity = self.current
         if activity.local_s > self.env.now:
             until_s = self._put(activity.local_s, activity.rank, activity)
@@ -257,7 +258,7 @@ class Engine:
         now_s = self.env.now
         if time_s > now_s:
             time_s = now_s + (time_s - now_s)  # as SimPy will round it
-            self.env.timeout(time_s - now_s)  # so that its clock stops there
+            self.env.timeout(time_s - now_s)  # so that SimPy's clock stops at that time
         else:
             time_s = now_s
         heapq.heappush(self._agenda, (time_s, rank, next(self._sequence), entry))
@@ -270,7 +271,7 @@ class Engine:
         if self._stopping:
             raise Aborted
         activity.waits_for = reason
-        activity.uncharged += 1  # the events that it runs here belong to others
+        activity.uncharged += 1  # the events that this activity runs here belong to other activities
         following = self._next(activity)
         activity.uncharged -= 1
         if following is not activity:
@@ -281,7 +282,7 @@ class Engine:
         if self._stopping:
             raise Aborted
         if activity.measure is not None:
-            activity.measure()  # forget the time that it spent on the events of others
+            activity.measure()  # discard the time that it spent on other activities' events
         if self.env.now >= activity.dies_s:
             activity.local_s = activity.dies_s
             raise Died
@@ -289,7 +290,7 @@ class Engine:
     def _next(self, caller: Activity | None) -> Activity | None:
         """Process events until an activity is ready, and return it.
 
-        Once the run is stopping, return the caller, or without one any activity that has not ended, or None.
+        Once the run is stopping, return the caller; without a caller, return any unfinished activity, or None.
         """
         env, agenda = self.env, self._agenda
         while not self._stopping:
@@ -342,7 +343,7 @@ class Engine:
         self._pass_baton(self._next(None) if self._alive else None)
 
     def _interrupt(self) -> None:
-        """Interrupt the activity that runs, wherever its Python code is, unless the run soon ends by itself."""
+        """Interrupt the running activity, wherever its Python code is, unless the run soon ends by itself."""
         if not self._over.wait(INTERRUPT_S) and (thread := self.current.thread) is not None:
             ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), ctypes.py_object(Aborted))
 
@@ -370,7 +371,7 @@ class Engine:
         self._stopping = True
 
     def _who_waits(self) -> str:
-        """Return what every activity waits for, and where in its code; those with equal waits are named together."""
+        """Describe what every activity waits for and at which line. Activities with equal waits are grouped."""
         at = _places(self._activities)
         waiting: dict[str, list[str]] = {}
         for activity in self._activities:

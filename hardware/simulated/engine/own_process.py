@@ -1,4 +1,4 @@
-"""What a simulation changes in its own process while it runs, and puts back at the end."""
+"""The settings that a simulation changes in its own process while it runs, and restores at the end."""
 
 import ctypes
 import gc
@@ -26,12 +26,12 @@ def small_stacks() -> Iterator[None]:
 
 @contextmanager
 def old_objects_at_rest() -> Iterator[None]:
-    """Keep the garbage collector from searching older objects in this block.
+    """Keep the garbage collector from scanning older objects in this block (`gc.freeze`).
 
-    The search would take a fifth of the time of a blocking call.
+    The scan would take a fifth of the time of a blocking call.
     """
     is_outermost = _AT_REST.acquire(blocking=False)
-    others_froze = not is_outermost or gc.get_freeze_count() > 0  # counting visits every frozen object
+    others_froze = not is_outermost or gc.get_freeze_count() > 0  # `get_freeze_count` visits every frozen object
     gc.freeze()
     try:
         yield
@@ -44,7 +44,7 @@ def old_objects_at_rest() -> Iterator[None]:
 
 @contextmanager
 def silent_destructors() -> Iterator[None]:
-    """Print nothing about destructors that fail in this block, as on objects that an interrupted thread has left."""
+    """Hide errors of destructors in this block, such as on objects that an interrupted thread has left behind."""
     before, sys.unraisablehook = sys.unraisablehook, lambda _: None
     try:
         yield
@@ -53,10 +53,10 @@ def silent_destructors() -> Iterator[None]:
 
 
 def take_turns_on(core: set[int]) -> None:
-    """Let the calling thread share a core with threads that hand it over to each other.
+    """Pin the calling thread to a core that it shares with threads that run in turn.
 
-    A hand-off on one core takes a quarter of one between two. Under SCHED_BATCH a woken thread does not interrupt the
-    one that woke it, which still holds the GIL and would have to run once more.
+    A hand-off on one core takes a quarter of the time of one between two cores. Under SCHED_BATCH a woken thread does
+    not interrupt the one that woke it, which still holds the GIL and would have to run once more.
     """
     if pin(core) and os.sched_getscheduler(0) == os.SCHED_OTHER:
         with suppress(OSError):
@@ -64,6 +64,6 @@ def take_turns_on(core: set[int]) -> None:
 
 
 def core_of_this_thread() -> set[int]:
-    """Return the core that the calling thread runs on, if known; concurrent simulations are on different ones."""
+    """Return the core that the calling thread runs on, if known. Concurrent simulations get different cores."""
     cpu = ctypes.CDLL(None).sched_getcpu() if is_linux() else -1
     return {cpu} if cpu >= 0 else set()

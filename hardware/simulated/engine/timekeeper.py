@@ -1,4 +1,4 @@
-"""What a rank's device and its futures need of an engine."""
+"""The part of an engine's interface that a rank's device and its futures use."""
 
 from typing import Protocol
 
@@ -15,4 +15,4 @@ class Timekeeper(Protocol):
     current: Activity
 
     def poll(self, signal: Signal) -> bool:
-        """Return whether a signal has happened by now; if not, asking takes virtual time."""
+        """Return whether a signal has happened by now. A failed poll takes virtual time."""

@@ -10,11 +10,11 @@ from itertools import count
 from hardware.simulated.engine.activity import Aborted, Activity, Died, Signal
 from hardware.simulated.engine.engine import POLL_S, Engine
 
-FREE_TAKES = 100  # acquisitions at one instant that are free; further ones count as polling, which takes time
+FREE_TAKES = 100  # free lock acquisitions per virtual instant; further ones count as polling, which takes time
 
 
 class Meeting:
-    """A reusable barrier of all workers of a run. Only waiting for the last one costs time."""
+    """A reusable barrier of all workers of a run. Only the wait for the last worker costs time."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -22,7 +22,7 @@ class Meeting:
         self._all_here = Signal()
 
     def meet(self, rank: int, num_workers: int) -> None:
-        """Wait until all workers, ranks 0 to `num_workers` - 1, have called this."""
+        """Wait until all workers, ranks 0 to `num_workers` - 1, have called this method."""
         self._engine.sync()
         here, all_here = self._here, self._all_here
         here.append(rank)
@@ -51,10 +51,10 @@ class _Lock:
 
 
 class Locks:
-    """The locks of a run. The activity that came first is next; of several that came together, the lowest rank.
+    """The locks of a run. Activities get a lock in the order of arrival; ties go to the lowest rank.
 
     Args:
-        transfer_s: returns the seconds in which a rank gets a cache line that another one has written.
+        transfer_s: returns the seconds that a rank needs to fetch a cache line that another rank has written.
     """
 
     def __init__(self, engine: Engine, transfer_s: Callable[[int, int], float]) -> None:
@@ -69,7 +69,7 @@ class Locks:
         """Let the current activity, which belongs to `rank`, hold a lock in this block.
 
         Args:
-            charge: spends seconds of the rank.
+            charge: charges seconds to the rank.
         """
         lock = self._locks.setdefault(name, _Lock())
         self._poll()
@@ -87,7 +87,7 @@ class Locks:
         self._release(lock)
 
     def _poll(self) -> None:
-        """Let time pass in a loop that takes locks and computes nothing, so that the rank it waits for can go on."""
+        """Advance time in a loop that only takes locks, so that the rank that the loop waits for can continue."""
         activity = self._engine.current
         last_s, takes = self._takes.get(activity, (0.0, 0))
         takes = takes + 1 if activity.now() == last_s else 1

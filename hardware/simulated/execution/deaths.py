@@ -1,4 +1,4 @@
-"""What a run reports if some of its ranks have died and the others went on."""
+"""The metrics and the final snapshot of a run in which some ranks died and the others continued."""
 
 import time
 from collections.abc import Sequence

@@ -5,11 +5,11 @@ import time
 
 from harness.core.contract.monitor import Monitor
 
-PATIENCE_S = 0.5  # the wait for a rank to stop; after a longer step the next check tries again
+PATIENCE_S = 0.5  # seconds to wait for a rank to stop; if its step is longer, the next check tries again
 
 
 class Pause:
-    """Lets the main thread stop the one rank that runs.
+    """Lets the main thread pause the simulated rank that is running.
 
     Attributes:
         is_wanted: whether the rank that runs should call `wait`.
@@ -22,7 +22,7 @@ class Pause:
         self._changed = threading.Condition()
 
     def offer(self, monitor: Monitor) -> None:
-        """Stop the ranks and let the monitor evaluate, if it wants to. Called in the main thread."""
+        """Pause the ranks and let the monitor evaluate, if the monitor asks for that. Call it in the main thread."""
         if not monitor.wants_pause():
             return
         with self._changed:

@@ -39,7 +39,7 @@ class RealValues:
         self.num_threads = setting if isinstance(setting, int) else torch.get_num_threads()
 
     def check(self, compute: Compute) -> None:
-        """Refuse a GPU that is not there, and a cost model whose times would change."""
+        """Refuse a missing GPU, and a cost model whose virtual times would change with these processors."""
         rule = "must be 1 with hardware/compute=measured, which charges the time of one thread"
         require(self._setting == 1 or not isinstance(compute, Measured), FIELD, rule, self._setting)
         rule = f"must be a number of threads, since torch {torch.__version__} sees no GPU here"
@@ -57,7 +57,7 @@ class RealValues:
 
     @contextmanager
     def used(self) -> Iterator[None]:
-        """Compute on these processors in the calling thread. Enter it before the modes that charge operators."""
+        """Compute on these processors in this block. Enter the block before the modes that charge operators."""
         torch.set_num_threads(self.num_threads)
         with _Offload() if self._setting == "cuda" else nullcontext():
             yield
@@ -66,15 +66,15 @@ class RealValues:
 def release_threads() -> None:
     """End the OpenMP threads of the calling thread; its next operator starts new ones.
 
-    Every rank's thread has its own. Once they outnumber the cores, libgomp lets them sleep between two operators, and
-    waking them made a transformer's step a third slower.
+    Every rank's thread has its own OpenMP threads. Once these outnumber the cores, libgomp lets them sleep between two
+    operators, and waking them made a transformer's step a third slower.
     """
     if _pause_openmp is not None:
         _pause_openmp(OMP_PAUSE_SOFT)
 
 
 class _Offload(Operators):
-    """Runs large matmuls and convolutions on the GPU, and returns the results as the CPU would lay them out."""
+    """Runs large matmuls and convolutions on the GPU, and returns the results with the strides of CPU results."""
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if types or func not in _OFFLOADED or not _is_worth_it([each for each in args if torch.is_tensor(each)]):

@@ -1,4 +1,4 @@
-"""Ends a simulation at a fault, and lets the next one go on with the machine as it is by then."""
+"""Ends a simulation at a fault, and lets the next simulation continue with the machine's state at that time."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -13,7 +13,7 @@ Machine = TypeVar("Machine")
 
 @contextmanager
 def kill_at(simulation: Simulation, attempt: Attempt) -> Iterator[None]:
-    """End all ranks of the simulation that this block runs, if a fault comes before the last one has finished."""
+    """End all ranks of the simulation in this block if a fault is due before the last rank has finished."""
 
     def kill() -> None:
         raise Killed
@@ -22,7 +22,7 @@ def kill_at(simulation: Simulation, attempt: Attempt) -> Iterator[None]:
     if fault is not None:
         simulation.machine.engine.at(fault.time_s, fault.rank, kill)
     yield
-    # ranks compute ahead of the engine's clock, so they may have finished before it has come to the fault
+    # ranks compute ahead of the engine's clock, so they may finish before that clock reaches the fault
     if fault and simulation.failure is None and max(place.finish_s for place in simulation.places) > fault.time_s:
         simulation.failure = Killed()
 

@@ -50,11 +50,11 @@ class Machine:
     num_ranks: int
     memory: SharedMemory | None
     models: SharedModels | None
-    meeting_s: float = 0.0  # from the arrival of the last rank at a barrier until all continue
+    meeting_s: float = 0.0  # seconds from the last rank's arrival at a barrier until all ranks continue
     num_servers: int = 0  # how many of the last ranks are servers
     counters: dict[str, int] = field(default_factory=lambda: dict.fromkeys(COUNTERS, 0))
     tensors: dict[str, SharedTensor] = field(default_factory=dict)
-    rows: dict[str, Kernel] = field(default_factory=dict)  # copies of rows, by name
+    rows: dict[str, Kernel] = field(default_factory=dict)  # copies of the kernels' data rows, by name
     fake: bool = False  # whether tensors are fake
     is_asynchronous: bool = False  # whether workers claim their batches from a common counter
     has_rounds: bool = False  # whether a server hands out the work, so that workers do not begin together
@@ -82,5 +82,5 @@ class Machine:
         return {"policy": "interleave"} if home is None else {"node": home}
 
     def transfer_s(self, rank: int, last: int) -> float:
-        """Return the seconds until `rank` has a cache line that `last` wrote; 0 if no memory is modelled."""
+        """Return the seconds that `rank` needs to fetch a cache line written by `last`; 0 without a memory model."""
         return 0.0 if self.memory is None else self.memory.fetch_s(rank, last)

@@ -30,8 +30,8 @@ class Simulation:
 
     Attributes:
         machine, paces: see above.
-        places: the places of the simulated ranks.
-        failure: why it did not end well, or None.
+        places: the `Place` of each simulated rank.
+        failure: why the run failed, or None.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class Simulation:
 
         Args:
             look: called now and then in the calling thread.
-            num_peers: the number of first ranks that get a default process group; None for all.
+            num_peers: the first `num_peers` ranks get a default process group; None for all ranks.
         """
         peers = self.machine.num_ranks if num_peers is None else num_peers
         lives = [partial(place.live, partial(body, place), peers) for place in self.places]
@@ -78,7 +78,7 @@ class Simulation:
             self.failure = UserError(doubt)
 
     def reports(self) -> list[WorkerReport]:
-        """Return how each rank spent its time; ranks that are not simulated get the report of their class."""
+        """Return how each rank spent its time. A collapsed rank gets the report of the rank that represents it."""
         symmetry = self.machine.fabric.symmetry
         simulated = {report.rank: report for report in self._simulated_reports()}
         if symmetry is None:
@@ -108,7 +108,7 @@ class Simulation:
         return [place.timelines.account.split(place.finish_s) for place in self.places]
 
     def overlap_frac(self) -> float | None:
-        """Return hidden communication / all communication, over all ranks; None if there was none."""
+        """Return the fraction of all ranks' communication time that computing hides; None without communication."""
         splits = self.splits()
         hidden_s = sum(split.hidden_s for split in splits)
         communication_s = hidden_s + sum(split.exposed_s for split in splits)

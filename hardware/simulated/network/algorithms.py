@@ -1,4 +1,4 @@
-"""The plans that communication libraries choose from: by kind of collective and name."""
+"""The plans that communication libraries choose from, by kind of collective and algorithm name."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -16,10 +16,10 @@ class Request:
     Args:
         hosts: the host of each rank of the group, shape (ranks,); for a message, those of its source and its
             destination.
-        payload_bytes: the size of the whole: of the tensor that all ranks have in the end (all_gather, all_reduce,
-            broadcast) or in the beginning (reduce_scatter, reduce), of all parts together at the root (gather,
-            scatter), of what one rank holds (all_to_all), of the message.
-        root: the rank of the group that sends or receives the whole, if there is one.
+        payload_bytes: the size of the full payload: of the tensor that all ranks have in the end (all_gather,
+            all_reduce, broadcast) or in the beginning (reduce_scatter, reduce), of all parts together at the root
+            (gather, scatter), of what one rank holds (all_to_all), of the message.
+        root: the rank of the group that sends or receives the full payload, if there is one.
         segment_bytes: the largest segment of a pipelined step.
         segments: the least number of segments of a pipelined step.
         in_flight: the number of segments in flight at the same time.
@@ -33,12 +33,12 @@ class Request:
     in_flight: int
 
     def pipelined(self, ring: Plan) -> Plan:
-        """Return the plan of a ring cut into segments."""
+        """Return the plan `ring`, with each step cut into pipelined segments."""
         segments = self.segments_of(self.payload_bytes / len(self.hosts) / ring.rings)
         return plans.pipelined(ring, segments, min(self.in_flight, segments))
 
     def on_rails(self, ring: Plan) -> Plan:
-        """Return the plan of one ring for each rank of a host, cut into segments."""
+        """Return the plan `ring` spread over one ring per rank of a host, and cut into segments."""
         return self.pipelined(rails.on_rails(ring, self.hosts))
 
     def along(self, make: Callable[[np.ndarray, float, int, int, int], Plan]) -> Plan:

@@ -34,15 +34,15 @@ class Wires:
 
 @dataclass(frozen=True)
 class Network(Component, ABC):
-    """How devices are connected. Every worker has one device.
+    """Describes how devices are connected. Every worker has one device.
 
     Args:
-        background: bytes/s that other traffic takes of a link all the time, by link.
+        background: the constant rate of other traffic in bytes/s, by link.
         changes: factors of a link's bandwidth by the virtual time in seconds from which each applies, by link; 0 breaks
             the link.
     """
 
-    latency_meaning: ClassVar[str] = ""  # what `latency_s` is, if not the latency of a route
+    latency_meaning: ClassVar[str] = ""  # the meaning of `latency_s`, if it is not the latency of a route
 
     background: dict[str, float]
     changes: dict[str, dict[NonNegative, NonNegative]]
@@ -76,7 +76,7 @@ class Network(Component, ABC):
 
     @property
     def breaks(self) -> bool:
-        """Whether some link breaks at some time."""
+        """Whether `changes` breaks any link at any time."""
         return any(factor == 0 for factors in self.changes.values() for factor in factors.values())
 
     def check(self, num_devices: int) -> None:
@@ -87,7 +87,7 @@ class Network(Component, ABC):
                 exist, or if the background traffic exceeds a link's bandwidth.
         """
         wires = self.wires(num_devices)
-        # Links go both ways, so that routes from one device to all others suffice.
+        # Links go both ways, so checking the routes from one device to all others is enough.
         wires.route(np.zeros(num_devices, np.int64), np.arange(num_devices))
         bandwidth = dict(zip(wires.names, wires.bandwidth_bytes_per_s.tolist(), strict=True))
         for field, links in (("background", self.background), ("changes", self.changes)):

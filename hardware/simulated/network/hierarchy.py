@@ -9,8 +9,8 @@ from hardware.simulated.network.plans import Plan, Step, step
 def hierarchical_all_reduce(hosts: np.ndarray, payload_bytes: float) -> Plan:
     """Return the plan of a reduce-scatter inside hosts, an all-reduce between them and an all-gather inside.
 
-    If hosts have different numbers of ranks, the first rank of each host exchanges the whole payload for the others
-    instead.
+    If hosts have different numbers of ranks, the first rank of each host exchanges the whole payload on behalf of its
+    host instead.
 
     Args:
         hosts: the host of each rank, shape (ranks,).
@@ -33,7 +33,7 @@ def across_sites(kind: str, hosts: np.ndarray, sites: np.ndarray, payload_bytes:
     A reduce-scatter goes around rings inside hosts, then between the hosts of a site, then between sites. An all-gather
     does so backwards, and an all-reduce does both. With M sites, each half sends (M - 1) / M of the payload over the
     link of every site. If sites or hosts differ in their numbers of ranks, an all-reduce has only the level of sites,
-    and the others take one ring.
+    and the other collectives take one ring.
 
     Args:
         hosts, sites: the host and the site of each rank, both of shape (ranks,).

@@ -17,7 +17,7 @@ from hardware.simulated.network.program import Program, lockstep_s, program
 Ended = Callable[[np.ndarray], None]
 Carried = tuple[str, np.ndarray, np.ndarray]  # a field of `Traffic`, some links, and the amounts to add to them
 
-_KEPT_BYTES = 32 * 2**20  # the memory for programs that are kept for reuse
+_KEPT_BYTES = 32 * 2**20  # the size of the cache of programs
 
 
 @dataclass(frozen=True)
@@ -40,7 +40,7 @@ class Traffic:
 
 @dataclass(frozen=True)
 class _Alone:
-    """A program that has the links to itself and a known end, so that the solver has not seen it."""
+    """A program that has the links to itself. Its end is known in closed form, so it skips the solver."""
 
     made: Program
     ended: Ended
@@ -49,17 +49,17 @@ class _Alone:
 
 
 class Links:
-    """Carries out plans over links that they share max-min fairly.
+    """Runs plans on the network's links, which concurrent transfers share max-min fairly.
 
-    The solver runs ahead of SimPy's clock as far as nothing else can begin. A plan that is alone on the links and whose
-    ranks are in lockstep is not solved at all, since its end is known. If another plan begins before that end, the
-    first one is solved after all, from its beginning.
+    The solver runs ahead of SimPy's clock up to the earliest time at which another plan could begin. A plan that is
+    alone on the links and whose ranks are in lockstep is not solved at all, since its end is known. If another plan
+    begins before that end, the first one is solved after all, from its beginning.
 
     Args:
         network: the links.
         engine: the engine whose clock applies.
         num_devices: the number of devices that are connected.
-        shortcuts: whether the known end of a plan that is alone is used.
+        shortcuts: whether a plan that is alone on the links may skip the solver.
     """
 
     def __init__(self, network: Network, engine: Engine, num_devices: int, shortcuts: bool = True) -> None:
@@ -72,7 +72,7 @@ class Links:
         self._stored: dict[Program, tuple[int, int, int, int]] = {}
         self._appended, self._kept_sends = arrays.Appended(), _KEPT_BYTES // arrays.SEND.itemsize
         self._jobs: dict[int, tuple[Program, Ended]] = {}
-        self._free_jobs: list[int] = []  # a heap
+        self._free_jobs: list[int] = []  # a heap of unused job indices
         self._slots: dict[int, list[int]] = defaultdict(list)  # free blocks of ranks by their size, a power of two
         self._ranks_used = 0
         self._alone: _Alone | None = None
@@ -119,10 +119,10 @@ class Links:
         return np.stack([links[name] for name in ("payload_bytes", "wire_bytes", "busy_s", "load_s")])
 
     def begin_together(self) -> None:
-        """Do nothing: it matters only to `CollapsedLinks` that all ranks are at the same time now."""
+        """Do nothing. Only `CollapsedLinks` needs to know that all ranks are at the same virtual time now."""
 
     def verdict(self) -> str:
-        """Return an empty string: all ranks are simulated, so none represents others."""
+        """Return an empty string: all ranks are simulated, so no collapsing can have gone wrong."""
         return ""
 
     def broken(self) -> list[str]:
@@ -149,7 +149,7 @@ class Links:
         return known[1]
 
     def _apply_past_changes(self) -> int:
-        """Apply the changes that are due to links that carry nothing, and return the number of changes so far."""
+        """Apply the due bandwidth changes while the links are idle, and return the number of changes so far."""
         state = self._state
         if not len(state.change_s):
             return 0
@@ -270,7 +270,7 @@ class Links:
         return first
 
     def _store(self, made: Program) -> tuple[int, int, int]:
-        """Return where the program begins in the solver's arrays."""
+        """Store a program in the solver's arrays, and return its offsets there."""
         if made not in self._stored:
             if self._appended.used["sends"] > self._kept_sends:
                 self._forget()
@@ -292,7 +292,7 @@ class Links:
         )
 
     def _forget(self) -> None:
-        """Keep only the programs of the jobs in flight."""
+        """Drop all stored programs except those of the jobs in flight."""
         before, self._stored, self._appended = self._stored, {}, arrays.Appended()
         begins, shifts = np.zeros((len(self._state.jobs), 3), np.int64), np.zeros(len(self._state.jobs), np.int64)
         for number, (made, _) in self._jobs.items():
@@ -321,7 +321,7 @@ def _traffic_alone(made: Program, links: np.ndarray) -> Iterator[Carried]:
 
 
 def _rate(links: np.ndarray, sends: np.ndarray, used: np.ndarray, over: np.ndarray) -> np.ndarray:
-    """Return the rate of each hop's transfer in bytes/s: that of its narrowest link."""
+    """Return the rate of each hop's transfer in bytes/s, which is the rate of the transfer's narrowest link."""
     rate = sends["most"].copy()
     np.minimum.at(rate, used, links["capacity"][over])
     return rate[used]

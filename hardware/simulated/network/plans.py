@@ -59,7 +59,7 @@ class Plan:
         depth: the number of steps that a rank may have in flight at the same time, >= 1.
         setup_s: seconds before the first step.
         overhead_s: seconds that every transfer takes beyond the latency of its route.
-        inside_overhead_s: the same between two ranks of one host.
+        inside_overhead_s: `overhead_s` between two ranks of one host.
         hosts: the host of each rank, shape (ranks,); None if no two ranks share one, or if both overheads are equal.
         efficiency: payload over bytes on the wire, in (0, 1].
         rings: the number of independent rings (`rails.py`), >= 1. No ring waits for another's latency, and each passes
@@ -67,9 +67,8 @@ class Plan:
             by payload.
         trips: the number of latencies that every transfer takes: 2 if its sender waits for a notice that its receiver
             is ready.
-        window_bytes: the most that a sender may have in flight before it is acknowledged: of a larger payload, this
-            many bytes leave in every round trip.
-        gap_s: the least seconds that a transfer takes to leave, however small it is.
+        window_bytes: the most unacknowledged bytes of a sender; a larger payload leaves at one window per round trip.
+        gap_s: the minimum time to send a transfer, however small it is.
     """
 
     num_ranks: int
@@ -86,7 +85,7 @@ class Plan:
     gap_s: float = 0.0
 
     def most_bytes_per_s(self, payload_bytes: np.ndarray, routed_s: np.ndarray) -> np.ndarray:
-        """Return the rate on the wire that each transfer cannot exceed, whatever the links.
+        """Return the highest wire rate that each transfer can reach, however fast the links are.
 
         Args:
             payload_bytes: the size of each transfer, shape (transfers,).
@@ -103,13 +102,13 @@ class Plan:
 
         Args:
             step: the transfers.
-            routed_s: the latency of each route, shape (..., transfers), as that of the result.
+            routed_s: the latency of each route, shape (..., transfers); the result has the same shape.
         """
         added_s = np.full(len(step.sources), self.overhead_s)
         if self.hosts is not None:
             added_s[self.hosts[step.sources] == self.hosts[step.destinations]] = self.inside_overhead_s
         latency_s = self.trips * (routed_s + added_s)
-        # no rate can delay an empty transfer; with one trip it is only a notification
+        # a rate limit cannot delay an empty transfer; with one trip, an empty transfer is only a notification
         if self.gap_s and self.trips > 1:
             latency_s = latency_s + self.gap_s * (step.payload_bytes == 0)
         if self.rings == 1 or not len(step.sources):
@@ -120,12 +119,12 @@ class Plan:
 
     @property
     def least_s(self) -> float:
-        """The least seconds that the library takes, whatever the network, if no two steps overlap."""
+        """The minimum seconds that the library needs on any network, if no two steps overlap."""
         steps = ((self.latencies_s(step, np.zeros(len(step.sources))), times) for step, times in self.rounds)
         return self.setup_s + sum(times * float(added_s.max(initial=0.0)) for added_s, times in steps)
 
     def estimated_s(self, bytes_per_s: float) -> float:
-        """Return about how long the plan takes alone on links of this rate that add no latency."""
+        """Estimate how long the plan takes alone on links with this rate and no latency."""
         total_s = self.setup_s
         for step, times in self.rounds:
             sent_bytes = np.bincount(step.sources, step.payload_bytes).max(initial=0.0)
@@ -136,7 +135,7 @@ class Plan:
 
     @property
     def nbytes(self) -> int:
-        """The memory that the plan takes, approximately."""
+        """The approximate memory of the plan's arrays, in bytes."""
         return 500 + sum(500 + 3 * step.sources.nbytes for step, _ in self.rounds)
 
     def steps(self) -> Iterator[Step]:
@@ -187,14 +186,14 @@ def pipelined(ring: Plan, segments: int, in_flight: int) -> Plan:
 
 def then_gathered(ring: Plan, payload_bytes: float, root: int) -> Plan:
     """Return the plan of a pipelined reduce-scatter, after which all ranks send their parts to the root at once."""
-    drained = ((step(()), ring.depth - 1),) if ring.rounds and ring.depth > 1 else ()  # the last segments arrive
+    drained = ((step(()), ring.depth - 1),) if ring.rounds and ring.depth > 1 else ()  # wait for the last segments
     return replace(ring, rounds=(*ring.rounds, *drained, *direct_gather(ring.num_ranks, payload_bytes, root).rounds))
 
 
 def switched_all_reduce(num_ranks: int, payload_bytes: float) -> Plan:
     """Return the plan in which every rank sends its whole tensor to a switch that sums, and receives the sum.
 
-    The switch is no rank, so the plan lets every rank send to the next one instead.
+    The switch is not a rank, so the plan lets every rank send to the next one instead.
     """
     ranks = np.arange(num_ranks)
     once = Step(ranks, (ranks + 1) % num_ranks, np.full(num_ranks, payload_bytes))
@@ -216,7 +215,7 @@ def pairwise_all_to_all(num_ranks: int, payload_bytes: float) -> Plan:
 def unequal_all_to_all(parts: np.ndarray) -> Plan:
     """Return the plan of `pairwise_all_to_all` with `parts[i, j]` bytes from rank i to rank j.
 
-    If each rank sends to one other, as around a ring, that takes one step.
+    If each rank sends to only one other rank, as around a ring, the plan has one step.
     """
     ranks = np.arange(len(parts))
     if len(parts) > 2 and (np.count_nonzero(parts, axis=1) == 1).all() and not parts.diagonal().any():
@@ -229,7 +228,7 @@ def unequal_all_to_all(parts: np.ndarray) -> Plan:
 
 
 def at_once(plan: Plan) -> Plan:
-    """Return a plan with all transfers of the given one in a single step."""
+    """Return `plan` with all its transfers in a single step."""
     steps = list(plan.steps())
     if not steps:
         return plan

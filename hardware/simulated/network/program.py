@@ -32,7 +32,7 @@ class Program:
 
     @property
     def nbytes(self) -> int:
-        """The memory that its arrays take."""
+        """The memory of the program's arrays, in bytes."""
         return self.sends.nbytes + self.routes.nbytes + self.offsets.nbytes + self.expect.nbytes
 
     @property
@@ -63,7 +63,7 @@ def program(plan: Plan, devices: np.ndarray, wires: Wires) -> Program:
 
 
 def lockstep_s(made: Program, capacity: np.ndarray) -> float | None:
-    """Return the duration of a program whose ranks all do the same at the same time, each on its own links.
+    """Return the duration of a program whose ranks all run in lockstep, each on its own links.
 
     A step then takes tau to leave and alpha to arrive. With d steps of N in flight at the same time, step t begins at t
     tau if d tau >= tau + alpha; otherwise step q d + r begins at q (tau + alpha) + r tau.
@@ -96,7 +96,7 @@ def lockstep_s(made: Program, capacity: np.ndarray) -> float | None:
 def _pace(made: Program, index: int, capacity: np.ndarray) -> tuple[float, float] | None:
     """Return the seconds that transfers of a round take to leave and to arrive.
 
-    They must all take the same and share no link; else return None.
+    Return None unless all transfers take the same time and share no link.
     """
     offsets, num_ranks = made.offsets[index], made.plan.num_ranks
     sends = made.sends[offsets[0] : offsets[-1]]
@@ -120,7 +120,7 @@ def _pace(made: Program, index: int, capacity: np.ndarray) -> tuple[float, float
 
 
 def _sends(step: Step, plan: Plan, devices: np.ndarray, wires: Wires) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Return a step's transfers by source, their routes one after the other, and how many each rank sends."""
+    """Return a step's transfers sorted by source, their concatenated routes, and the number that each rank sends."""
     order = np.argsort(step.sources, kind="stable")
     sources, destinations = step.sources[order], step.destinations[order]
     route = wires.route(devices[sources], devices[destinations])

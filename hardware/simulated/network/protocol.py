@@ -1,4 +1,4 @@
-"""Protocols: which plan a communication library chooses for a collective, and the costs that it adds to the links'."""
+"""The communication libraries: the plan that each chooses for a collective, and the costs that it adds."""
 
 from abc import ABC, abstractmethod
 from dataclasses import dataclass, field, replace
@@ -14,7 +14,7 @@ from hardware.simulated.network.plans import Plan
 from harness.errors import UserError, require
 from harness.rules import BelowOne, Component, Count, Fraction, NonNegative, Positive, UpToOne, optional
 
-_COMMON = {  # what every library chooses
+_COMMON = {  # the algorithms that all libraries choose
     "broadcast": "tree",
     "gather": "direct",
     "scatter": "direct",
@@ -29,15 +29,15 @@ class Protocol(Component, ABC):
     """The behaviour of a communication library.
 
     Args:
-        algorithms: the algorithm of each kind of collective for which the library's own choice does not apply.
+        algorithms: algorithms that override the library's own choice, by kind of collective.
         segment_bytes: the largest segment of a step of a pipelined plan.
         segments: the least number of segments of a step of a pipelined plan.
         in_flight: the number of a rank's segments in flight at the same time.
 
     Attributes:
         library: torch's name of the backend.
-        notices_deaths: whether a rank learns that a peer has ended because their connection breaks. Hosts do; devices
-            never do.
+        notices_deaths: whether a rank learns that a peer has ended because their connection breaks. Ranks on CPUs do;
+            ranks on GPUs never do.
     """
 
     library: ClassVar[str]
@@ -74,7 +74,7 @@ class Protocol(Component, ABC):
     def plan_across(
         self, kind: str, hosts: np.ndarray, sites: np.ndarray, payload_bytes: float, root: int, window_bytes: float
     ) -> Plan:
-        """Return the plan of a collective whose ranks are on several sites. By default, a library does not know that.
+        """Return the plan of a collective whose ranks are on several sites. By default, sites are ignored.
 
         Args:
             sites: the site of each rank, shape (ranks,).
@@ -89,11 +89,11 @@ class Protocol(Component, ABC):
 
     @property
     def collectives_at_once(self) -> int | None:
-        """How many collectives of a group a rank carries out at the same time; None if its device orders them."""
+        """How many collectives of a group a rank runs concurrently; None if the rank's device orders them."""
         return None
 
     def crowded(self, ranks_per_core: float) -> Self:
-        """Return the protocol with its costs for ranks that share a core. By default, these do not change."""
+        """Return the protocol with its costs for ranks that share a core. By default, the costs do not change."""
         return self
 
     @abstractmethod
@@ -101,7 +101,7 @@ class Protocol(Component, ABC):
         """Return the algorithm that the library itself chooses."""
 
     def message_begins_s(self, sent_s: float, received_s: float, latency_s: float, from_anyone: bool) -> float:
-        """Return when the bytes of a message begin to flow. By default, that is when both sides are posted.
+        """Return when the bytes of a message begin to flow. By default, they flow once both sides are posted.
 
         Args:
             sent_s, received_s: when its send and its receive were posted.
@@ -135,25 +135,26 @@ class Gloo(Protocol):
 
     Args:
         setup_s: seconds before the first step of every collective.
-        own_setup_s: the same beyond `setup_s`, by kind of collective, in groups of several ranks.
-        own_byte_s: the same for each byte of the payload, which c10d copies in some kinds.
+        own_setup_s: further setup seconds by kind of collective, in groups of several ranks.
+        own_byte_s: further setup seconds per byte, for the kinds of collective in which c10d copies the payload.
         overhead_s: seconds of every transfer beyond the links' latency.
         gap_s: the least seconds that a transfer takes to leave, since a core handles each (g of the LogP model).
         efficiency: payload over bytes on the wire.
         rendezvous: whether senders wait for a notice; otherwise, messages leave at once.
         threads: how many collectives of a group a rank carries out at the same time; others queue.
         window_bytes: the most that a TCP connection moves in a round trip.
-        first_window_bytes: the same for the first round trip of a connection, after which it doubles with each
+        first_window_bytes: the window of a connection's first round trip, which then doubles every round trip
             (`slow_start.py`); None if connections begin with large windows.
         buffer_bytes: the largest message that the kernel takes from its sender at once.
         call_s: seconds in which a rank's core begins a collective, a send or a receive.
-        after_computing_s: seconds that an exchange costs a rank whose caches have lost the library meanwhile.
+        after_computing_s: seconds that an exchange costs a rank whose computing has evicted the library from the
+            caches.
         skew: the fraction of its compute time since its last collective for which a rank waits at the next one, because
             cores of the same kind are not equally fast at every moment.
         core_share: the fraction of an operation's time for which its ranks' cores cannot compute.
-        message_share: the same for messages from rank to rank; None for `core_share`.
-        slice_s: seconds for which a rank that computes keeps its core, since its background activity began to wait for
-            a message, unless it takes a batch before. With 0, background activities have cores of their own.
+        message_share: that fraction for point-to-point messages; None for `core_share`.
+        slice_s: seconds for which a computing rank keeps its core after its background activity began to wait for a
+            message, unless the rank takes a batch earlier. With 0, background activities have cores of their own.
     """
 
     setup_s: NonNegative
@@ -175,7 +176,7 @@ class Gloo(Protocol):
     gap_s: NonNegative = 0.0
 
     library: ClassVar[str] = "gloo"
-    notices_deaths: ClassVar[bool] = True  # over TCP, which the kernel closes when a process ends
+    notices_deaths: ClassVar[bool] = True  # gloo uses TCP connections, which the kernel closes when a process ends
     CHOICES: ClassVar[dict[str, str]] = _COMMON | {
         "all_reduce": "pipelined_ring",
         "all_gather": "halved_ring",
@@ -205,7 +206,7 @@ class Gloo(Protocol):
     @override
     def plan(self, kind: str, hosts: np.ndarray, payload_bytes: float, root: int, parts: np.ndarray | None) -> Plan:
         made = super().plan(kind, hosts, payload_bytes, root, parts)
-        if self.rendezvous and kind == "broadcast":  # all ranks post their receives at its beginning
+        if self.rendezvous and kind == "broadcast":  # all ranks post their receives when the broadcast begins
             made = self.priced(plans.notified(made), hosts, payload_bytes)
         elif self.rendezvous and kind != "message":  # `message_begins_s` accounts for the notice of a message
             made = replace(made, trips=2)
@@ -250,7 +251,7 @@ class Nccl(Protocol):
         ll128_below_bytes: payloads of fewer bytes use LL128 if its setup and its steps take less time than Simple's.
         setup_s: seconds before the first step, by wire protocol.
         inside_overhead_s: seconds of every transfer between two ranks of one host, by wire protocol.
-        overhead_s: the same between two hosts.
+        overhead_s: seconds of every transfer between two hosts.
         efficiency: payload over bytes on the wire, by wire protocol.
         inside_bytes_per_s: the rate of an accelerator's links inside its host; None if sizes alone decide.
         switch_efficiency: the fraction of that rate at which the switch between the accelerators can sum; 0 for a
@@ -259,14 +260,14 @@ class Nccl(Protocol):
         device_share: the fraction of an accelerator that a collective takes from computing while it runs.
         buffer_bytes: the largest send that fits NCCL's buffer, so that later messages do not queue behind it.
         host_latency_s: the latency of a message that NCCL cannot carry, which goes over gloo.
-        host_bytes_per_s: the rate at which a rank sends such messages, and that at which it receives them.
+        host_bytes_per_s: the rate at which a rank sends such messages, and also receives them.
         link_efficiency: the fraction of the links' rate that NCCL's kernels reach.
-        pair_efficiency: the same inside a host for a collective of two ranks, and for an all-to-all, which consists of
-            sends between two ranks: NCCL starts fewer channels for them.
+        pair_efficiency: that fraction inside a host for a collective of two ranks, and for an all-to-all, which
+            consists of sends between two ranks: NCCL starts fewer channels for them.
         ramp_s: the seconds that a collective inside a host loses until the links run at their rate, but at most as
             long as its payload takes on a link.
-        network_ramp_s: the same for a collective between hosts, for each doubling of its ranks; an all-reduce, which
-            passes them twice, loses twice as much.
+        network_ramp_s: the ramp of a collective between hosts, for each doubling of its ranks; an all-reduce, which
+            passes its ranks twice, loses twice as much.
         network_ramp_bytes: a smaller payload loses only a proportional fraction of the ramp.
     """
 
@@ -292,7 +293,7 @@ class Nccl(Protocol):
     network_ramp_bytes: Positive = optional(1.6e7)
 
     library: ClassVar[str] = "nccl"
-    notices_deaths: ClassVar[bool] = False  # kernels on the device wait on, until torch's watchdog ends them
+    notices_deaths: ClassVar[bool] = False  # NCCL's kernels keep waiting until torch's watchdog ends them
     WIRE_PROTOCOLS: ClassVar[tuple[str, ...]] = ("LL", "LL128", "Simple")
     CHOICES: ClassVar[dict[str, str]] = _COMMON | {
         "all_gather": "rail_rings",
@@ -343,7 +344,7 @@ class Nccl(Protocol):
         return passes * share * log2(len(hosts)) * self.network_ramp_s
 
     def _is_inside(self, hosts: np.ndarray) -> bool:
-        """Return whether all ranks are in one host and the rate of its links is known."""
+        """Return whether all ranks are on one host, and the rate of the links inside the host is known."""
         return self.inside_bytes_per_s is not None and len(hosts) > 1 and bool((hosts == hosts[0]).all())
 
     def _estimated_s(self, plan: Plan) -> float:
@@ -364,7 +365,7 @@ class Nccl(Protocol):
     def priced(self, plan: Plan, hosts: np.ndarray, payload_bytes: float) -> Plan:
         """Choose the wire protocol and add its costs.
 
-        A payload of medium size in few steps uses Simple if LL128 would not shorten them enough.
+        A medium payload in few steps uses Simple if LL128 would not shorten the steps enough.
         """
         if self._is_inside(hosts):
             # a limit of 0 disables a protocol

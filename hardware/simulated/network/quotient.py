@@ -25,8 +25,8 @@ class Quotient:
 
     Args:
         program: the program of the first rank of each class.
-        ranks: the rank of the run that each rank of the program represents.
-        links: the links that it uses, each the first of its kind.
+        ranks: the global rank that each rank of the program represents.
+        links: the links that the program uses, each the first of its kind.
     """
 
     program: Program
@@ -35,7 +35,7 @@ class Quotient:
 
 
 class LinkKinds:
-    """The links that translations map to each other, as far as the transfers seen so far show it.
+    """Groups the links that translations map to each other, as far as the transfers seen so far show.
 
     Attributes:
         first: the first link of each link's kind, shape (links,).
@@ -53,7 +53,7 @@ class LinkKinds:
             together: links, shape (kinds, links); those in one row are of one kind.
 
         Returns:
-            whether that is possible: the links of each kind then have the same capacity and latency.
+            whether the links could be joined, which requires equal capacity and latency within each kind.
         """
         rows = np.repeat(np.arange(len(together)), together.shape[1])
         links, first = together.ravel(), self.first.copy()
@@ -77,7 +77,7 @@ class LinkKinds:
 
 
 def quotient(plan: Plan, siblings: np.ndarray, symmetry: Symmetry, wires: Wires, kinds: LinkKinds) -> Quotient | None:
-    """Return the plan with one rank for each set of symmetric ranks; None if such ranks act differently.
+    """Return the plan with one rank for each set of symmetric ranks; None if symmetric ranks act differently.
 
     Args:
         plan: the plan of each group.
@@ -101,7 +101,7 @@ class _Transfers:
     """The transfers of one step, by kind and translation.
 
     Args:
-        sources, destinations: ranks of the run, shape (kinds, translations); the first of each row represents the row.
+        sources, destinations: global ranks, shape (kinds, translations); the first of each row represents the row.
         payload_bytes, latency_s, most: of each kind of transfer, shape (kinds,).
         routes: the links of each transfer, shape (kinds, translations, hops), padded with -1.
         efficiency: payload over bytes on the wire.
@@ -117,7 +117,7 @@ class _Transfers:
 
     @staticmethod
     def of(step: Step, plan: Plan, siblings: np.ndarray, symmetry: Symmetry, wires: Wires) -> "_Transfers | None":
-        """Return the transfers of all siblings; None if a translation maps some transfer to none."""
+        """Return the transfers of all sibling groups; None if a translation maps a transfer to one that is missing."""
         sources, destinations = siblings[:, step.sources].ravel(), siblings[:, step.destinations].ravel()
         payload_bytes = np.tile(step.payload_bytes, len(siblings))
         elements = symmetry.elements[sources]
@@ -143,7 +143,7 @@ class _Transfers:
         return _Transfers(sources[order], destinations[order], *first, routes, plan.efficiency)
 
     def join(self, kinds: LinkKinds) -> bool:
-        """Record which links the translations map to each other; return whether that is possible."""
+        """Record which links the translations map to each other; return whether these links could be joined."""
         by_hop = np.moveaxis(self.routes, 2, 1).reshape(-1, self.routes.shape[1])  # (kinds x hops, translations)
         used = by_hop[by_hop[:, 0] >= 0]
         return not len(used) or kinds.join(used)
@@ -152,12 +152,13 @@ class _Transfers:
         """Return one send for each kind; None if the links of a kind are not all crossed by equally many transfers.
 
         Args:
-            index: the rank of the program that represents each rank of the run.
+            index: the rank of the program that represents each global rank.
             kinds: the kinds of links.
         """
         sizes = np.bincount(kinds.first, minlength=len(kinds.first))
         by_hop = np.sort(np.moveaxis(self.routes, 2, 1), axis=2)  # (kinds, hops, translations)
-        times = self.routes.shape[1] // np.maximum(1, 1 + (np.diff(by_hop, axis=2) > 0).sum(2))  # per link
+        # the transfers per link
+        times = self.routes.shape[1] // np.maximum(1, 1 + (np.diff(by_hop, axis=2) > 0).sum(2))
         first = np.where(by_hop[..., 0] >= 0, kinds.first[by_hop[..., 0]], -1)  # (kinds, hops)
         used = first >= 0
         if (times * np.where(used, sizes[first], 0) != np.where(used, self.routes.shape[1], 0)).any():

@@ -1,7 +1,7 @@
-"""Rings through hosts with several ranks: one for each rank of a host, each of which leaves the host from another rank.
+"""Rings through hosts with several ranks. There is one ring per rank of a host, and each uses another NIC.
 
 Ring c visits all ranks of a host from its rank c on, and goes from the last of them to rank c of the next host, over
-that rank's rail. So all NICs are in use. If the hosts are alike, all ranks do the same: 1 in g parts of what a
+that rank's rail. So all NICs are in use. If the hosts are symmetric, all ranks do the same: 1 in g parts of what a
 rank sends in a step leaves the host, the others stay inside. (NCCL makes such rings, its channels, if hosts have
 several NICs.)
 """
@@ -18,7 +18,7 @@ from hardware.simulated.network.plans import Plan, Step
 def on_rails(ring: Plan, hosts: np.ndarray) -> Plan:
     """Return the plan of a ring spread over as many rings as the host with the fewest ranks has ranks.
 
-    The plan stays as it is if that is one rank, or if there is only one host.
+    The plan stays as it is if some host has only one rank, or if there is only one host.
 
     Args:
         ring: a plan in whose every step all ranks send a part to the next rank.
@@ -33,7 +33,7 @@ def on_rails(ring: Plan, hosts: np.ndarray) -> Plan:
 
 
 def rings(hosts: np.ndarray) -> list[list[int]]:
-    """Return the ranks of each ring in its order: a single ring through all ranks if there is one host or one rail."""
+    """Return the ranks of each ring in order. With one host or one rail, there is one ring through all ranks."""
     groups = [np.flatnonzero(hosts == host).tolist() for host in dict.fromkeys(hosts.tolist())]
     number = min(map(len, groups))
     if 1 in (number, len(groups)):

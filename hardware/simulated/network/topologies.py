@@ -103,7 +103,7 @@ class FatTree(Network):
         hosts_per_leaf: the number of hosts on a leaf switch.
         latency_s: the latency of one cable: a route has two cables within a leaf, four between leaves.
         bandwidth_bytes_per_s: the bandwidth of a host's port in each direction.
-        oversubscription: the bandwidth of a leaf's hosts over that of the leaf to the spine.
+        oversubscription: the bandwidth of a leaf's hosts divided by the leaf's bandwidth to the spine.
     """
 
     latency_meaning: ClassVar[str] = _TWICE
@@ -137,8 +137,8 @@ class FatTree(Network):
 class Rails(Network):
     """Hosts with several accelerators that are all connected inside, each with a NIC on a rail of its own.
 
-    An accelerator reaches those of the same index on other hosts over its NIC. To reach another index, it first passes
-    the data to the accelerator of that index on its own host (NCCL's PXN).
+    An accelerator reaches the accelerators of the same index on other hosts over its NIC. To reach another index, it
+    first passes the data to the accelerator of that index on its own host (NCCL's PXN).
 
     Args:
         devices_per_host: the number of accelerators of a host.
@@ -232,7 +232,7 @@ class Sites(Network):
         def route(sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
             between = np.stack([first + sites[sources], first + num_sites + sites[destinations]], 1)
             between[sites[sources] == sites[destinations]] = -1
-            hops = local.route(sources, destinations)  # the last one is the destination's NIC
+            hops = local.route(sources, destinations)  # the last hop is the destination's NIC
             return np.column_stack([hops[:, :-1], between, hops[:, -1]])
 
         return Wires(names, latency_s, bandwidth, route)
@@ -368,7 +368,7 @@ class Edges(Network):
         return Wires(names, np.array(latency_s), np.array(bandwidth), route)
 
     def _shortest_paths(self, source: str, directed: list[tuple]) -> dict[str, tuple[str, ...]]:
-        """Return the nodes of the shortest path to each node: of equal ones that with fewest hops, then by name."""
+        """Return the nodes of the shortest path to each node. Ties are broken by fewest hops, then by name."""
         near: dict[str, list[tuple[str, float]]] = {}
         for a, b, latency_s, _ in directed:
             near.setdefault(a, []).append((b, latency_s))

@@ -1,6 +1,6 @@
 """Collectives along trees, and all-reduces in which ranks at distances of powers of two exchange data.
 
-In the latter, the ranks beyond the largest power of two send theirs to a partner first.
+In these all-reduces, the ranks beyond the largest power of two first send their data to a partner.
 """
 
 from collections.abc import Iterator
@@ -38,7 +38,7 @@ def binomial_reduce(num_ranks: int, payload_bytes: float, root: int = 0) -> Plan
 
 
 def binomial_scatter(num_ranks: int, payload_bytes: float, root: int = 0) -> Plan:
-    """Return the plan in which every rank that has parts for others passes on the half for the more distant ranks."""
+    """Return the plan in which every rank that holds parts for other ranks passes on the more distant half."""
     part, rounds = payload_bytes / num_ranks, []
     for reach in reversed(_reaches(num_ranks)):
         rows = [
@@ -108,7 +108,7 @@ def _parents(begin: int, end: int, parent: int | None) -> Iterator[tuple[int, in
 def _mirrored(rank: int, num_ranks: int) -> int:
     """Return the rank that takes this rank's place in the second tree.
 
-    It has the other parity, except for one rank if the number of ranks is odd.
+    The returned rank has the other parity, except for one rank if the number of ranks is odd.
     """
     return num_ranks - 1 - rank if num_ranks % 2 == 0 else (rank + 1) % num_ranks
 
@@ -145,7 +145,7 @@ def _inner(num_ranks: int) -> int:
 
 
 def _folded(num_ranks: int, payload_bytes: float, exchanges: list[tuple[int, float]]) -> Plan:
-    """Return the plan of exchanges (distance, bytes) among inner ranks; the others join before and after them."""
+    """Return the plan of exchanges (distance, bytes) among the inner ranks; the other ranks join before and after."""
     inner = _inner(num_ranks)
 
     def steps() -> Iterator[Step]:

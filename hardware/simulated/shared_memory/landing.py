@@ -18,13 +18,13 @@ from harness.environment.torch_private import tree_leaves
 
 
 class Landing(Operators):
-    """Charges a rank for the lines of shared models, and applies its updates when their computation is paid for.
+    """Charges a rank for the cache lines of shared models, and applies an update when its compute time is over.
 
     Args:
         engine: the engine of the simulation.
         models: the shared models.
         rank: the rank that calls the operators.
-        charge: spends seconds of the rank.
+        charge: charges seconds to the rank.
     """
 
     def __init__(self, engine: Engine, models: SharedModels, rank: int, charge: Callable[[float], None]) -> None:
@@ -47,7 +47,7 @@ class Landing(Operators):
         return output
 
     def _shared(self, func: Any, args: tuple, kwargs: dict) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
-        """Return the tensors on shared models that a call reads, and those that it writes."""
+        """Return the views of shared models that an operator reads, and the views that it writes."""
         read, written = [], []
         writes, fills = effects(func)
         for name, argument in (*enumerate(args), *kwargs.items()):

@@ -4,11 +4,11 @@ In the folder shared_memory, cache_lines.py has the cost of cache lines that sev
 of locks, and memory_loop.py the order in which updates read and write. Neither the interconnect nor the memory of a
 socket is ever congested.
 
-Rows of native kernels come from memory. The cost of a kernel (hardware.compute) includes rows on the core's own socket;
-every byte from another socket takes 1 / remote - 1 / local bandwidth longer. Rows that are visited in the order of
-storage arrive sooner: `sequential_rows` is the factor of a nonzero's cost then. So do rows that the core's own cache
-still holds (row_caches.py). Rows in the cache that the socket's cores share save a part of the wait for memory, by the
-ratio of the latencies.
+The data rows of native kernels come from memory. The cost of a kernel (hardware.compute) includes rows on the core's
+own socket; every byte from another socket takes 1 / remote - 1 / local bandwidth longer. Rows that are visited in the
+order of storage arrive sooner: `sequential_rows` is the factor of a nonzero's cost then. Rows that the core's own cache
+still holds cost as little (row_caches.py). Rows in the cache that the socket's cores share save a part of the wait for
+memory, by the ratio of the latencies.
 
 Tensors without an explicit node lie where `memory_policy` says: page by page on all sockets (interleave), on one
 (bind:<socket>), or on the socket of rank 0, which touches them first.
@@ -49,15 +49,16 @@ class SharedMemory(Component):
         local_memory_s: time to fetch a line from the memory of the core's own socket.
         remote_memory_s: time to fetch a line from the memory of another socket.
         outstanding_misses: cache misses that a core can have in flight.
-        outstanding_clashes: the same for lines that other cores took between the read and the write of an update.
-        outstanding_atomics: the same for atomic operations.
+        outstanding_clashes: misses in flight for lines that other cores took between the read and the write of an
+            update.
+        outstanding_atomics: atomic operations that a core can have in flight.
         migrates: whether a read of a line that another core wrote also gives the right to write it.
         atomic_s: time of an atomic operation on a line in the core's own cache.
         lock_s: extra time of an update under an uncontended lock.
         spin_s: time for which a worker polls a spin lock without pause.
         yield_s: time between its polls after that, when it yields its core to others.
         wake_s: time to wake a thread that sleeps on a mutex.
-        sleep_s: time from then until the woken thread runs.
+        sleep_s: time from the wake-up until the woken thread runs.
         doze_s: time from finding a mutex held until the thread sleeps.
         futex_s: time of a system call for a mutex on which no thread sleeps: to release it, and to try again.
         pin_policy: spread (ranks round robin over the sockets), fill (all cores of one socket before the next's) or
@@ -65,10 +66,10 @@ class SharedMemory(Component):
         memory_policy: where tensors lie without an explicit node: first_touch, interleave or bind:<socket>.
         local_bytes_per_s: one core's bandwidth from the memory of its own socket.
         remote_bytes_per_s: one core's bandwidth from the memory of another socket.
-        sequential_rows: cost of a nonzero in rows visited in the order of storage / in random ones.
+        sequential_rows: cost of a nonzero if rows are visited in storage order, relative to random order.
         shared_cache_bytes: size of the cache that the cores of a socket share; 0 if unknown.
         threads_per_core: hardware threads of a core.
-        siblings_throughput: work of a core with two busy hardware threads / with one.
+        siblings_throughput: throughput of a core with two busy hardware threads, relative to one.
         oversubscribe: whether ranks beyond the cores begin again with the first core, instead of being refused.
     """
 
@@ -125,14 +126,14 @@ class SharedMemory(Component):
 
     @property
     def places(self) -> int:
-        """The number of cores or, if ranks share these, of hardware threads."""
+        """The number of cores, or of hardware threads if ranks use both threads of a core."""
         return self.sockets * self.cores_per_socket * (self.threads_per_core if self.pairs else 1)
 
     def check(self, num_workers: int) -> None:
         """Refuse more workers than the machine has cores or hardware threads.
 
         Raises:
-            UserError: naming both.
+            UserError: naming both numbers.
         """
         nouns, factors = "cores", f"sockets={self.sockets} x cores_per_socket={self.cores_per_socket}"
         if self.pairs:
@@ -143,7 +144,7 @@ class SharedMemory(Component):
         require(min(num_workers, self.places) <= MAX_WORKERS, "hardware.num_workers", rule, num_workers)
 
     def core(self, rank: int) -> int:
-        """Return the number of a rank's core among those in use."""
+        """Return the index of a rank's core among the cores in use."""
         return rank % self.places // (THREADS if self.pairs else 1)
 
     def sibling(self, rank: int, num_ranks: int) -> int | None:
@@ -174,7 +175,7 @@ class SharedMemory(Component):
         return core % self.sockets if self.pin_policy == "spread" else core // self.cores_per_socket
 
     def num_sockets(self, num_ranks: int) -> int:
-        """Return the number of sockets that have at least one of the ranks. They are the first ones."""
+        """Return the number of sockets that hold at least one rank. These are always the first sockets."""
         return 1 + max(self.socket(rank) for rank in range(num_ranks))
 
     def fetch_s(self, reader: int, owner: int) -> float:
@@ -207,7 +208,7 @@ class SharedMemory(Component):
         """Return the socket of each line of a tensor that begins on a page, shape (num_lines,).
 
         Args:
-            node: the socket whose memory holds it; None for the default placement.
+            node: the socket whose memory holds the tensor; None for the default placement.
         """
         home = self.home if node is None else node
         if home is not None:

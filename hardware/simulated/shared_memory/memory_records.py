@@ -6,7 +6,7 @@ import numpy as np
 
 NOBODY = -1
 
-BEGIN, READ, WRITE, STORE = range(4)  # a worker's next event
+BEGIN, READ, WRITE, STORE = range(4)  # the kinds of a worker's next event
 
 WORKER = np.dtype(
     [
@@ -19,8 +19,8 @@ WORKER = np.dtype(
         ("pace", np.float64),  # virtual seconds that a second's work takes
         ("slope", np.float64),  # computed at the read, used at the write
         ("salt", np.uint64),  # seed of the random numbers of its chunk
-        ("seen", np.int64),  # updates of its model when it read
-        ("loaded", np.int64),  # updates of its model when it began to write
+        ("seen", np.int64),  # the number of its model's updates when it read
+        ("loaded", np.int64),  # the number of its model's updates when it began to write
         ("ticket", np.int64),  # ticket of its update in a round robin
         ("taken", np.int64),  # locks of coordinates that its update holds, or atomic additions it has begun
         ("weights", np.int64),  # address of its model
@@ -31,7 +31,7 @@ WORKER = np.dtype(
         ("first_coordinate", np.uint64),  # first coordinate of its model in `written`
         ("position", np.int64),  # index of its sample in its chunk
         ("count", np.int64),  # number of samples in its chunk
-        ("row_s", np.float64),  # extra seconds for the row of a sample to arrive from where it lies
+        ("row_s", np.float64),  # extra seconds to fetch a sample's row from its memory node
         ("row_nonzero_s", np.float64),  # the extra seconds for each nonzero of that row
         ("event", np.int64),  # the kind of its next event
         ("core", np.int64),  # the core on which it runs
@@ -42,10 +42,10 @@ WORKER = np.dtype(
 
 
 class Costs(NamedTuple):
-    """Seconds for each part of an update, and the numbers that determine them."""
+    """The seconds of each part of an update, and the sizes that determine these times."""
 
     sample_s: float
-    nonzero_s: float  # for a coordinate whose row is in the cache
+    nonzero_s: float  # seconds per coordinate if the row is in the cache
     delay_s: float
     atomic_s: float
     wake_s: float
@@ -57,5 +57,5 @@ class Costs(NamedTuple):
     yield_s: float
     line_shift: np.uint64  # log2 of the parameters in a line
     block: np.uint64  # parameters in a coordinate
-    row_lines: tuple[float, float]  # lines of a row, and of each of its nonzeros, that pass through a cache
+    row_lines: tuple[float, float]  # the cache lines that a row takes: per row, and per nonzero
     crowding: float  # factor of a worker's computing time while its sibling computes, too

@@ -1,8 +1,8 @@
 """The rows of native kernels that caches still hold when a worker returns to them.
 
 A worker visits all its rows before it visits one again, and a cache evicts the line that was used longest ago. So a
-cache keeps all rows that its cores visit if these fit into it with the model, and otherwise none that helps. Real
-caches still hold some rows if these only slightly exceed their size.
+cache keeps all rows that its cores visit if these fit into it with the model, and otherwise keeps no row until its next
+visit. Real caches still hold some rows if these only slightly exceed their size.
 """
 
 import numpy as np
@@ -17,7 +17,7 @@ class RowCache:
     """A cache that holds either all rows that its cores visit, or none.
 
     Args:
-        cache_bytes: its size.
+        cache_bytes: the size of the cache.
     """
 
     def __init__(self, cache_bytes: int) -> None:
@@ -25,7 +25,7 @@ class RowCache:
         self._visited: dict[int, np.ndarray] = {}  # whether each row has been visited, by the address of the rows
 
     def visit(self, kernel: Kernel, samples: np.ndarray, model_bytes: int) -> np.ndarray:
-        """Visit rows, and return which of them the cache holds from before, bool, shape (samples,)."""
+        """Visit rows, and return which of them were cached already, bool, shape (samples,)."""
         if self._room_bytes < model_bytes:
             return np.zeros(len(samples), bool)
         indptr, address = kernel.indptr.numpy(), kernel.indices.data_ptr()

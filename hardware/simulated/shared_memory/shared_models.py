@@ -40,12 +40,12 @@ class _Model:
 
 @dataclass(frozen=True)
 class _Setup:
-    """The kernel and the locks that all ranks use at a time."""
+    """The kernel and the locks that all ranks currently use."""
 
     kernel: Kernel
     access: Access
-    like: torch.dtype | None  # the type of the models, None if their hottest coordinates are replicated
-    native: tuple  # the arguments that compiled code gets for these, in the order of `memory_loop.advance`
+    like: torch.dtype | None  # the models' dtype; None if their hottest coordinates are replicated
+    native: tuple  # the kernel and locks as arguments of `memory_loop.advance`
 
 
 class SharedModels:
@@ -92,7 +92,7 @@ class SharedModels:
 
         Args:
             tensor: the tensor.
-            node: the memory node in which it lies; None follows the memory's policy.
+            node: the NUMA node that holds the tensor; None follows `memory_policy`.
         """
         ledger, first_line = self._ledger, self._lines.add(tensor.nbytes, node)
         self._models[tensor.data_ptr()] = _Model(len(ledger.versions), first_line, len(ledger.written), tensor.numel())
@@ -102,34 +102,34 @@ class SharedModels:
         )
 
     def adopt(self, tensor: torch.Tensor, node: int) -> None:
-        """Register a tensor that is neither one of these models nor part of one, but is locked like them."""
+        """Register a private tensor whose locks cost time like those of the shared models."""
         if not self.shares_storage(tensor):
             self.add(tensor, node)
 
     def holds(self, tensor: torch.Tensor) -> bool:
-        """Return whether `tensor` is one of these models."""
+        """Return whether `tensor` is one of the shared models."""
         model = self._models.get(tensor.data_ptr())
         return model is not None and model.size == tensor.numel()
 
     @property
     def is_empty(self) -> bool:
-        """Whether there is no model so far."""
+        """Whether no shared model has been registered yet."""
         return not self._models
 
     def shares_storage(self, tensor: torch.Tensor) -> bool:
-        """Return whether `tensor` is one of these models or a view into one."""
+        """Return whether `tensor` is one of the shared models or a view into one."""
         return tensor.untyped_storage().data_ptr() in self._models
 
     def read_s(self, rank: int, tensors: Sequence[torch.Tensor]) -> float:
-        """Let `rank` hold every line under `tensors`, which are views of these models; return the stall in seconds."""
+        """Load the cache lines of `tensors`, views of shared models, for `rank`; return the stall in seconds."""
         return self._lines.read_s(rank, [self._lines_under(tensor) for tensor in tensors], self._engine.env.now)
 
     def write_s(self, rank: int, tensors: Sequence[torch.Tensor]) -> float:
-        """Make `rank` the only holder of every line under `tensors`; return the stall in seconds."""
+        """Make `rank` the only holder of the cache lines of `tensors`; return the stall in seconds."""
         return self._lines.write_s(rank, [self._lines_under(tensor) for tensor in tensors], self._engine.env.now)
 
     def forgotten_s(self, rank: int, kernel: Kernel, model: torch.Tensor, samples: torch.Tensor) -> float:
-        """Return the extra seconds of a kernel on a rank's own model because its cache cannot hold the model."""
+        """Return the extra seconds of a kernel whose private model does not fit the rank's cache."""
         return self._lines.forgotten_s(rank, model, kernel, samples)
 
     def run(
@@ -142,7 +142,7 @@ class SharedModels:
         access: Access,
         salt: int,
     ) -> None:
-        """Run a chunk of samples on a shared model, as the current activity, and spend its time."""
+        """Run a chunk of samples on a shared model as the current activity, and charge its time."""
         engine = self._engine
         engine.sync()
         if len(samples) == 0:
@@ -160,7 +160,7 @@ class SharedModels:
 
     @contextmanager
     def _turn(self, rank: int) -> Iterator[None]:
-        """Let ranks that share a core run their chunks in turn, so that staleness is that of the cores."""
+        """Let ranks that share a core run their chunks in turn, so that staleness depends on the number of cores."""
         place, done = rank % self._memory.places, Signal()
         before, self._turns[place] = self._turns.get(place), done
         try:
