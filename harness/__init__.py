@@ -2,4 +2,4 @@
 
 from twinclock_imports.shared_names import share as _share
 
-_share(__name__)  # a user's package may have this name too, and then replaces this module: define nothing here
+_share(__name__)  # a user's package of this name may replace this module, so define nothing here

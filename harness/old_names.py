@@ -38,7 +38,7 @@ class Table:
 
     def __init__(self, rows: dict[str, str]) -> None:
         self.modules = {old: new for old, new in rows.items() if ":" not in old}
-        self.names: dict[str, dict[str, tuple[str, str]]] = {}  # by today's module: old name -> its row
+        self.names: dict[str, dict[str, tuple[str, str]]] = {}  # {current module: {old name: its row}}
         for old, new in rows.items():
             module, _, name = old.partition(":")
             if name:
@@ -59,11 +59,11 @@ class Table:
 
 
 class OldNameFinder:
-    """Finds modules that have moved, and adds old names to those that have lost them. It leaves a user's alone.
+    """Finds modules that have moved, and adds old names to modules that lost them. Users' modules are left alone.
 
     Args:
         root: the folder of the packages that the rows are about.
-        packages: those of them that are Twinclock's in this process.
+        packages: the packages in `root` that Twinclock has claimed in this process.
     """
 
     def __init__(self, rows: dict[str, str], root: str, packages: set[str]) -> None:
@@ -105,7 +105,7 @@ class _Alias:
             _warn(module.__name__, new.__name__)
             sys.modules[module.__name__] = new
             return
-        # The modules of a package may have gone to several, so it stays an object of its own.
+        # A package's modules may have moved to different packages, so the old package stays a separate object.
         public = [name for name, each in vars(new).items() if name[0] != "_" and not isinstance(each, ModuleType)]
         vars(module).update(__all__=public, __getattr__=partial(self._of_package, module.__name__, new))
 
@@ -160,7 +160,7 @@ class _OldAttribute:
 
     def __get__(self, instance: Any, owner: type) -> Any:
         if all(name.isidentifier() for name in self._new.split(".")):
-            if instance is None and "." in self._new:  # only an instance has the object that holds it now
+            if instance is None and "." in self._new:  # the attribute has moved to a member of the instance
                 return self
             _warn(self._old, self._new)
             return attrgetter(self._new)(owner if instance is None else instance)
@@ -192,5 +192,6 @@ def _warn(old: str, new: str) -> None:
     )
 
 
-_READ_USER_INPUT = ("runpy", "harness.settings.build", "hydra._internal.utils")  # `python -m` and `_target_`
+# Modules that import names which users type.
+_READ_USER_INPUT = ("runpy", "harness.settings.build", "hydra._internal.utils")
 _TABLE = Table(MOVED)

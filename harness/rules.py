@@ -1,4 +1,4 @@
-"""Types of settings. Each has the rule that its values must keep.
+"""Annotated types for settings. Each carries the rule that its values must satisfy.
 
     @dataclass(frozen=True)
     class Ball(Component):
@@ -43,7 +43,7 @@ class Within:
         return f"in {self.ends[0]}{self.low:g}, {self.high:g}{self.ends[1]}"
 
     def holds(self, value: float) -> bool:
-        """Return whether a number keeps the rule."""
+        """Return whether a number satisfies the rule."""
         if self.low < value < self.high:
             return True
         return (value == self.low and self.ends[0] == "[") or (value == self.high and self.ends[1] == "]")
@@ -53,7 +53,7 @@ _Declared = TypeVar("_Declared")
 
 
 class Why(str):
-    """The reason for the rules of a type, which refusals give."""
+    """The reason for a type's rules, which error messages include."""
 
 
 Natural = Annotated[int, Within(0)]
@@ -76,13 +76,13 @@ class Component:
 
 
 def optional(default: Any, earlier: Any = dataclasses.MISSING) -> Any:
-    """Declare a keyword setting that YAML files may leave out. At its default it is no part of a run's identity.
+    """Declare a keyword setting that YAML files may leave out. At its default it is not part of a run's identity.
 
     Unlike a plain default it leaves no class attribute, so a subclass may have a required field of the same name.
 
     Args:
-        earlier: the value that does what versions without the setting did, if that is not the default. Their runs may
-            resume with it.
+        earlier: the value that reproduces versions without this setting, if the default does not. Their runs may resume
+            with it.
     """
     metadata = {"default": default, "earlier": earlier}
     return dataclasses.field(default_factory=lambda: copy(default), kw_only=True, hash=False, metadata=metadata)
@@ -101,7 +101,7 @@ def given_settings(component: Any) -> dict[str, Any]:
 
 
 def shared_settings(component: Any, declared: type[_Declared]) -> _Declared:
-    """Return a dataclass with a component's settings of the same names, and its defaults for those that it lacks."""
+    """Build the dataclass `declared` from a component's settings of the same names, with defaults for the rest."""
     names = [each.name for each in fields(cast(Any, declared))]
     return declared(**{name: getattr(component, name) for name in names if hasattr(component, name)})
 
@@ -144,7 +144,7 @@ def check(value: Any, hint: Any, field: str, words: str = "must be {}") -> None:
     harness.errors.UserError: slowdown must be >= 1: no device is faster than its worker, got 0.5
 
     Args:
-        words: how a refusal begins, with the rule in place of {}.
+        words: the template of the error message, with {} for the rule.
 
     Raises:
         UserError: naming the field, the rule and the value.

@@ -5,7 +5,7 @@
     target  - - - - - o x - - - - -    x: the crossing, on the straight line between the last probe that misses the
                           o               target and the first that meets it
 
-A run without probes, and any target but the run's own, has only the rows of its history to go by.
+For a run without probes, or a target other than the run's own, the crossing comes from the history's rows.
 """
 
 import math
@@ -40,8 +40,8 @@ class Target(Component):
         loss: the value to reach if `metric` is a loss and `value` is None; None for no target.
         metric: a key of the problem's `evaluate`.
         value: the value to reach, for any metric.
-        mode: whether the metric is to fall (`min`) or to rise (`max`); `auto` goes by its name.
-        resolution: the distance of two probes, as a fraction of the samples so far; None for no probes.
+        mode: whether the metric should fall (`min`) or rise (`max`); `auto` decides by its name.
+        resolution: the spacing of probes, as a fraction of the samples so far; None for no probes.
     """
 
     loss: float | None
@@ -95,8 +95,8 @@ class Target(Component):
         no rate.
 
         Args:
-            rows: the history. It counts only if no probe meets the target.
-            probes: those that the run made for this target; pass those of another target among `rows`.
+            rows: the history. It is used only if no probe meets the target.
+            probes: the probes that the run made for this target. Pass probes for another target as part of `rows`.
         """
         if self.level is None:
             return {}

@@ -13,7 +13,7 @@ LIBRARIES = (sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"), "<")  
 _ROOT = Path(__file__).parents[1]
 _PROJECT = tuple(f"{_ROOT / name}{os.sep}" for name in (*PACKAGES, "twinclock_imports"))
 _NOT_THE_USERS = (*_PROJECT, str(_ROOT / "run.py"), *LIBRARIES)
-_PASSING_ON = ("nn/modules/module.py", "torch/_ops.py", "costs/metering.py")  # calls of modules and operators
+_PASSING_ON = ("nn/modules/module.py", "torch/_ops.py", "costs/metering.py")  # frames that only forward calls
 
 
 class CodePlace(NamedTuple):
@@ -27,7 +27,7 @@ class CodePlace(NamedTuple):
 
 
 def own_place(error: BaseException) -> CodePlace:
-    """Return the last line of the user's own code that an error has passed."""
+    """Return the innermost line of the user's own code in an error's traceback."""
     own = [frame for frame in traceback.extract_tb(error.__traceback__) if _is_own(frame.filename)]
     return CodePlace(own[-1].filename, own[-1].lineno or 0) if own else CodePlace()
 

@@ -74,12 +74,12 @@ class Comparison:
 
     @cached_property
     def answers(self) -> dict[str, list[tuple[str, str]]]:
-        """The first lines of the comparison by the title of each table, as pairs of a label and a sentence."""
+        """The conclusions at the top of each table, as (label, sentence) pairs, keyed by the table's title."""
         return {title(table): list(answer(table)) for table in tables(self._runs)}
 
     @cached_property
     def undecided(self) -> list[str]:
-        """For each row that stopped too early to be ranked, the command (or the settings) of the run that decides."""
+        """For each row that stopped too early to be ranked, the command or settings of a run that would rank it."""
         races = (race for table in tables(self._runs) for kind in KINDS for race in undecided(table.on(kind)))
         return [race.command or " ".join(race.settings) for race in races]
 

@@ -1,7 +1,7 @@
-"""Forks the processes of repeated runs from one that has imported torch, and nothing of the user's.
+"""Forks the processes of repeated runs from a fork server that has imported torch, but none of the user's code.
 
-That server starts when a run follows one that has finished in the same `surroundings`, so a single run leaves no
-process behind. It ends when they change, when its caller ends, or after `server.IDLE_S` without a run.
+The server starts when a run follows a finished run with the same `surroundings`, so a single run leaves no process
+behind. It ends when the surroundings change, when its caller ends, or after `server.IDLE_S` without a run.
 """
 
 import atexit
@@ -33,7 +33,7 @@ def surroundings(path: list[str]) -> str:
     if not is_linux():
         return ""
     inherited = [os.getpid(), os.getcwd(), path, dict(os.environ), sorted(os.sched_getaffinity(0)), os.nice(0)]
-    # the user's packages may have our names
+    # Search all of `path`, since the user's packages may have the same names as ours.
     packages = [os.path.join(folder, name) for folder in dict.fromkeys([ROOT, *path]) for name in OWN]
     code = [tree_stamp(package, skipped=os.devnull) for package in packages]
     return joined([json.dumps(inherited), *code, folder_stamps(INSTALLED)])
@@ -47,7 +47,7 @@ def note_finished(stamp: str) -> None:
 
 @atexit.register
 def stop() -> None:
-    """End the server, unless a run uses it."""
+    """End the fork server, unless a run is using it."""
     for stamp in [*_idle]:
         if server := _idle.pop(stamp, None):
             server.end()
@@ -55,7 +55,7 @@ def stop() -> None:
 
 @contextmanager
 def forked(stamp: str, request: str, environment: dict[str, str]) -> Iterator["Forked | None"]:
-    """Yield the process of a run, with `request` as its argument; None if the caller has to start a new one."""
+    """Yield a forked process that runs `request`; None if the caller has to start a new process itself."""
     try:
         server = _idle.pop(stamp) or _Server(request, environment)
     except KeyError:

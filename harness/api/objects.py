@@ -1,7 +1,7 @@
 """A model and datasets that are Python objects, as settings of `problem=custom`.
 
 Each object is pickled into a file that is named by its content. Workers load it from there, and a run with the same
-objects finds its baseline and its twin. cloudpickle includes the classes that a notebook or a script defines.
+objects finds its baseline and its twin. cloudpickle also stores the classes that a notebook or a script defines.
 """
 
 import hashlib
@@ -24,7 +24,7 @@ def as_settings(objects: Mapping[str, Any], folder: Path) -> list[str]:
     """Write objects into a folder, and return the settings that name them.
 
     Args:
-        objects: by their keys in conf/problem/custom.yaml.
+        objects: the objects, by their keys in conf/problem/custom.yaml.
 
     Raises:
         UserError: if the model or the dataset is missing, or an object cannot be pickled.
@@ -52,12 +52,12 @@ def as_settings(objects: Mapping[str, Any], folder: Path) -> list[str]:
 
 
 def loaded(path: str) -> Any:
-    """Return a new copy of a written object. Its tensors are mapped from the file, so that workers share a dataset."""
+    """Load a new copy of a pickled object. Its tensors are memory-mapped, so that workers share a dataset."""
     return torch.load(path, map_location="cpu", weights_only=False, mmap=True)
 
 
 def iterated(path: str) -> Any:
-    """Return a new generator of a written generator function."""
+    """Load a pickled generator function, and return a new generator from it."""
     return loaded(path)()
 
 

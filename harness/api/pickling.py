@@ -13,7 +13,7 @@ class Pickler(cloudpickle.Pickler):
     """Writes a module with `weight_norm` or the like as its original class, its state and its parametrized names."""
 
     def reducer_override(self, obj: Any) -> Any:
-        """Return how to build an object again, or NotImplemented if pickle knows that."""
+        """Return how to rebuild a parametrized module. Other objects are left to cloudpickle."""
         if not (isinstance(obj, nn.Module) and "parametrizations" in vars(obj).get("_modules", ())):
             return super().reducer_override(obj)
         original: Any = parametrize.type_before_parametrizations(obj)

@@ -49,7 +49,7 @@ def main() -> None:
 
 
 def _run(config: DictConfig, answer: dict[str, Any]) -> None:
-    """Put the folder or the error into `answer`. An error that reached Hydra would be printed as well."""
+    """Do the run, and put its folder or its error into `answer`. Hydra would also print an error that reached it."""
     if Invocation.current().is_job:
         raise UserError("twinclock.run does one run: call it in a loop, and give the results to twinclock.compare")
     with as_sigterm(), beginning():
@@ -73,7 +73,7 @@ def _described(error: Exception) -> dict[str, str]:
 
 
 def _end_with_caller() -> None:
-    """End the run when the caller ends, which closes standard input. One with checkpoints saves first."""
+    """End the run when the caller exits, which closes standard input. A run with checkpoints saves first."""
     while os.read(0, 1):
         pass
     os.kill(os.getpid(), signal.SIGTERM)

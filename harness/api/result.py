@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
 
 def load(folder: str | Path, config_dir: str | Path | None = None) -> Result:
-    """Return the run in a folder, also one that is still running.
+    """Return the run in a folder, even if it is still running.
 
     Args:
         config_dir: the folder with the modules of your own problem, which `model` needs.
 
     Raises:
-        UserError: if the folder is not that of a run.
+        UserError: if the folder does not hold a run.
     """
     path = Path(folder).expanduser()
     if not (path / "manifest.json").is_file():

@@ -20,7 +20,7 @@ from harness.api.result import Result
 from harness.errors import UserError, WorkerFailed, require
 from twinclock_imports.shared_names import BEGIN
 
-STOP_S = 60.0  # the time in which an interrupted run writes its files
+STOP_S = 60.0  # how long an interrupted run may take to write its files
 Process = subprocess.Popen | forking.Forked
 
 
@@ -46,7 +46,7 @@ def run(
     """Do one run, as `twinclock run` does with the same settings, and return its summary, history and model.
 
     Args:
-        settings: such as "algorithm=ddp".
+        settings: overrides, such as "algorithm=ddp".
         model: a `torch.nn.Module`. Training starts from a copy of it, and the object is not changed.
         dataset: a map-style dataset or an `IterableDataset`; it is needed together with `model`.
         loss: `loss(outputs, targets)`, or "model" for the model's own (docs/reference/losses.md). By default it is
@@ -54,7 +54,7 @@ def run(
         test_dataset, collate_fn: as in conf/problem/custom.yaml.
         config_dir: a folder with options and modules of your own, as for --config-dir.
         quiet: whether to print nothing.
-        metrics: by name, functions of (outputs, targets), metrics of torchmetrics, or functions of `sklearn.metrics`.
+        metrics: maps names to functions of (outputs, targets), torchmetrics metrics, or functions of `sklearn.metrics`.
 
     Raises:
         UserError: for a setting or an object that cannot work.
@@ -63,7 +63,7 @@ def run(
     for each in settings:
         require(isinstance(each, str) and each[:1] != "-", "twinclock.run", 'takes settings such as "seed=1"', each)
     arguments, temporary = list(settings), None
-    if _value(settings, "tracking") == "none":  # the result is read from temporary files, which live as long as it does
+    if _value(settings, "tracking") == "none":  # write to a temporary folder, which lives as long as the result
         temporary = _Temporary()
         arguments += ["tracking=files", f"runs_dir={temporary.name}"]
     given = dict(
@@ -76,7 +76,7 @@ def run(
 
 
 def with_objects(settings: Sequence[str], given: Mapping[str, Any], runs_dir: str | None = None) -> list[str]:
-    """Return settings with those of `problem=custom` before them, if a model or a dataset is given as an object."""
+    """Return the settings, preceded by those of `problem=custom` if a model or a dataset is given as an object."""
     if not (objects := {name: each for name, each in given.items() if each is not None}):
         return [*settings]
     from harness.api.objects import as_settings  # noqa: PLC0415 - imports torch
@@ -128,7 +128,7 @@ def _started(request: str, stamp: str) -> Iterator[Process]:
 
 
 def _waited_for(process: Process, quiet: bool) -> tuple[int, str]:
-    """Return the exit status of a process and the end of its output, which goes to `sys.stdout` meanwhile."""
+    """Relay a process's output to `sys.stdout` until it ends. Return its exit status and the end of the output."""
     try:
         output = _relayed(process, quiet)
     except BaseException:

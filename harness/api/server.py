@@ -1,4 +1,4 @@
-"""The process that has imported torch and forks the processes of runs. `forking.py` is its caller's side."""
+"""The fork server, which imports torch once and forks a process for each run. `forking.py` is its client."""
 
 import json
 import os
@@ -17,14 +17,14 @@ IMPORTED = ("harness.commands.run.start", "hardware.simulated.machine", "harness
 
 
 def serve(descriptor: int) -> NoReturn:
-    """Fork a process for each request, and answer with its id and then its exit status."""
+    """Fork a process for each request, and answer with its pid and later its exit status."""
     sys.path += [folder for folder in json.loads(sys.argv[1])["path"] if folder not in sys.path]
     for module in ("harness.api.process", *IMPORTED):
         import_without_collecting(module)
     with Connection(descriptor) as connection, suppress(EOFError, ConnectionError):
         while connection.poll(IDLE_S):
             sys.argv[1] = connection.recv()
-            # the warning is about forking with numpy's idle threads
+            # Ignore Python's warning about forking with threads, which are only numpy's idle ones.
             with as_socket(connection) as line, warnings.catch_warnings(action="ignore"):
                 streams, pid = socket.recv_fds(line, 1, 2)[1], os.fork()
             if pid == 0:
@@ -38,7 +38,7 @@ def serve(descriptor: int) -> NoReturn:
 
 
 def _run(input_: int, output: int) -> NoReturn:
-    """Do a run as a new process would."""
+    """Do a run in the forked process, after resetting it to the state of a new process."""
     os.setsid()
     for source, number in ((input_, 0), (output, 1), (output, 2)):
         os.dup2(source, number)

@@ -26,10 +26,10 @@ def tune(
     """Do what `twinclock tune` does with the same settings, and return the entries of its --json, best first.
 
     Args:
-        settings: such as "algorithm=ddp,gossip", or "resume=last".
+        settings: overrides, such as "algorithm=ddp,gossip", or "resume=last".
         tune: further settings to tune, such as "algorithm.period".
-        seeds: the number of fresh seeds of each winner.
-        jobs: the processes for simulated trials; None for one on each core.
+        seeds: the number of fresh seeds with which each winner is run.
+        jobs: the number of processes for simulated trials; None for one per core.
         model, dataset, loss, test_dataset, collate_fn, config_dir, quiet, metrics: as for `twinclock.run`.
 
     Raises:

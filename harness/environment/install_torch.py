@@ -15,11 +15,11 @@ from dataclasses import dataclass
 from importlib.metadata import distributions
 from pathlib import Path
 
-INDEX = "https://download.pytorch.org/whl"  # it has an index for each build, such as /cpu and /cu126
-RELEASE = "2.13.0"  # the pin of constraints.txt, whose builds follow
+INDEX = "https://download.pytorch.org/whl"  # has a package index for each build, such as /cpu and /cu126
+RELEASE = "2.13.0"  # the version that constraints.txt pins; the tables below describe its builds
 ON_PYPI = "cu130"
-# The compute capabilities that each build has kernels for, as in `torch.cuda.PYTORCH_RELEASES_CODE_CC`. Of builds that
-# fit equally well the first is chosen: PyPI's, then the one that runs on most drivers.
+# The compute capabilities that each build has kernels for, as in `torch.cuda.PYTORCH_RELEASES_CODE_CC`. If several
+# builds fit equally well, the first wins: PyPI's, then the one that runs on most drivers.
 KERNELS = {
     "cu130": {"x86_64": (75, 80, 86, 90, 100, 120), "aarch64": (80, 90, 100, 110, 120)},
     "cu126": {"x86_64": (50, 60, 70, 75, 80, 86, 90), "aarch64": (80, 90)},
@@ -27,7 +27,7 @@ KERNELS = {
     "cu132": {"x86_64": (75, 80, 86, 90, 100, 120), "aarch64": (80, 90, 100, 110, 120)},
 }
 INTEGRATED = (53, 62, 72, 87, 101)  # Jetson's GPUs, which cannot run the kernels of other GPUs
-FIRST_DRIVER = {12: 525, 13: 580}  # for each major version of CUDA; it runs all minor versions
+FIRST_DRIVER = {12: 525, 13: 580}  # the first driver for each major version of CUDA; it runs all minor versions
 _CAPABILITY_ATTRIBUTES = (75, 76)  # CU_DEVICE_ATTRIBUTE_COMPUTE_CAPABILITY_MAJOR and _MINOR
 
 
@@ -54,7 +54,7 @@ class Driver:
 
 
 def find_driver(library: str = "libcuda.so.1") -> Driver | None:
-    """Return the NVIDIA driver, or None without one. It has no GPUs if it cannot be initialized, as on login nodes."""
+    """Return the NVIDIA driver, or None without one. It lists no GPUs if `cuInit` fails, as on login nodes."""
     version, count = ctypes.c_int(), ctypes.c_int()
     try:
         cuda = ctypes.CDLL(library)
@@ -121,7 +121,7 @@ def _cuda_major(build: str) -> int:
 
 
 def _supports(build: str, machine: str, gpu: Gpu) -> bool:
-    """Return whether a build has kernels for a GPU: those of its major version, and no higher minor version."""
+    """Return whether a build has kernels of a GPU's major compute capability and at most its minor one."""
     kernels, capability = KERNELS[build][machine], gpu.capability
     return capability not in INTEGRATED and any(capability // 10 * 10 <= each <= capability for each in kernels)
 
@@ -131,7 +131,7 @@ def _listed(gpus: Sequence[Gpu]) -> str:
 
 
 def main(arguments: Sequence[str]) -> None:
-    """Run the command."""
+    """Parse the command line, and install torch."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("constraints", type=Path, help="a file with a line torch==VERSION")
     parser.add_argument("--build", default="auto", help="auto, cpu, cuda for PyPI's build, or a name such as cu126")
@@ -150,7 +150,7 @@ def _provide(version: str, asked: str, index: str) -> None:
         if asked not in ("auto", installed):  # the libraries of CUDA 12 and 13 would overwrite each other's files
             sys.exit(f"error: the {installed} build of torch is installed: delete .venv to change to {asked}")
         return
-    os.environ.pop("CUDA_VISIBLE_DEVICES", None)  # the environment will also serve shells that show other GPUs
+    os.environ.pop("CUDA_VISIBLE_DEVICES", None)  # the environment must also work when other GPUs are visible
     build, reason = choose(find_driver(), platform.machine()) if asked == "auto" else (asked, "TORCH asks for it")
     print(f"installing the {build} build of torch {version}, since {reason}", flush=True)
     if any(_install(*source) for source in _sources(version, build, index)):
@@ -179,7 +179,7 @@ def _sources(version: str, build: str, index: str) -> list[list[str]]:
 
 
 def _install(*arguments: str) -> bool:
-    """Return whether pip has installed torch. Its dependencies come later, from pip's own sources."""
+    """Install torch with pip, and return whether that worked. Its dependencies are installed later."""
     command = [sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "--no-deps", *arguments]
     return subprocess.run(command, capture_output=True, check=False).returncode == 0
 

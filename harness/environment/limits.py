@@ -10,16 +10,16 @@ from pathlib import Path
 
 GROUPS, PROC = Path("/sys/fs/cgroup"), Path("/proc")
 MEMORY = (("memory.max", "memory.current"), ("memory.limit_in_bytes", "memory.usage_in_bytes"))  # cgroup v2, v1
-UNLIMITED = 1 << 62  # version 1 writes a number beyond it for no limit
+UNLIMITED = 1 << 62  # cgroup v1 writes a larger number than this for no limit
 
 
 def cpu_quota() -> float | None:
-    """Return the processor time that this process and its group may use in a second, in seconds; None for no limit."""
+    """Return the CPU quota of this process's control group, in cores; None for no limit."""
     quotas = [
         most[0] / most[1]
         for folder in _groups("cpu")
         for most in (
-            _numbers(folder / "cpu.max"),  # version 2: "200000 100000", or "max 100000"
+            _numbers(folder / "cpu.max"),  # cgroup v2: "200000 100000", or "max 100000"
             _numbers(folder / "cpu.cfs_quota_us") + _numbers(folder / "cpu.cfs_period_us"),  # "-1" for no limit
         )
         if len(most) == 2
@@ -56,16 +56,16 @@ def _free() -> Iterator[int]:
     for folder in _groups("memory"):
         for limit, usage in MEMORY:
             most, used = _numbers(folder / limit), _numbers(folder / usage)
-            stat = folder / "memory.stat"  # this cache is freed on demand; "total" includes version 1's subgroups
+            stat = folder / "memory.stat"  # file cache is freed on demand; in cgroup v1, "total" includes subgroups
             cached = _numbers(stat, "total_inactive_file") or _numbers(stat, "inactive_file")
             if most and used:
                 yield most[0] - used[0] + sum(cached)
 
 
 def _groups(controller: str) -> Iterator[Path]:
-    """Yield the folders of this process's control group and of all groups above it, under versions 1 and 2.
+    """Yield the folders of this process's control group and of its ancestors, for cgroup v1 and v2.
 
-    A container often sees its own group at the top, while the path still is the one on its host.
+    A container often has its own group mounted at the root, although /proc still gives its path on the host.
     """
     for line in _lines(PROC / "self/cgroup"):
         _, controllers, path = line.split(":", 2)
@@ -77,7 +77,7 @@ def _groups(controller: str) -> Iterator[Path]:
 
 
 def _numbers(file: Path, name: str = "") -> list[int]:
-    """Return the numbers in the line of a kernel's file that begins with a name, or in its first line."""
+    """Return the numbers in the first line of a /proc or cgroup file that begins with `name`."""
     words = next((line.split() for line in _lines(file) if line.startswith(name)), [])
     return [int(word) for word in words if word.isdecimal()]
 

@@ -1,4 +1,4 @@
-"""The limits on the sizes that users type. Beyond them a command would compute for hours before its first word.
+"""Limits on the sizes that users type. Beyond them a command would compute for hours before printing anything.
 
 docs/reference/options.md lists them all. This module imports nothing heavy.
 """
@@ -40,8 +40,8 @@ class Limit(NamedTuple):
 
 
 RANKS = Limit(2**19, "ranks")
-SIMULATED_RANKS = Limit(2**14, "ranks that are simulated one by one")  # each is a thread
-MIXED_WORKERS = Limit(2**12, "workers in a mixing matrix")  # its eigenvalues take cubic time
+SIMULATED_RANKS = Limit(2**14, "ranks that are simulated one by one")  # each rank is a thread
+MIXED_WORKERS = Limit(2**12, "workers in a mixing matrix")  # finding its eigenvalues takes cubic time
 PROCESSES = Limit(256, "processes")  # the limit for each core
 THREADS = Limit(1024, "threads")  # the limit for each core
 SOCKETS = Limit(1024, "sockets")
@@ -61,7 +61,7 @@ LEVELS = Limit(32, "levels of nesting")
 
 LARGE_MODEL_BYTES = 2**28  # the default of `weights.large_bytes`; see docs/reference/models.md
 
-_OF_SETTINGS = {  # by the group and the last name of a setting
+_OF_SETTINGS = {  # the limits, by a setting's group and the last part of its key
     "hardware": {
         "num_workers": RANKS,
         "devices_per_host": RANKS,
@@ -103,7 +103,7 @@ def check_model_config(config: Mapping[str, Any], source: str) -> None:
 
 
 def check_on_cores(limit: Limit, count: int, cause: str, fix: str) -> None:
-    """Refuse more `PROCESSES` or `THREADS` than the cores that this process may use can take."""
+    """Refuse more `PROCESSES` or `THREADS` than the limit per core allows on this process's cores."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     cores = min(cores, math.ceil(cpu_quota() or cores))
     what = f"{limit.what} on {cores} core{'s' if cores > 1 else ''}"

@@ -1,4 +1,4 @@
-"""Calls that only Linux has, or that a sandbox may deny, with what to do without them."""
+"""Wraps calls that only Linux has, or that a sandbox may deny, with fallbacks."""
 
 import ctypes
 import os
@@ -51,7 +51,7 @@ def may_pin() -> bool:
 
 
 def processor() -> str:
-    """Return the name of the processor. On Arm, Linux knows only the numbers of its maker and its design."""
+    """Return the name of the processor. On Arm, Linux gives only numeric implementer and part ids."""
     fields: dict[str, str] = {}
     with suppress(OSError):
         for line in CPUINFO.read_text().splitlines():

@@ -1,4 +1,4 @@
-"""The versions of torch that Twinclock was tried with, and what to tell users of others."""
+"""The versions of torch that Twinclock was tested with, and the note for users of other versions."""
 
 from importlib.metadata import version
 

@@ -11,9 +11,9 @@ USER_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2)
 
 @contextmanager
 def as_sigterm() -> Iterator[None]:
-    """Pass these signals to the handler that the block has set for SIGTERM; while it has none, interrupt the block.
+    """Forward these signals to the block's SIGTERM handler. While it has none, they raise `KeyboardInterrupt`.
 
-    A handler that they had before is called after the block. So submitit requeues its job once the run has saved.
+    The signals' previous handlers are called after the block, so submitit requeues its job once the run has saved.
     """
     if threading.current_thread() is not threading.main_thread():
         yield

@@ -1,4 +1,4 @@
-"""Adds files to a folder so that each of them is there whole or not at all, however the process ends."""
+"""Adds files to a folder atomically: each is complete or absent, however the process ends."""
 
 import shutil
 from collections.abc import Callable
@@ -11,10 +11,10 @@ ASIDE = ".unfinished-"
 
 
 def add_files(folder: Path, write: Callable[[Path], object]) -> None:
-    """Add the files that a function writes into a temporary folder.
+    """Call `write` with a temporary folder, and move the files that it has written into `folder`.
 
     Raises:
-        UserError: if they cannot be written.
+        UserError: if the files cannot be written.
     """
     try:
         with TemporaryDirectory(prefix=ASIDE, dir=folder) as name:
@@ -22,10 +22,10 @@ def add_files(folder: Path, write: Callable[[Path], object]) -> None:
             mode = usual.stat().st_mode
             usual.unlink()
             write(Path(name))
-            for path in filter(Path.is_file, Path(name).rglob("*")):  # safetensors hides its files from other users
+            for path in filter(Path.is_file, Path(name).rglob("*")):  # safetensors makes its files private
                 path.chmod(mode)
             for path in sorted(Path(name).iterdir()):  # an index comes after the files that it lists
-                shutil.rmtree(folder / path.name, ignore_errors=True)  # a folder cannot replace a full one
+                shutil.rmtree(folder / path.name, ignore_errors=True)  # a rename cannot replace a non-empty folder
                 path.replace(folder / path.name)
     except OSError as error:
         raise UserError(unwritable(folder, error)) from error

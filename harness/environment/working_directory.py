@@ -4,7 +4,7 @@ import os
 import sys
 from pathlib import Path
 
-_left: dict[Path, Path] = {}  # the folder of the command, by the folder that `work_in` has entered
+_left: dict[Path, Path] = {}  # maps each folder that `work_in` has entered to the folder of the command
 
 
 def typed_in() -> Path:

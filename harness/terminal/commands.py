@@ -1,4 +1,4 @@
-"""Commands as the user types them, for messages. It imports nothing heavy."""
+"""Formats commands as the user would type them, for messages. This module imports nothing heavy."""
 
 import shlex
 import shutil

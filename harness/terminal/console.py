@@ -1,4 +1,4 @@
-"""How every command but `run.py` ends: a mistake prints one sentence, and a closed pipe is no error."""
+"""The console, and the exit status of all commands but `run.py`. A mistake prints one sentence."""
 
 import os
 import sys
@@ -16,7 +16,7 @@ class Terminal(Console):
     def on_broken_pipe(self) -> None:
         """Stop printing."""
         self.quiet = True
-        os.dup2(os.open(os.devnull, os.O_WRONLY), self.file.fileno())  # Python flushes it in the end
+        os.dup2(os.open(os.devnull, os.O_WRONLY), self.file.fileno())  # Python flushes the file again at exit
 
     def say(self, line: str) -> None:
         """Print a line without wrapping or markup."""
@@ -35,6 +35,6 @@ def status_of(command: Callable[[], int]) -> int:
     except KeyboardInterrupt:
         print("interrupted", file=sys.stderr)
         return 130
-    except BrokenPipeError:  # as behind `| head`
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes it once more
+    except BrokenPipeError:  # the reader has exited, as with `| head`
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes stdout again at exit
         return 141

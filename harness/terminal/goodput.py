@@ -10,7 +10,7 @@ def goodput(summary: dict[str, Any], seconds: Callable[[float, dict[str, Any]], 
     """Return the goodput and where the rest of the time went; "" for a run without checkpoints and faults.
 
     Args:
-        seconds: writes a time of the run.
+        seconds: formats a time of the run.
     """
     if "goodput/frac" not in summary:
         return ""

@@ -37,7 +37,7 @@ def predicted(summary: dict[str, Any]) -> str:
 
 
 def timed_as(summary: dict[str, Any]) -> str:
-    """Return whose loss and whose times a run with `timed_as` has, with its mean step and the large model's memory."""
+    """Return the summary line of a run with `timed_as`: both models, the mean step time, and the peak memory."""
     if "timed_as/step_s" not in summary:
         return summary.get("timed_as/note", "")
     own, predicted = (seconds(summary[f"timed_as/{key}"], summary) for key in ("step_s", "predicted_step_s"))
@@ -46,7 +46,7 @@ def timed_as(summary: dict[str, Any]) -> str:
 
 
 def period(summary: dict[str, Any]) -> str:
-    """Return what a period or a federated round consists of, and how much of it workers compute.
+    """Return the breakdown of a period or a federated round, and the workers' compute utilisation.
 
     >>> found = {"period": 100, "step_s": 3.0, "inner_step_s": 1.0, "exchange_s": 200.0, "compute_frac": 0.331}
     >>> period({f"predicted/{key}": value for key, value in found.items()} | {"time/clock": "virtual"})
@@ -96,7 +96,7 @@ def known_error(summary: dict[str, Any]) -> str:
 
 
 def error_range(summary: Mapping[str, Any]) -> str:
-    """Return the range of a known error. Summaries of earlier versions have only its largest size.
+    """Return the range of the known prediction error. Summaries of earlier versions have only its maximum.
 
     >>> error_range({"predicted/step_error_frac_max": 0.2})
     'up to 20% too fast or too slow'

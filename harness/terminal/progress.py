@@ -1,6 +1,6 @@
 """Shows the progress of a run: a bar on a terminal, a line every ten seconds elsewhere.
 
-It has no thread of its own: it draws only when it is updated, so that it takes no time from the workers.
+There is no background thread: the display is redrawn only on an update, so that it takes no time from the workers.
 """
 
 import math
@@ -16,7 +16,7 @@ from rich.progress import Progress as RichBar
 
 REFRESH_S = 0.25
 LINE_S = 10.0
-STALLS_S = 30.0  # after this time without progress a phase reports the stall: workers may wait for each other
+STALLS_S = 30.0  # a phase reports a stall after this long without progress; workers may be deadlocked
 LASTS_S = 1.0  # without a terminal, a shorter phase prints nothing
 
 
@@ -25,7 +25,7 @@ class Progress:
 
     Args:
         console: the console to print to, in the parent process.
-        clock: returns seconds of the host.
+        clock: returns the host time in seconds.
         screen: a terminal for the bars, if `console` is a log file; else None.
     """
 
@@ -52,7 +52,7 @@ class Progress:
     ) -> Iterator[Callable[[int], None]]:
         """Show the progress of a block.
 
-        Rates are per second of the host, even if the run's clock is virtual. They count from the first update with 0,
+        Rates are per second of the host, even if the run's clock is virtual. They are measured from the update with 0,
         so that compiling and the like are left out.
 
         Args:
@@ -112,12 +112,12 @@ class _Phase:
         self._of, self._rate_unit = of, rate_unit
         self.done, self.ended = 0, False
         self.loss: float | None = None
-        self.due_s = 0.0  # when to draw next
-        self.drawn = deque([0], maxlen=2)  # the work done at the last two lines
+        self.due_s = 0.0  # the elapsed time of the next redraw
+        self.drawn = deque([0], maxlen=2)  # the work done when the last two lines were printed
         self._clock, self._start_s = clock, clock()
         self._first: tuple[float, int] | None = None  # seconds and work done when work began
         self._last = (0.0, 0)
-        self._news_s = 0.0  # when work was last done
+        self._news_s = 0.0  # the elapsed time at the last progress
 
     def elapsed_s(self) -> float:
         return self._clock() - self._start_s

@@ -12,20 +12,20 @@ from harness.terminal.goodput import goodput
 from harness.terminal.numbers import seconds, written
 from harness.terminal.predicted import known_error, period, pipeline, predicted, server, timed_as
 
-KEY = (  # explains the table of primitives; the last line is for virtual time only
+KEY = (  # the legend of the table of primitives; its last line is for virtual time only
     "  each time is that of the slowest worker; in push and pull worker 0 serves the others one by one (sync)",
     "  or all at once (async)",
     "  in virtual time a CPU starts a message at no cost",
 )
-SHORT_S = 0.05  # wall time below which a baseline's speed is mostly chance
-DISTURBED = 0.1  # fraction of a worker's time lost to other programs from which a run counts as disturbed
+SHORT_S = 0.05  # the speed of a baseline with less wall time than this is mostly noise
+DISTURBED = 0.1  # a run is disturbed if a worker loses this fraction of its time to other programs
 
 
 def show(console: Console, title: str, summary: dict[str, Any], files: str, tracking: str) -> None:
     """Print a run's summary: target, efficiencies, speedups and where to look.
 
     Args:
-        summary: with the keys of docs/reference/metrics.md; a line whose keys are absent is left out.
+        summary: the run's summary (docs/reference/metrics.md). A line whose keys are absent is left out.
         files: the run's directory.
         tracking: how to look at the run in W&B, or "".
     """
@@ -118,7 +118,7 @@ def _metrics(summary: dict[str, Any]) -> str:
     >>> _metrics({"train/loss": 0.3, "eval/accuracy": 0.91234, "train/norm_mean": 2, "train/norm_max": 3})
     'eval/accuracy 0.9123, train/norm_mean 2'
     """
-    left_out = ("train/loss", "_p95", "_max", "_hist")  # of a distribution, the mean is enough here
+    left_out = ("train/loss", "_p95", "_max", "_hist")  # for a distribution, show only the mean
     return ", ".join(
         f"{key} {value:.4g}"
         for key, value in summary.items()
@@ -129,7 +129,7 @@ def _metrics(summary: dict[str, Any]) -> str:
 def _hardware(summary: dict[str, Any]) -> str:
     if "perf/time_per_epoch_s" not in summary:
         return ""
-    if "predicted/period" in summary:  # the fractions of the whole run are not those of whole periods
+    if "predicted/period" in summary:  # show the fractions of whole periods, not of the whole run
         summary = {key: value for key, value in summary.items() if not key.endswith("_frac")} | {
             f"perf/{ours}_frac": summary[f"predicted/{theirs}_frac"]
             for ours, theirs in (
@@ -232,7 +232,7 @@ def _conflicts(summary: dict[str, Any]) -> str:
 
 
 def _uneven(summary: dict[str, Any]) -> str:
-    """Return the worker with the fewest batches if it took less than half an equal share.
+    """Return a line about the worker with the fewest batches, if it took less than half of the mean.
 
     >>> _uneven({"async/worker_batches": [86, 4]})
     'worker 1 took 4.4% of the batches, where an equal share is 50%'
@@ -269,7 +269,7 @@ def _search(summary: dict[str, Any]) -> str:
     )
 
 
-RESULT = ("trial", "samples", "validation_loss")  # keys in search/results that are no settings
+RESULT = ("trial", "samples", "validation_loss")  # the keys in search/results that are not settings
 
 
 def _speedup(summary: dict[str, Any]) -> str:

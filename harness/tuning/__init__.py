@@ -1,1 +1,1 @@
-"""Which trials a tuning runs, and the critical batch size. These are plans and arithmetic, which run nothing."""
+"""Plans the trials of a tuning, and fits the critical batch size. Nothing here runs a trial."""

@@ -13,9 +13,10 @@ from statistics import geometric_mean
 
 import numpy as np
 
-FEWEST_BATCHES = 3  # two give both constants, and a third checks them
-TOLERANCE = 0.15  # the fit holds if it is this close to the mean steps of every batch, or within their standard error
-BEYOND = 64  # critical batch sizes are searched for up to this factor outside of the measured ones
+FEWEST_BATCHES = 3  # two batch sizes determine both constants, and a third checks them
+# The fit holds if it is this close to the mean steps of every batch size, or within their standard error.
+TOLERANCE = 0.15
+BEYOND = 64  # the search for B_crit extends this factor beyond the measured batch sizes
 POINTS = 2000
 
 
@@ -26,7 +27,7 @@ class CriticalBatch:
     Args:
         least_steps, batch: S_min and B_crit.
         low, high: the 95% interval of B_crit; 0 or infinity where the runs set no bound.
-        error: the largest relative distance of the fit from the mean steps of a batch.
+        error: the fit's largest relative error against the mean steps of a batch size.
         holds: whether the fit is close enough to predict with.
     """
 
@@ -38,12 +39,12 @@ class CriticalBatch:
     holds: bool
 
     def steps(self, batch: float) -> float:
-        """Return the steps to the target with a global batch."""
+        """Return the predicted steps to the target for a global batch size."""
         return self.least_steps * (1 + self.batch / batch)
 
 
 def fitted(steps: Mapping[int, Sequence[float]], quantile: Callable[[int], float]) -> CriticalBatch | None:
-    """Fit the formula to the logarithms of steps, by least squares; return None for too few batches.
+    """Fit the formula to log(steps) by least squares; return None for too few batch sizes.
 
     Args:
         steps: the steps to the target of each seed, by global batch.
@@ -57,7 +58,7 @@ def fitted(steps: Mapping[int, Sequence[float]], quantile: Callable[[int], float
         return None
     batches, logarithms = np.array([(batch, math.log(each)) for batch, runs in steps.items() for each in runs]).T
     grid = np.geomspace(min(steps) / BEYOND, max(steps) * BEYOND, POINTS)
-    implied = logarithms - np.log1p(grid[:, None] / batches)  # log S_min, (critical batch sizes, runs)
+    implied = logarithms - np.log1p(grid[:, None] / batches)  # log S_min, shape (candidates for B_crit, runs)
     variances, freedom = implied.var(axis=1), len(batches) - 2
     best, least = float(grid[variances.argmin()]), math.exp(implied[variances.argmin()].mean())
     inside = grid[variances <= variances.min() * (1 + quantile(freedom) ** 2 / freedom)].tolist()  # an F test

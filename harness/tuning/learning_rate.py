@@ -1,7 +1,7 @@
 """Finds the learning rate that reaches the target in the fewest epochs.
 
 Rates lie on a grid with steps of sqrt(2), which is widened until the best one is inside (Charles et al., "Scaling Laws
-for DiLoCo", arXiv:2503.09799). Unlike there, few points of the grid are run, and most of them briefly:
+for DiLoCo", arXiv:2503.09799). Unlike in that paper, few points of the grid are run, and most of them briefly:
 
     approach   three rates, a factor of 4 apart, move towards the lowest loss; their length grows until one arrives
     refine     the two neighbours on each side of the best are run, and given up at 1.5 times its epochs
@@ -17,18 +17,18 @@ from harness.tuning.trials import RATE, Result, Search, Settings, Trial
 
 SEEDS = (10_001, 10_002, 10_003)  # the seeds of trials; the reported runs have other seeds
 COARSE = 4  # the grid points between two learning rates of the first, coarse search
-FURTHEST = 48  # the most grid points between the first learning rate and any other: a factor of 16 million
+FURTHEST = 48  # the most grid points that the search moves from its first learning rate: a factor of 16 million
 GROWTH = 3.0  # the factor by which trials get longer while none reaches the target
 HOPELESS = 1.5  # a learning rate is given up after this multiple of the best one's epochs
 CLOSE = 1.3  # a learning rate gets more seeds if it needs at most this multiple of the best one's epochs
 UNLUCKY = 3.0  # a further seed is given up after this multiple of the best learning rate's epochs
-STAGNANT = 0.9  # longer trials that leave more than this fraction of the way have made no progress
+STAGNANT = 0.9  # longer trials are stagnant if they leave more than this fraction of the previous gap to the target
 DEEPEST = 9  # the most learning rates that the coarse search tries below its best one
-PATIENT_EPOCHS = 10.0  # shorter trials grow even without progress, since a loss may begin flat
+PATIENT_EPOCHS = 10.0  # trials shorter than this grow even without progress, since a loss may begin flat
 
 
 def rate_at(point: int) -> float:
-    """Return a learning rate of the grid.
+    """Return the learning rate at a point of the grid.
 
     >>> rate_at(0), rate_at(1), rate_at(-20), point_of(0.15)
     (1.0, 1.41, 0.000977, -5)
@@ -47,9 +47,9 @@ class BestRate:
 
     Args:
         rate: the best learning rate; if none reached the target, the one that came closest.
-        epochs: its epochs to the target, as the geometric mean over the seeds of trials; infinite if it missed.
-        first: its trial with the first seed.
-        tried: the same mean for each rate that was tried.
+        epochs: that rate's epochs to the target, as the geometric mean over the trial seeds; infinite if it missed.
+        first: the result of that rate's trial with the first seed.
+        tried: the mean epochs to the target for each rate that was tried.
     """
 
     rate: float
@@ -59,20 +59,20 @@ class BestRate:
 
 
 class RateSearch:
-    """The search for one case.
+    """The search for the learning rate of one case.
 
     Args:
-        others: the settings of its trials beside the learning rate.
+        others: the trials' settings other than the learning rate.
         most_epochs: the length of the longest trial.
     """
 
     def __init__(self, case: Hashable, others: Settings, most_epochs: float = math.inf) -> None:
         self._case, self._others, self._most_epochs = case, others, most_epochs
-        self._results: dict[tuple[int, int], Result] = {}  # by point and seed
+        self._results: dict[tuple[int, int], Result] = {}  # by (grid point, seed)
         self._start = 0
 
     def run(self, rate: float, epochs: float, is_near: bool) -> Search[BestRate]:
-        """Search from a rate on, with first trials of some epochs.
+        """Search, starting at `rate`, with first trials of `epochs` epochs.
 
         Args:
             is_near: whether rate and epochs come from a similar case, so that the approach may be skipped.
@@ -98,7 +98,7 @@ class RateSearch:
                 return
             best = min(points, key=lambda point: (self._first(point).left, abs(point - centre)))
             left = self._first(best).left
-            if all(each.left > 1 for each in results):  # every rate has done harm
+            if all(each.left > 1 for each in results):  # every rate has made the metric worse
                 best = points[0]
             if best != centre and best in (points[0], points[-1]):
                 centre = best
@@ -107,8 +107,8 @@ class RateSearch:
             is_spent = epochs >= self._most_epochs or self._first(best).spent_epochs == math.inf
             if is_spent or (is_stagnant and reach >= DEEPEST and epochs >= PATIENT_EPOCHS):
                 return
-            # Rates that are far too large end on a plateau, such as the loss of a constant, whose best point is noise.
-            # So without progress, ever smaller rates are tried as well.
+            # Rates that are far too large end on a plateau, such as the loss of a constant prediction, where the best
+            # rate is noise. So without progress, ever smaller rates are tried as well.
             centre, left_before, reach = best, left, min(3 * reach, DEEPEST) if is_stagnant else 1
             epochs = min(GROWTH * epochs, self._most_epochs)
 
@@ -128,7 +128,7 @@ class RateSearch:
             yield from self._try(self._around(best, 1, 1), SEEDS[:1], HOPELESS * epochs)
             limit = CLOSE * self._score(best, UNLUCKY * epochs)
             more = [each for each in self._around(best, 1, 1) if self._first(each).epochs <= limit]
-            is_unsafe = self._mean(best) == math.inf and best - 1 >= min(close) - 2  # some seed has missed
+            is_unsafe = self._mean(best) == math.inf and best - 1 >= min(close) - 2  # a seed missed the target
             if not (more := sorted({*more, *([best - 1] if is_unsafe else [])} - {*points})):
                 return best
             points += more
@@ -137,7 +137,7 @@ class RateSearch:
         """Run those trials whose result after these epochs is not known yet."""
         epochs = float(
             f"{min(epochs, self._most_epochs):.3g}"
-        )  # otherwise rounding would make a resumed search ask for other trials
+        )  # rounded, so that a resumed search asks for exactly the same trials
         keys = [(point, seed) for point in points for seed in seeds]
         keys = [key for key in keys if not _is_known(self._results.get(key), epochs)]
         if keys:
@@ -155,7 +155,7 @@ class RateSearch:
         return self._results.get((point, SEEDS[0]), Result())
 
     def _best(self) -> int:
-        """Return the point with the fewest epochs in its first trial, or else the least of the way left."""
+        """Return the point whose first trial needed the fewest epochs, or else came closest to the target."""
         order = {point: (self._first(point).epochs, self._first(point).left) for point in self._points()}
         return min(order, key=lambda point: (*order[point], abs(point - self._start)), default=self._start)
 
@@ -169,7 +169,7 @@ class RateSearch:
         return math.exp(stdev(logarithms) / math.sqrt(len(logarithms))) if len(logarithms) > 1 else 1.0
 
     def _score(self, point: int, missed_epochs: float) -> float:
-        """Return the geometric mean of a point's epochs, in which a miss counts as twice the epochs that it got."""
+        """Return the geometric mean of a point's epochs over its seeds. A miss counts as twice `missed_epochs`."""
         results = [self._results[key] for seed in SEEDS if (key := (point, seed)) in self._results]
         epochs = [each.epochs if each.reached else 2 * missed_epochs for each in results]
         return (

@@ -1,7 +1,7 @@
 """Finds the settings that reach the target in the least time, such as the batch size or the period.
 
-One setting at a time moves along its grid for as long as that is faster. Each value gets its own learning rate
-(Shallue et al., arXiv:1811.03600), and one run on the machine for its time.
+One setting at a time moves along its grid for as long as that is faster. Each value gets its own learning rate (Shallue
+et al., arXiv:1811.03600), and one run on the hardware to measure its time.
 """
 
 import math
@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from harness.tuning.learning_rate import SEEDS, UNLUCKY, BestRate, RateSearch
 from harness.tuning.trials import BATCH, RATE, Search, Settings, Trial, together
 
-FIRST_STEPS = 16  # the steps of the first trials of a case about which nothing is known
+FIRST_STEPS = 16  # the length in steps of the first trials, if no similar case is known
 BETTER = 0.98  # another value wins only if it takes less than this fraction of the best time
 SLOWER = 6.0  # a neighbouring value is given up after this multiple of the best value's epochs
 
@@ -22,7 +22,7 @@ class Question:
 
     Args:
         case: the case of trials that are timed.
-        cheap_case: a case with the same values, for trials that only count epochs.
+        cheap_case: a cheaper case that computes the same values, for trials that only count epochs.
         rate: the learning rate to start from.
         others: the other settings to tune, with the values to start from. Integers stay integers.
         step_epochs: the epochs of one step with these values.
@@ -37,14 +37,14 @@ class Question:
 
 @dataclass(frozen=True)
 class Tuned:
-    """The best settings of a question.
+    """The best settings found for a `Question`.
 
     Args:
-        others: the settings beside the learning rate.
-        best: the search for the learning rate with them.
+        others: the settings other than the learning rate.
+        best: the result of the learning rate search with these settings.
         time_s: the time to the target that trials suggest; infinite if it was missed. It is biased by the selection.
-        steps: the same in steps, if the batch size was not tuned.
-        tried: that time for all values of `others` that were tried.
+        steps: the steps to the target with the starting values of `others`.
+        tried: the time to the target for each value of `others` that was tried.
     """
 
     others: Settings
@@ -63,7 +63,7 @@ def tuned(question: Question, near: Tuned | None = None) -> Search[Tuned]:
     """Search for the best settings.
 
     Args:
-        near: the answer to a similar question, such as that for fewer workers, whose learning rate is tried first.
+        near: the result of a similar question, as for fewer workers. Its learning rate is tried first.
     """
     if near is not None and near.time_s < math.inf:
         best = yield from _at(question, question.others, near.best.rate, 1.5 * near.steps * question.step_epochs, True)
@@ -78,7 +78,7 @@ def tuned(question: Question, near: Tuned | None = None) -> Search[Tuned]:
 
 
 def neighbours(value: float) -> list[float]:
-    """Return the values beside one on its grid: integers in steps of 2, other numbers in steps of sqrt(2).
+    """Return a value's neighbours on its grid: a factor of 2 away for integers, and sqrt(2) for other numbers.
 
     >>> neighbours(16), neighbours(1), neighbours(0.7)
     ([8, 32], [2], [0.495, 0.99])

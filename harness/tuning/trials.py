@@ -16,8 +16,8 @@ class Trial:
     """One run until the target.
 
     Args:
-        case: identifies the run but for the other fields.
-        stop_epochs: the epochs at which it is given up.
+        case: identifies everything about the run except the other fields here.
+        stop_epochs: the epoch count at which the trial is given up.
     """
 
     case: Hashable
@@ -28,15 +28,15 @@ class Trial:
 
 @dataclass(frozen=True)
 class Result:
-    """How far a trial came.
+    """The result of a trial.
 
     Args:
-        epochs, time_s: until the target; infinite if it was missed.
-        left: the distance to the target at the end, as a fraction of that at the start; infinite after an error.
-        spent_epochs: the epochs that it ran; infinite if a longer trial would get no further.
-        error: why it diverged, failed or was refused, in one sentence.
-        is_refused: whether its settings cannot run at all.
-        record: the folder of its record, if it has one.
+        epochs, time_s: the epochs and seconds to the target; infinite if the trial missed it.
+        left: the final gap to the target, as a fraction of the initial gap; infinite after an error.
+        spent_epochs: the epochs that the trial ran; infinite if a longer trial would get no further.
+        error: why the trial diverged, failed or was refused, in one sentence.
+        is_refused: whether the trial's settings cannot run at all.
+        record: the folder of the trial's record, if it has one.
     """
 
     epochs: float = math.inf
@@ -49,7 +49,7 @@ class Result:
 
     @property
     def reached(self) -> bool:
-        """Whether it reached the target."""
+        """Whether the trial reached the target."""
         return self.epochs < math.inf
 
 
