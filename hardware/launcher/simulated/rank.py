@@ -20,6 +20,8 @@ from functools import partial
 from math import inf
 from typing import Any, NoReturn
 
+import torch
+
 from hardware.launcher.common import spawning, wandb_calls
 from hardware.launcher.common.options import Options
 from hardware.launcher.common.output import open_standard_streams
@@ -185,13 +187,14 @@ def _told(costs: ScriptCosts) -> dict[str, Any]:
 
 
 def _forget_the_launcher() -> None:
-    """Drop the launcher's exit handlers and its children, which are not this process's."""
+    """Drop the launcher's exit handlers, its children and torch's pool of threads, which are not this process's."""
     atexit._clear()
     atexit.register(logging.shutdown)
     atexit.register(multiprocessing.util._exit_function)
     multiprocessing.process._children.clear()
     _left_alone.append(weakref.finalize._registry)
     weakref.finalize._registry, weakref.finalize._registered_with_atexit = {}, False
+    torch.set_num_threads(torch.get_num_threads())  # else the script's threads race to replace the pool, and one fails
 
 
 def _fork_by_default() -> None:
