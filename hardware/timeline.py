@@ -28,7 +28,7 @@ Event = dict[str, Any]
 
 
 class Exchanged(NamedTuple):
-    """A worker's part in an exchange: in a collective, or one side of a message. Times are in seconds.
+    """A worker's part in a collective, or its side of a message. Times are in seconds.
 
     Args:
         name: the operation, such as "all_reduce" or "send".
@@ -37,7 +37,7 @@ class Exchanged(NamedTuple):
         came_s: when this worker began to take part.
         begin_s: when the last worker began to take part, so that bytes could travel.
         end_s: when this worker's part was over.
-        call: the call in words, if known.
+        call: a description of the call, if known.
     """
 
     name: str
@@ -67,10 +67,10 @@ class WorkerTimeline:
     """The activities of one worker, in seconds of the run's own clock.
 
     Args:
-        name: the worker's name for readers.
+        name: the worker's display name.
         steps_s: when it got each of its batches.
         computing_s: the intervals in which it computed, for each stream, shape (intervals, 2).
-        finish_s: when it left the training.
+        finish_s: when the worker finished training.
         known_until_s: the time after which activities may be missing; infinite if none is.
     """
 
@@ -84,7 +84,7 @@ class WorkerTimeline:
 
 
 class Written(NamedTuple):
-    """The number of slices of a timeline, and the time in seconds at which it ends; infinite if it is whole."""
+    """The number of events in a written timeline, and the second at which it is cut off; infinite if complete."""
 
     events: int
     until_s: float
@@ -93,7 +93,7 @@ class Written(NamedTuple):
 def events_kept(num_workers: int) -> int:
     """Return how many events of a kind each worker of a run must store for its timeline.
 
-    Nearly every one of them is followed by computing, which the timeline shows too.
+    Nearly every such event is followed by computing, which the timeline shows too.
     """
     return max(64, MAX_EVENTS // (2 * num_workers))
 
@@ -103,7 +103,7 @@ def write(path: Path, clock: str, workers: Mapping[int, WorkerTimeline]) -> Writ
 
     Args:
         clock: "wall" or "virtual".
-        workers: by rank.
+        workers: the activities of each worker, by rank.
     """
     until_s = min([_full_s([*workers.values()]), *(worker.known_until_s for worker in workers.values())])
     slices = [each for rank, worker in workers.items() for each in _slices(rank, worker, until_s)]
@@ -121,13 +121,13 @@ def write(path: Path, clock: str, workers: Mapping[int, WorkerTimeline]) -> Writ
 
 
 def save(path: Path, events: Sequence[Event], **about: str) -> None:
-    """Write trace events, with further keys of the file."""
+    """Write trace events to a gzipped JSON file; keyword arguments become further top-level keys."""
     text = json.dumps({"traceEvents": events, "displayTimeUnit": "ms", **about}, allow_nan=False)
     path.write_bytes(gzip.compress(text.encode(), compresslevel=4))
 
 
 def microseconds(nanoseconds: int) -> float:
-    """Return a time in the form of the trace event format.
+    """Convert nanoseconds to the microseconds of the trace event format.
 
     Readers multiply by 1000 and round down, so the result is never below the exact value.
 
@@ -139,7 +139,7 @@ def microseconds(nanoseconds: int) -> float:
 
 
 def merged(intervals: np.ndarray) -> np.ndarray:
-    """Return the union of intervals as disjoint ones in order, shape (intervals, 2).
+    """Return the union of intervals as sorted, disjoint intervals, shape (intervals, 2).
 
     >>> merged(np.array([[4.0, 5.0], [1.0, 3.0], [2.0, 4.0], [6.0, 7.0]])).tolist()
     [[1.0, 5.0], [6.0, 7.0]]
@@ -160,7 +160,7 @@ def exposed(intervals: Iterable[tuple[float, float]], busy: np.ndarray) -> Itera
         busy: disjoint intervals in order, as `merged` returns them.
 
     Yields:
-        the position of an interval, and begin and end of a part of it.
+        the index of an interval, and the begin and end of one of its exposed parts.
 
     >>> list(exposed([(0.0, 4.0), (3.0, 6.0)], np.array([[1.0, 2.0]])))
     [(0, 0.0, 1.0), (0, 2.0, 4.0), (1, 4.0, 6.0)]
@@ -179,14 +179,14 @@ def exposed(intervals: Iterable[tuple[float, float]], busy: np.ndarray) -> Itera
 
 
 def _full_s(workers: Sequence[WorkerTimeline]) -> float:
-    """Return a time in seconds before which more events begin than a file can hold; infinite if there is none."""
+    """Return the time in seconds by which more than `MAX_EVENTS` events have begun; infinite if that never happens."""
     begins_s = [begin_s for worker in workers for begin_s in worker.steps_s]
     begins_s += [each.begin_s for worker in workers for each in worker.exchanges]
     return float(np.partition(begins_s, MAX_EVENTS)[MAX_EVENTS]) if len(begins_s) > MAX_EVENTS else inf
 
 
 def _slices(rank: int, worker: WorkerTimeline, until_s: float) -> Iterator[Event]:
-    """Yield a worker's activities that began before a time, in whole nanoseconds."""
+    """Yield a worker's activities that began before `until_s`, in whole nanoseconds."""
     ends = [*worker.steps_s[1:], max(worker.finish_s, *worker.steps_s[-1:], 0.0)]
     for step, (begin_s, end_s) in enumerate(zip(worker.steps_s, ends, strict=False)):
         if begin_s < until_s:
@@ -195,7 +195,7 @@ def _slices(rank: int, worker: WorkerTimeline, until_s: float) -> Iterator[Event
     for row, intervals in enumerate(streams):
         for begin_s, end_s in intervals.tolist():
             yield _slice(rank, COMPUTE, row, "compute", begin_s, end_s)
-    rows: list[float] = []  # when each lane of exchanges is free again
+    rows: list[float] = []  # the time at which each communication lane is free again
     exchanges = [each for each in worker.exchanges if each.came_s < until_s]
     for each in sorted(exchanges, key=lambda exchange: exchange.begin_s):
         row = next((i for i, free_s in enumerate(rows) if free_s <= each.begin_s), len(rows))
@@ -208,7 +208,7 @@ def _slices(rank: int, worker: WorkerTimeline, until_s: float) -> Iterator[Event
 def _waits(
     rank: int, others: Sequence[Waited], exchanges: Sequence[Exchanged], streams: Sequence[np.ndarray]
 ) -> Iterator[Event]:
-    """Yield a worker's waits, where it neither computed nor communicated."""
+    """Yield the parts of a worker's waits in which it neither computed nor communicated."""
     travelling = np.array([(each.begin_s, each.end_s) for each in exchanges]).reshape(-1, 2)
     busy = merged(np.concatenate([*streams, travelling]))
     waits: list[tuple[Waited, Event]] = []
@@ -230,7 +230,7 @@ def _slice(rank: int, category: str, row: int, name: str, begin_s: float, end_s:
 
 
 def _connect(slices: Sequence[Event]) -> None:
-    """Give the parts of each exchange its size, and draw an arrow from each part to the next."""
+    """Add each exchange's size to its slices, and draw an arrow from each slice to the next."""
     exchanges: dict[int, list[Event]] = {}
     for each in slices:
         if "exchange" in each.get("args", ()):
@@ -252,7 +252,7 @@ def _names(names: Mapping[int, str]) -> Iterator[Event]:
 
 
 def _name_lanes(slices: Iterable[Event]) -> Iterator[Event]:
-    """Number the lanes of all workers, above all numbers of processes, and yield their names and order."""
+    """Give each lane a thread id above all process ids, and yield the events that name and order the lanes."""
     lanes = sorted({(each["pid"], LANES.index(each["tid"][0]), each["tid"][1]) for each in slices})
     first = 1 + max((rank for rank, _, _ in lanes), default=0)
     numbers = {(rank, (LANES[lane], row)): first + number for number, (rank, lane, row) in enumerate(lanes)}

@@ -21,7 +21,7 @@ def write(
 
     Args:
         ranks: the ranks of the accounts; None for 0, 1, 2, ...
-        name_of: returns the name of a rank for readers.
+        name_of: returns the display name of a rank.
     """
     by_rank = zip(range(len(accounts)) if ranks is None else ranks, accounts, strict=True)
     return write_workers(path, "virtual", {rank: _timeline(name_of(rank), account) for rank, account in by_rank})

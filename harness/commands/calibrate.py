@@ -39,7 +39,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _all(output: Path | None) -> int:
-    """Calibrate for `hardware=sim_here`."""
+    """Run the whole calibration for `hardware=sim_here`."""
     from harness.calibration.everything import calibrate  # noqa: PLC0415 - imports torch, which --help must not wait for
     from harness.terminal.console import Terminal  # noqa: PLC0415
     from harness.terminal.progress import Progress  # noqa: PLC0415
@@ -55,14 +55,14 @@ def _all(output: Path | None) -> int:
 
 
 def _memory(output: Path, name: str) -> int:
-    """Write device files of memory and of a core."""
+    """Measure memory and a core, and write their device files."""
     require(name.isidentifier(), "--name", "must be a name of letters, digits and underscores", name)
     from hardware.real.cores.topology import read_topology  # noqa: PLC0415 - imports torch, which --help must not wait for
     from harness.calibration import core, memory  # noqa: PLC0415
     from harness.calibration.deadlines import Deadlines  # noqa: PLC0415
     from harness.calibration.files import check_folder, write  # noqa: PLC0415
 
-    check_folder(output)  # before anything is measured
+    check_folder(output)  # refuse a bad folder before anything is measured
     topology, found = read_topology(), list[Constant]()
     memory.pairs(topology)
     memory.check_system()

@@ -1,4 +1,4 @@
-"""Lay runs side by side: twinclock compare RUNS... (see docs/guides/compare.md)."""
+"""Compare runs side by side: twinclock compare RUNS... (see docs/guides/compare.md)."""
 
 import math
 import sys

@@ -1,6 +1,7 @@
 """Save a workspace on Weights & Biases that compares simulated runs with their real twin.
 
-The real run is its baseline, so that W&B's table shows how far the others are from it (see docs/guides/compare.md).
+The real run is the workspace's baseline, so that W&B's table shows how far the simulated runs differ from it (see
+docs/guides/compare.md).
 """
 
 import shlex
@@ -40,14 +41,14 @@ def dashboard(paths: Sequence[str]) -> Iterator[str]:
         paths: folders of runs, as `twinclock compare` takes them.
 
     Raises:
-        UserError: if they have no pair of a real and a simulated run on W&B, or W&B does not take the workspace.
+        UserError: if no pair of a real and a simulated run is on W&B, or W&B rejects the workspace.
     """
     found, skipped = read_runs(paths)
     if not found:
         raise UserError(f"{skipped[0].directory}: {skipped[0].reason}")
     runs = _newest_pair(found)
     settings = WandB.of_run(with_tracking(runs[0].manifest["config"]))
-    # it imports wandb, which takes half a second, without its telemetry: that has to come before wandb_workspaces
+    # This imports wandb (half a second) with its telemetry off, which must happen before wandb_workspaces is imported.
     from harness.records.wandb_runs import default_entity, unsent, uploading  # noqa: PLC0415
 
     yield f"baseline    {runs[0].name}, beside {len(runs) - 1} more"
@@ -66,7 +67,7 @@ def dashboard(paths: Sequence[str]) -> Iterator[str]:
 
 
 def _newest_pair(runs: Sequence[Run]) -> list[Run]:
-    """Return the real runs of the newest pair, then the simulated ones."""
+    """Return the runs of the newest pair of twins: the real runs first, then the simulated runs."""
     # the runs that were tracked on W&B
     tracked = [run for run in runs if "project" in run.manifest["config"].get("tracking", {})]
     pairs = twins(cells(tracked))
@@ -115,7 +116,7 @@ def _workspace(runs: Sequence[Run], project: str, entity: str) -> "Workspace":
 def _write(file: Path, workspace: "Workspace") -> None:
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
-        # the same content as its save() sends
+        # the same content that `workspace.save()` sends
         file.write_text(workspace._to_model().model_dump_json(by_alias=True, exclude_none=True, indent=2), "utf-8")
     except OSError as error:
         raise UserError(unwritable(file, error)) from error

@@ -9,7 +9,7 @@ from runpy import run_module, run_path
 from twinclock_imports import ROOT
 from twinclock_imports.shared_names import claim
 
-COMMANDS = {  # word: module, and its description
+COMMANDS = {  # each command's module and description, by the command's name
     "run": ("run", "train, for real or in virtual time"),
     "compare": ("harness.commands.compare", "compare runs: which is faster, and why, and was the simulator right"),
     "tune": ("harness.commands.tune", "tune algorithms and their baseline: which is fastest, on how many workers"),
@@ -37,7 +37,7 @@ def main() -> int:
         print(_page())
         return 0
     if word in ("-V", "--version"):
-        from importlib.metadata import version  # noqa: PLC0415 - no other command waits for it
+        from importlib.metadata import version  # noqa: PLC0415 - slow, and only --version needs it
 
         print(f"twinclock {version('twinclock')}")
         return 0
@@ -47,8 +47,8 @@ def main() -> int:
 
 
 def _run(module: str) -> None:
-    import_module("harness.terminal.commands")  # notes how the command was typed
-    if module == "run":  # by its path, since workers import it again, and the user may have a run.py too
+    import_module("harness.terminal.commands")  # its import records how the command was typed
+    if module == "run":  # started by its path, since workers import it again, and the user may have a run.py too
         run_path(os.path.join(ROOT, "run.py"), run_name="__main__")
     else:
         claim(module.partition(".")[0])

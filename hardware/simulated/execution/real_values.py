@@ -85,7 +85,7 @@ class _Offload(Operators):
 
 
 def _is_worth_it(inputs: list[torch.Tensor]) -> bool:
-    """Return whether inputs are large dense floats, and not channels-last, which would decide the result's layout."""
+    """Return whether the inputs are large dense floats, and not channels-last, which decides the result's layout."""
     dense = all(each.is_cpu and each.layout is torch.strided and each.is_floating_point() for each in inputs)
     plain = dense and all(each.dim() < 4 or each.is_contiguous() for each in inputs)
     return plain and sum(each.numel() for each in inputs) >= MIN_ELEMENTS

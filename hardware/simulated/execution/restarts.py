@@ -28,7 +28,7 @@ def kill_at(simulation: Simulation, attempt: Attempt) -> Iterator[None]:
 
 
 def since(machine: Machine, start_s: float) -> Machine:
-    """Return a simulated machine whose slowdowns and changes of links count their times from `start_s` on."""
+    """Return the machine with the times of its slowdowns and link changes counted from `start_s`."""
     if not start_s:
         return machine
     own: Any = machine

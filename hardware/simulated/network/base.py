@@ -62,7 +62,7 @@ class Network(Component, ABC):
 
     @property
     def unusual_meanings(self) -> dict[str, str]:
-        """The settings that mean something else here than in other topologies, each with the rest of a sentence."""
+        """The settings whose meaning differs from other topologies, each with a phrase that explains the meaning."""
         usual = "in sim_ethernet and sim_dgx it is the latency of a whole route"
         return {"latency_s": f"{self.latency_meaning}; {usual}"} if self.latency_meaning else {}
 

@@ -111,7 +111,7 @@ class Protocol(Component, ABC):
         return max(sent_s, received_s)
 
     def buffers(self, payload_bytes: float) -> bool:
-        """Return whether the sender of such a message may go on once its bytes begin to flow. By default, it waits."""
+        """Return whether a sender of this payload may continue once its bytes flow. By default, a sender waits."""
         return False
 
     @abstractmethod

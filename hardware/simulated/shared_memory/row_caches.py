@@ -47,7 +47,7 @@ class RowCaches:
         self._shared = {socket: RowCache(memory.shared_cache_bytes) for socket in self._sockets}
 
     def visit(self, rank: int, kernel: Kernel, samples: torch.Tensor, model_bytes: int) -> tuple[float, float]:
-        """Visit rows; return the fractions of them in the core's own cache, and only in the socket's cache."""
+        """Visit rows; return the fraction in the core's own cache, and the fraction only in the socket's cache."""
         visited = kernel, samples.numpy(), model_bytes
         own = self._own[self._cores[rank]].visit(*visited)
         shared = self._shared[self._sockets[rank]].visit(*visited) & ~own

@@ -175,19 +175,19 @@ class SharedModels:
         return float(self._workers[rank]["waited_s"])
 
     def lay_rows(self, rank: int, node: int | None, sequential: bool) -> None:
-        """Record the node in whose memory the rows of `rank` lie, and whether they lie in the order of visits."""
+        """Record which NUMA node holds the data rows of `rank`, and whether they are stored in visiting order."""
         self._remote_s_per_byte[rank] = self._memory.remote_s_per_byte(rank, node)
         self._sequential[rank] = sequential
 
     def remote_row_s(self, rank: int, kernel: Kernel) -> tuple[float, float]:
-        """Return the extra seconds for a row, and for each of its nonzeros, that result from where they lie."""
+        """Return the extra seconds per row and per nonzero that a rank needs to read its rows from another socket."""
         per_byte_s, (sample_bytes, nonzero_bytes) = self._remote_s_per_byte[rank], row_bytes(kernel)
         return per_byte_s * sample_bytes, per_byte_s * nonzero_bytes
 
     def row_s(self, rank: int, kernel: Kernel, samples: torch.Tensor, model_bytes: int) -> tuple[float, float]:
-        """Visit rows; return the extra seconds of a row and of a nonzero.
+        """Visit rows, and return the extra seconds per row and per nonzero.
 
-        They are relative to random rows in the own socket's memory.
+        Both are relative to randomly ordered rows in the memory of the rank's own socket.
         """
         assert self._kernel_cost is not None  # checked by the caller
         row_s, nonzero_s = self.remote_row_s(rank, kernel)
@@ -199,13 +199,13 @@ class SharedModels:
         return beyond * row_s, beyond * nonzero_s - saved_s * (own + shared * self._memory.shared_cache_saves)
 
     def totals(self) -> dict[str, Any]:
-        """Return the counts of the updates by kernels so far, as checkpoints keep them."""
+        """Return the counts of the kernels' updates so far, in the form that checkpoints store."""
         tally = {name: int(self._ledger.tally[0][name]) for name in TALLY.names or ()}
         tally["stalest_max"] = tally.pop("stalest")
         return tally | {"staleness_hist": np.trim_zeros(self._ledger.bins, "b").tolist()}
 
     def metrics(self, earlier: Counts | None = None) -> dict[str, object]:
-        """Return the staleness, conflicts and losses of all updates by kernels; empty if there were none.
+        """Return the staleness, conflicts and lost updates of the kernels; empty if no kernel has run.
 
         Args:
             earlier: the counts before the checkpoint from which this execution has started.
@@ -224,7 +224,7 @@ class SharedModels:
         }
 
     def _lines_under(self, tensor: torch.Tensor) -> tuple[int, int]:
-        """Return the lines from a view's first element to its last, which are more than it touches if it has gaps."""
+        """Return the cache lines from a view's first element to its last, including the gaps of a strided view."""
         base = self._models[tensor.untyped_storage().data_ptr()].first_line
         if tensor.numel() == 0:
             return base, base
@@ -318,7 +318,7 @@ class SharedModels:
         kernel = self._setup.kernel
         worker["row_s"], nonzero_s = self.row_s(rank, kernel, samples, cold.nbytes)
         own_s = self._kernel_cost.of(kernel).nonzero_s
-        # the extra cost over a row that is in the cache
+        # the extra seconds, compared with a row that is in the cache
         worker["row_nonzero_s"] = nonzero_s + (1.0 - self._memory.sequential_rows) * own_s
 
     def _waits_for(self) -> str:
@@ -326,7 +326,7 @@ class SharedModels:
         return f"{locking}, which rank {died[0]} held when it died" if died else "the end of its chunk of samples"
 
     def _bury(self, rank: int) -> None:
-        """Stop the rank, which has died in the middle of a chunk."""
+        """Stop a rank that has died in the middle of a chunk."""
         assert self._setup is not None
         *_, locks, costs = self._setup.native
         if memory_locks.bury(self._engine.env.now, rank, self._workers, self._lines.native, locks, costs):
@@ -334,7 +334,7 @@ class SharedModels:
         self._schedule()
 
     def _schedule(self) -> None:
-        """Wake at the earliest event of any worker; an alarm set before for a later event is void."""
+        """Set an alarm for the earliest event of any worker, and cancel the previous alarm."""
         rank = int(self._workers["next_s"].argmin())
         next_s = float(self._workers["next_s"][rank])
         if next_s < np.inf:

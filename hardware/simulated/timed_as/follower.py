@@ -7,10 +7,10 @@ from hardware.simulated.place import SimulatedPlace
 
 
 class Follower:
-    """Follows the ranks of a simulation. This class does nothing."""
+    """Hooks that follow the ranks of a simulation. The hooks of this base class do nothing."""
 
     def begin(self, simulation: Simulation) -> None:
-        """Follow a simulation that is about to run, and forget an earlier one."""
+        """Start following a simulation that is about to run, and forget any earlier simulation."""
 
     def of_rank(self, place: SimulatedPlace) -> AbstractContextManager[object]:
         """Return the context in which a rank runs its program."""

@@ -1,4 +1,4 @@
-"""Charges the costs of a large model's work to the ranks that train a small one."""
+"""Charges the costs of a large model's work to the ranks that train a small model."""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -21,12 +21,13 @@ from harness.errors import UserError
 
 
 class Player(Follower):
-    """Times the small model's run: each piece of work is charged the large model's time, and its own costs nothing.
+    """Times the small model's run: each piece of work is charged the large model's time instead of its own.
 
-    Its collectives still make the ranks of a replica wait for each other, so that the slowest one sets their pace.
+    The small model's collectives still make the ranks of a replica wait for each other, so that the slowest one sets
+    their pace.
 
     Args:
-        batch_size: the samples of the batches that the profile has timed.
+        batch_size: the batch size with which the profile was recorded.
         kernels: the number of large kernels in a step, each of which draws its own jitter.
 
     Attributes:
@@ -41,10 +42,10 @@ class Player(Follower):
     def begin(self, simulation: Simulation) -> None:
         self._machine, self._paces = simulation.machine, simulation.paces
         self._sizes = [LargeSizes(self._from_checkpoint(rank)) for rank in self._profile.ranks]
-        self._calls = [Counter[Site]() for _ in self._sizes]  # of each rank's present step
+        self._calls = [Counter[Site]() for _ in self._sizes]  # the calls in each rank's current step
         self._checked = [set[Site]() for _ in self._sizes]
         self._sites = [CallSites() for _ in self._sizes]
-        self._samples = [self._batch_size] * len(self._sizes)  # of each rank's last batch
+        self._samples = [self._batch_size] * len(self._sizes)  # the size of each rank's last batch
         self._machine.fabric.sizing = self._size
 
     @override
@@ -57,11 +58,11 @@ class Player(Follower):
         if activity.uncharged or self._profile.has_whole_steps:
             return FREE
         site, is_further = self._sites[activity.rank].now(kind)
-        if is_further:  # the first call has been charged the size of all parts
+        if is_further:  # the first call has been charged for all buckets of this average
             return FREE
         self._calls[activity.rank][site] += 1
         payload_bytes, sent_bytes = self._sizes[activity.rank].of(site, size)
-        return max(1, payload_bytes), sent_bytes  # a barrier is not free
+        return max(1, payload_bytes), sent_bytes  # at least one byte, so that a barrier differs from `FREE`
 
     def _begin_step(self, place: SimulatedPlace, num_samples: int) -> None:
         self._check_calls(place.rank)
@@ -70,7 +71,7 @@ class Player(Follower):
             self._spend(place, self._profile.ranks[place.rank].costs[WHOLE_STEP])
 
     def _from_checkpoint(self, rank: RankProfile) -> Mapping[Site, Sequence[Size]]:
-        """Return the recorded sizes, beginning with those of the step at which a resumed run is in its period."""
+        """Return the recorded sizes, starting at the step of the period at which a resumed run continues."""
         period = int(self._profile.metrics.get("predicted/period", 1))
         if not (done := (self.steps_before or 0) % period):
             return rank.sizes
@@ -107,14 +108,14 @@ class Player(Follower):
             yield
 
     def _spend(self, place: SimulatedPlace, cost: Cost) -> None:
-        """Charge one piece of work. A slower device computes longer, and collectives hide computing while they last."""
+        """Charge one piece of work. A slower device computes longer, except where collectives hide the extra time."""
         device, activity, pace = place.timelines, self._machine.engine.current, self._paces[place.rank]
         device.read()
         begin_s = activity.now()
         alone_s = pace.stretch(cost.alone_s, begin_s, self._kernels)
         compute_s = alone_s + pace.stretch(cost.overlapped_s, begin_s + alone_s, self._kernels)
         rest_s, communicating_s = cost.total_s - cost.alone_s, cost.overlapped_s + cost.exposed_s
-        if not cost.exposed_s > 0:  # the device waits for nothing that it sends, so a faster one is not held up
+        if not cost.exposed_s > 0:  # no communication is exposed, so a faster device also finishes sooner
             rest_s, communicating_s = rest_s - cost.overlapped_s + compute_s - alone_s, compute_s - alone_s
         activity.charge(max(compute_s, alone_s + rest_s))
         computing = device.account.computing
@@ -128,7 +129,7 @@ class Player(Follower):
 
 
 def _of_smaller_batch(cost: Cost, fraction: float) -> Cost:
-    """Return the cost of passes over a fraction of a batch, which send as much and compute less."""
+    """Return the cost of passes over a fraction of a batch: they compute less, but send the same bytes."""
     alone_s, overlapped_s = fraction * cost.alone_s, fraction * cost.overlapped_s
     total_s = cost.total_s - (1 - fraction) * (cost.alone_s + (cost.overlapped_s if cost.exposed_s <= 0 else 0.0))
     return replace(cost, total_s=total_s, alone_s=alone_s, overlapped_s=overlapped_s)

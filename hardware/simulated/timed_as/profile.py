@@ -1,4 +1,4 @@
-"""The costs of a large model's work, as its prediction has found them."""
+"""The costs of a large model's work, as recorded from its prediction."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -7,19 +7,19 @@ from typing import Any
 from hardware.simulated.communication.sizing import Size
 from hardware.simulated.timed_as.sizes import Site
 
-PASSES = ("train", "backward")  # the names of marked work that takes a batch through the model
-WHOLE_STEP = "whole step"  # the name of the only work of a run without marked work
+PASSES = ("train", "backward")  # the names of the marked work that passes a batch through the model
+WHOLE_STEP = "whole step"  # the name of the only piece of work if a run marks none
 
 
 @dataclass(frozen=True)
 class Cost:
-    """One piece of a rank's work, on a device of the usual speed.
+    """The cost of one piece of a rank's work, on a device without slowdowns.
 
     Args:
         total_s: its time from beginning to end.
         alone_s: the time in which the device computes while nothing is in flight.
-        overlapped_s: the time in which it computes during its own collectives and messages.
-        exposed_s: the time in which it only communicates.
+        overlapped_s: the time in which the device computes during its own collectives and messages.
+        exposed_s: the time in which the device only communicates.
         sent_bytes: the payload that the rank sends.
     """
 
@@ -36,9 +36,9 @@ class RankProfile:
 
     Args:
         costs: its pieces of work, by name.
-        sizes: its other collectives and messages, in their order, by the code that calls them.
+        sizes: its other collectives and messages, in their order, by call site.
         peak_bytes: the most memory that its device needs.
-        steps: the step in which each of these calls was made, from 1.
+        steps: the step in which each of these calls was made, counted from 1.
     """
 
     costs: Mapping[str, Cost]
@@ -49,12 +49,12 @@ class RankProfile:
 
 @dataclass(frozen=True)
 class Profile:
-    """The outcome of a prediction.
+    """The costs that the prediction of the large model has recorded.
 
     Args:
-        ranks: by rank; empty if it has failed.
+        ranks: the profile of each rank; empty if the prediction has failed.
         groups: the groups of ranks that communicate inside pieces of work.
-        metrics: its metrics, by key of docs/reference/metrics.md.
+        metrics: the prediction's metrics, by key of docs/reference/metrics.md.
         failure: why there is no prediction, or None.
     """
 

@@ -1,4 +1,4 @@
-"""Follows the prediction of a large model, and finds what each rank's work costs and what it sends in between."""
+"""Follows the prediction of a large model, and records the cost of each rank's work and its other messages."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -20,7 +20,7 @@ from harness.core.contract.inner_work import watched_by
 from harness.core.worker.program import Program
 from harness.errors import UserError
 
-_WITH_BUBBLES = (*PASSES, "step")  # work whose waits count as its own cost; other work may wait for another replica
+_WITH_BUBBLES = (*PASSES, "step")  # waits inside this work count as its cost; other work may wait for another replica
 
 
 class _Call(NamedTuple):
@@ -30,7 +30,7 @@ class _Call(NamedTuple):
 
 
 class _Rank:
-    """The marked work of one rank, and the sizes of its exchanges outside of that."""
+    """The marked work of one rank, and the sizes of the rank's collectives and messages outside of that work."""
 
     def __init__(self, place: SimulatedPlace, sent_bytes: Sequence[int]) -> None:
         self.place, self._sent_bytes, self.is_working = place, sent_bytes, False
@@ -54,7 +54,7 @@ class _Rank:
         self.calls[name].append(_Call(begin, self.place.timelines.mark(), sent_bytes))
 
     def cost(self, name: str) -> Cost:
-        """Return the cost of the shortest call, which others disturbed least. The first one also allocates."""
+        """Return the cost of the shortest call, which was disturbed least. The first call also allocates memory."""
         calls = self.calls[name][1:] or self.calls[name]
         begin, end, sent_bytes = min(calls, key=lambda call: call.end.at_s - call.begin.at_s)
         split = self._between(begin.at_s, end.at_s)
@@ -78,12 +78,12 @@ def _cost(split: Split, total_s: float, factor: float, sent_bytes: int) -> Cost:
 
 
 def _is_compressed(algorithm: object) -> bool:
-    """Return whether an algorithm has a lossy compression."""
+    """Return whether an algorithm uses lossy compression."""
     return not getattr(getattr(algorithm, "compression", None), "is_exact", True)
 
 
 class Recorder(Follower):
-    """Follows a run with fake tensors."""
+    """Records a `Profile` while the large model runs with fake tensors."""
 
     def __init__(self, program: Program) -> None:
         algorithm = self._algorithm = program.algorithm
@@ -117,7 +117,7 @@ class Recorder(Follower):
                 rank.note(kind, size)
 
     def profile(self, execution: Execution) -> Profile:
-        """Return what the run has shown, after its end."""
+        """Return the profile that was recorded. Call this after the run."""
         is_marked = any(name in PASSES for rank in self._ranks.values() for name in rank.calls)
         if failure := execution.failure or self._refusal(execution, is_marked):
             return Profile(failure=failure)

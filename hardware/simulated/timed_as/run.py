@@ -1,4 +1,4 @@
-"""Predicts the large model once, and then trains the small one on that clock."""
+"""Predicts the large model once, and then trains the small model with the predicted times."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -59,7 +59,7 @@ def execute(hardware: "Simulated", program: Program, progress: Callable[[int], N
 
 
 def profile_of(hardware: "Simulated", large: Program) -> Profile:
-    """Return the costs of a program with fake tensors, on devices of the usual speed."""
+    """Return the costs of a program with fake tensors, on devices without slowdowns."""
     network, even = hardware.network, hardware.even()
     profile = _predicted(even, large)
     links = _links_inside(network, hardware.workers_offered, [*profile.groups]) if network != even.network else set()
@@ -87,7 +87,7 @@ def _predicted(hardware: "Simulated", program: Program) -> Profile:
 
 
 def _links_inside(network: Network, num_ranks: int, groups: Sequence[tuple[int, ...]]) -> set[str]:
-    """Return the links that these groups, and the symmetric ones that were not simulated, may use."""
+    """Return the links that these groups may use, and the links of symmetric groups that were not simulated."""
     scopes = np.arange(num_ranks), network.hosts(num_ranks), network.sites(num_ranks), np.zeros(num_ranks)
     scope = next(each for each in scopes if not any(np.ptp(each[[*group]]) for group in groups))
     pairs = np.argwhere((scope[:, None] == scope) & ~np.eye(num_ranks, dtype=bool))

@@ -10,9 +10,9 @@ from hardware.simulated.costs.compute import Charge, Compute, Made, Roofline
 
 
 def scaled(compute: Compute, ratio: float) -> Compute:
-    """Return a device on which an operator takes as long as on tensors of `ratio` times its bytes.
+    """Return a device on which an operator takes as long as it would on tensors `ratio` times as large.
 
-    That holds for elementwise operators and reductions, of which outer optimizers and mixing consist.
+    The scaling is exact for elementwise operators and reductions, which make up outer optimizers and mixing.
     """
     assert isinstance(compute, Roofline)
     return replace(

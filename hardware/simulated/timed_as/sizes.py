@@ -1,7 +1,7 @@
-"""Finds the size that a collective or message of a small model would have with the large one.
+"""Finds the size that a small model's collective or message would have with the large model.
 
-Both models run the same algorithm, so the n-th call from one function in the one run is the n-th in the other. This
-gives compressed messages, fragments and headers their exact sizes, without any knowledge of the algorithm.
+Both models run the same algorithm, so the n-th call from a function in one run matches its n-th call in the other run.
+This gives compressed messages, fragments and headers their exact sizes, without any knowledge of the algorithm.
 """
 
 import sys
@@ -18,18 +18,18 @@ _COMPRESSION = "algorithms.parts.compression."
 
 
 class CallSites:
-    """Names the calls of one rank by the function of the algorithm that makes them.
+    """Identifies each call of a rank by the algorithm's function that makes the call.
 
-    A compressor averages a large model in several buckets and by other code than a small one. So its collectives
-    count for its caller, and those that one line makes in one average are parts of one.
+    A compressor averages a large model in several buckets and by other code than a small one. So a compressor's
+    collectives are attributed to its caller, and the collectives from one line within one average count as one call.
     """
 
     def __init__(self) -> None:
         self._average: FrameType | None = None  # the outermost frame of the compressor's last call
-        self._lines: list[Hashable] = []  # its lines that have called a collective
+        self._lines: list[Hashable] = []  # the lines of that call that have started a collective
 
     def now(self, kind: str) -> tuple[Site, bool]:
-        """Return the site of the present call, and whether the call continues that site's last one."""
+        """Return the site of the current call, and whether the call is a further bucket of that site's last call."""
         inner = _caller(sys._getframe(1), _SIMULATOR)[1]
         outermost, frame = _caller(inner, (*_SIMULATOR, _COMPRESSION))
         if outermost is None or kind.startswith("sends"):
@@ -43,7 +43,7 @@ class CallSites:
 
 
 def _caller(frame: FrameType, modules: tuple[str, ...]) -> tuple[FrameType | None, FrameType]:
-    """Return the outermost of the frames in these modules from this one on, and the frame that has called it."""
+    """Walk up the stack while frames are in `modules`; return the last such frame, and the frame that called it."""
     outermost = None
     while frame.f_globals.get("__name__", "").startswith(modules) and frame.f_back is not None:
         outermost, frame = frame, frame.f_back
@@ -65,10 +65,11 @@ class LargeSizes:
         self._repeated: dict[tuple[Site, float], Iterator[Size]] = {}
 
     def of(self, site: Site, small: Size) -> Size:
-        """Return the large size of the next call.
+        """Return the size that the next call from `site` has with the large model.
 
-        After the recorded calls, a small size repeats the large ones that it has had. A function that the prediction
-        never called sends only what depends on values, such as flags of unused parameters; these keep their size.
+        After the recorded calls, each small size repeats the large sizes that it was matched with. A function that the
+        prediction never called sends only what depends on values, such as flags of unused parameters; these keep their
+        size.
 
         >>> sizes, site = LargeSizes({(None, "send"): [(50, 50), (70, 70), (50, 50)]}), (None, "send")
         >>> [sizes.of(site, (each, each))[0] for each in (1, 2, 1, 1, 2, 1)], sizes.of((None, "recv"), (3, 0))

@@ -1,4 +1,4 @@
-"""Measures how far off the simulator is on this machine: `twinclock fidelity` (see docs/guides/clusters.md).
+"""Measures the simulator's error on this machine: `twinclock fidelity` (see docs/guides/clusters.md).
 
 suites.py     the cases
 measuring.py  runs them for real and on `hardware=sim_here`

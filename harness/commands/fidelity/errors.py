@@ -1,4 +1,4 @@
-"""The errors of the predicted time per epoch, case by case and all together. Real times are medians."""
+"""The errors of the predicted time per epoch, for each case and overall. Real times are medians."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -40,7 +40,7 @@ class Result:
 
     @property
     def spread(self) -> float:
-        """The range of the middle half of the real times, over their median."""
+        """The interquartile range of the real times, divided by their median."""
         return middle_half([each[EPOCH] for each in self.real]) / self.real_s
 
     def error(self, calibration: str) -> float:
@@ -65,7 +65,7 @@ def table(results: Sequence[Result]) -> Iterator[str]:
 
 
 def summary(results: Sequence[Result]) -> Iterator[str]:
-    """Yield the errors of all cases together, of those that resemble the calibration's loops, and of the others."""
+    """Yield the errors of all cases, of the cases that resemble the calibration's loops, and of the other cases."""
     spread = median(each.spread for each in results)
     yield f"real times are medians of {len(results[0].real)} runs, half of which usually lie within {spread:.0%}"
     groups = {
@@ -89,7 +89,7 @@ def _errors(results: Sequence[Result], calibration: str) -> str:
 
 
 def _choices(results: Sequence[Result], calibration: str) -> Iterator[str]:
-    """Yield for each problem how well the simulator orders the algorithms, and what it costs to take its fastest."""
+    """Yield for each problem how well the simulator ranks the algorithms, and the regret of its first choice."""
     alike = defaultdict[str, list[Result]](list)
     for each in results:
         alike[each.case.detail].append(each)

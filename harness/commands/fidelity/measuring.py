@@ -1,8 +1,9 @@
 """Runs the cases of a suite for real and on the simulated twin of this machine.
 
-Cases take turns, so that what disturbs the machine for a while affects all equally. Each is predicted twice:
-with the stored calibration, as any run of `hardware=sim_here` is, and with one whose rounds take turns with the real
-runs. The second error is that of the model. The first one also has how much the machine has changed its speed.
+Cases take turns, so that a temporary disturbance of the machine affects all cases equally. Each case is predicted
+twice: with the stored calibration, like any run of `hardware=sim_here`, and with a calibration whose rounds alternate
+with the real runs. The second error is the simulator's own. The first error also includes any change of the machine's
+speed since the stored calibration.
 """
 
 import io
@@ -50,7 +51,7 @@ class Runs:
         self.summaries: list[Summary] = []
 
     def add(self) -> Summary:
-        """Do one more run, without printing anything, and return its summary."""
+        """Run the case once more without printing anything, and return the run's summary."""
         info, folder = run_info(self.setup, self._config, None), self._folder / str(len(self.summaries))
         outcome = recorded(self.setup, info, self._notices, folder, Progress(Console(file=io.StringIO())))
         if outcome.failure is not None:
@@ -60,7 +61,7 @@ class Runs:
 
 
 def measure(suite: Suite, folder: Path, progress: Progress, begin_s: float) -> list[Result]:
-    """Run a suite, and leave the runs in `real`, `stored` and `meanwhile` of a folder.
+    """Run a suite, and write the runs to the subfolders `real`, `stored` and `meanwhile` of `folder`.
 
     Args:
         begin_s: the `time.monotonic` from which the suite's time counts, apart from a first calibration.
@@ -97,7 +98,7 @@ def _predicted(cases: Sequence[Case], folder: Path, progress: Progress) -> list[
 def _take_turns(
     suite: Suite, real: Sequence[Runs], calibration: everything.Calibration, until_s: float, progress: Progress
 ) -> None:
-    """Run all cases and a round of the calibration in turn, as often as there is time."""
+    """Alternate between running all cases and one round of the calibration, for as long as time allows."""
     begin_s = time.monotonic()
     with progress.phase("running for real", 100, of="%", rate="") as update:
         update(0)

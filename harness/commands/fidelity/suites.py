@@ -9,17 +9,18 @@ from hydra.core.override_parser.overrides_parser import OverridesParser
 from harness.errors import require
 from harness.settings.composing import quoted
 
-CALIBRATED = ("sgd", "all_reduce", "ddp", "fsdp", "pipeline", "model_parallel")  # like the calibration's own loops
+# these algorithms resemble the calibration's own loops
+CALIBRATED = ("sgd", "all_reduce", "ddp", "fsdp", "pipeline", "model_parallel")
 
 
 @dataclass(frozen=True)
 class Case:
-    """A run without its hardware.
+    """The settings of a run, without the hardware.
 
     Args:
-        algorithm, problem: the options.
+        algorithm, problem: the names of the two options.
         epochs: its budget, for which a real run takes a few tenths of a second.
-        settings: others, as key=value; of two values for a key the last one counts.
+        settings: further settings, as key=value; if a key occurs twice, the last value counts.
     """
 
     algorithm: str
@@ -29,7 +30,7 @@ class Case:
 
     @property
     def is_calibrated(self) -> bool:
-        """Whether the calibration takes steps like these, though on models of other sizes."""
+        """Whether the calibration measures steps like this case's, though on models of other sizes."""
         if self.algorithm == "hogwild":
             return self.problem == ROWS
         return self.algorithm in CALIBRATED and self.problem in ("digits_mlp", ROWS) and WIDE not in self.settings
@@ -40,7 +41,7 @@ class Case:
         return " ".join([self.problem, *(each.split(".", 1)[-1] for each in self.settings if each != SPEEDUP)])
 
     def overrides(self) -> list[str]:
-        """Return the arguments of `run.py`."""
+        """Return the case's arguments for `twinclock run`."""
         own = f"algorithm={self.algorithm}", f"problem={self.problem}", f"budget.epochs={self.epochs}"
         return [*own, "baseline=none", "budget.observations=10", *self.settings]
 
@@ -51,7 +52,7 @@ class Suite:
 
     Args:
         least_runs, most_runs: bounds on the number of real runs of each case.
-        limit_s: the time of the whole command, unless the least number of runs takes longer.
+        limit_s: the time limit of the whole command; `least_runs` runs are done even if they take longer.
     """
 
     cases: Sequence[Case]
@@ -63,7 +64,7 @@ class Suite:
         """Return the suite with a user's settings, each of which may have several values, as in a sweep.
 
         Raises:
-            UserError: for a setting that the suite has to make itself.
+            UserError: for a setting that the suite has to set itself.
         """
         (jobs,) = BasicSweeper.split_arguments(OverridesParser.create().parse_overrides([*map(quoted, settings)]), None)
         return replace(self, cases=[*dict.fromkeys(case for job in jobs for case in self._cases(job))])

@@ -8,7 +8,7 @@ from hydra._internal.utils import get_args_parser
 
 
 def from_agent(arguments: Sequence[str]) -> list[str]:
-    """Return the arguments with an agent's parameters as overrides, and put W&B online, where the sweep is.
+    """Convert a W&B agent's parameters in the arguments to overrides, and put W&B online, since the sweep is online.
 
     Without an agent the arguments stay as they are.
     """
@@ -20,7 +20,7 @@ def from_agent(arguments: Sequence[str]) -> list[str]:
 
 
 def _override(argument: str) -> str:
-    """Return a parameter, whose value Python has printed, in Hydra's syntax.
+    """Convert a parameter whose value is a Python literal to Hydra's syntax.
 
     >>> _override("--algorithm.max_grad_norm=None"), _override("algorithm=ddp")
     ('algorithm.max_grad_norm=null', 'algorithm=ddp')

@@ -16,7 +16,7 @@ from harness.settings.varied import parsed, varying
 
 
 class Report(Callback):
-    """Prints the error of a run that fails, tells the jobs of a sweep what they need, and prints its summary.
+    """Prints the error of a failed run, passes a sweep's settings to its jobs, and prints the sweep's summary.
 
     Attributes:
         arguments: the command line's arguments, as typed.
@@ -45,15 +45,15 @@ class Report(Callback):
                 job_return.status, job_return.return_value = JobStatus.COMPLETED, None
 
     def on_multirun_start(self, config: DictConfig, **kwargs: Any) -> None:
-        """Pass all typed arguments on to the jobs, and the sweep's folder and the keys that vary."""
+        """Pass the typed arguments, the sweep's folder and the swept keys on to the jobs."""
         overrides = config.hydra.overrides
         if self.arguments:
             overrides.task = [each for each in self.arguments if is_override(each) and not of_hydra(each)]
         params = OmegaConf.select(config, "hydra.sweeper.params") or {}
-        typed: Any = OmegaConf.to_container(overrides.task, resolve=False)  # `${...}` is for each job to resolve
+        typed: Any = OmegaConf.to_container(overrides.task, resolve=False)  # each job resolves `${...}` itself
         varies = varying(parsed([*(f"{key}={value}" for key, value in params.items()), *typed]))
         report = config.hydra.callbacks.report
-        with open_dict(report):  # a copy of an earlier config.yaml lacks these keys
+        with open_dict(report):  # a copy of an earlier version's config.yaml lacks these keys
             report.directory, report.varies = str(Path(config.hydra.sweep.dir).resolve()), list(varies)
             report.width = max(0, sum(len(key) + length + 2 for key, length in varies.items()) - 1)
         directory = QuotedString(report.directory, Quote.single).with_quotes()
@@ -62,6 +62,6 @@ class Report(Callback):
 
     def on_multirun_end(self, config: DictConfig, **kwargs: Any) -> None:
         """Print the comparison of the runs, and how many finished."""
-        from harness.commands.sweeps.ending import conclude  # noqa: PLC0415 - imports much that --help must not wait for
+        from harness.commands.sweeps.ending import conclude  # noqa: PLC0415 - slow imports, unlike --help
 
         Report.failed = conclude(Path(config.hydra.sweep.dir))

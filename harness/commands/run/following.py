@@ -1,4 +1,4 @@
-"""Runs a rank other than 0, which composes its own command line. It makes no folder and runs no callback of Hydra."""
+"""Runs a rank other than 0, which composes its own command line. It creates no folder and runs no Hydra callback."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -19,7 +19,7 @@ from harness.settings.outside_hydra import composed_as_typed, composed_command
 
 
 def following(world: World, arguments: Sequence[str]) -> int:
-    """Work for rank 0, and return its exit status. The arguments are composed once rank 0 has accepted its own."""
+    """Run rank 0's job, and return rank 0's exit status. This rank builds its setup after rank 0's checks."""
     composed_as_typed(arguments)  # fills Hydra's caches while rank 0 prepares
     return follow(world, partial(_program, world.rank, arguments))
 

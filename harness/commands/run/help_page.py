@@ -21,8 +21,9 @@ from harness.settings.folders import CONF, CONFIG_DIR, GROUPS, found
 from harness.settings.nesting import ENDLESS_DEFAULTS, check_yaml
 from harness.terminal.commands import typed
 
-LASTING = ("evaluate_on", "weights", "checkpoint", "faults")  # parts of config.yaml that have a page of their own
-LIMITS = ("budget", "target")  # these too have a page of their own, except for the settings in USUAL
+# the sections of config.yaml that have their own help page
+LASTING = ("evaluate_on", "weights", "checkpoint", "faults")
+LIMITS = ("budget", "target")  # these sections also have their own help page, except for the settings in USUAL
 LOADING = ("loader",)
 USUAL = ("budget.epochs", "target.loss")
 FIRST = """\
@@ -47,21 +48,21 @@ More help:
   {run} checkpoint --help      weights, checkpoints, resume=, faults
   {run} all --help             every option of every group
 --config-dir DIR adds options of your own, to these pages too."""
-WIDTH = 100  # columns
+WIDTH = 100  # the width of a help page, in columns
 WIDEST = 46  # the widest setting whose comment stands beside it; a wider one has its comment below
-Rows = dict[str, tuple[str | None, str]]  # by what is typed before "=": a value, if it takes one, and what it means
+Rows = dict[str, tuple[str | None, str]]  # by key: the setting's value, if it takes one, and its description
 
 
 def asks_for_help(arguments: Sequence[str]) -> bool:
-    """Return whether the flag for help is among the arguments of the command line."""
+    """Return whether the command line's arguments include the help flag."""
     return not {"-h", "--help"}.isdisjoint(arguments)
 
 
 def help_page(arguments: Sequence[str]) -> str:
-    """Return the text that answers these arguments of the command line, one of which is `--help`.
+    """Return the help page for a command line's arguments, which include `--help`.
 
     Raises:
-        MissingConfigException: if they choose an option that does not exist.
+        MissingConfigException: if the arguments choose an option that does not exist.
     """
     words = [word for before, word in pairwise(["", *arguments]) if before not in CONFIG_DIR]
     groups = GROUPS if "all" in words else [word for word in words if word in GROUPS]
@@ -97,7 +98,7 @@ def _group(group: str) -> str:
 
 
 def _option(group: str, name: str) -> str:
-    """Return what an option is, and below it its settings and those of its parts."""
+    """Return the description of an option, followed by its settings and the settings of its parts."""
     kind, _, place = group.partition("@")
     title = _filled(f"{group}={name}: {description(_file(kind, name))}")
     try:
@@ -108,7 +109,7 @@ def _option(group: str, name: str) -> str:
 
 
 def _settings(group: str, name: str, place: str) -> Rows:
-    """Return the settings of an option, its own before those of its parts.
+    """Return the settings of an option, followed by the settings of its parts.
 
     Args:
         place: where the option is in the configuration of a run, such as "algorithm.outer".
@@ -123,22 +124,22 @@ def _settings(group: str, name: str, place: str) -> Rows:
             replaced = f"{place}.{part.split()[-1].rpartition('@')[2]}."
             parts = {key: row for key, row in parts.items() if not key.startswith(replaced)}
         parts |= _part(group, part, chosen, place) if part else _settings(group, str(chosen), place)
-    return own | parts | own  # in this order, and with its own values where a part has the same setting
+    return own | parts | own  # the option's own settings come first, and their values override the parts' values
 
 
 def _part(group: str, part: str, chosen: str | None, place: str) -> Rows:
-    """Return what an entry of `defaults` chooses, such as `optimizer@outer: nesterov`, and the settings of that."""
+    """Return the option that an entry of `defaults` chooses, such as `optimizer@outer: nesterov`, with its settings."""
     part = part.removeprefix("override ")
     kind, _, key = part.partition("@")
     kind = kind.removeprefix("/") if part.startswith("/") else f"{group}/{kind}"
-    if key == group and chosen is not None:  # the option is one of another group, as that of timed_as is a problem
+    if key == group and chosen is not None:  # the option comes from another group: timed_as, for one, takes a problem
         return _settings(kind, chosen, key)
     typed = f"{kind}@{place}.{key}" if key else kind
     if chosen is None:
         return {typed: ("null", "")}
     others = ", ".join(name for name in _files(kind) if name != chosen)
     row = chosen, description(_file(kind, chosen)).rstrip(".") + (f"; or {others}" if others else "")
-    is_within = kind.startswith(f"{group}/")  # others are listed when they are asked for
+    is_within = kind.startswith(f"{group}/")  # settings of other groups are listed only on request
     return {typed: row} | (_settings(kind, chosen, f"{place}.{key or kind.rpartition('/')[2]}") if is_within else {})
 
 
@@ -152,13 +153,14 @@ def _defaults(text: str) -> Iterator[tuple[str, str | None]]:
 
 
 def _files(group: str) -> dict[str, Path]:
-    """Return the files of a group's options by name. The first of a user's folders that has a name wins."""
+    """Return the files of a group's options, by name. If several folders have a name, the first user folder wins."""
     paths = sorted(found(f"{group}/*.yaml"), key=lambda path: path.is_relative_to(CONF))
     return dict(sorted({path.stem: path for path in reversed(paths)}.items()))
 
 
 def _file(group: str, name: str) -> Path:
-    folder, _, name = name.removesuffix("@_here_").rpartition("/")  # settings that several options share
+    # a subfolder may hold settings that several options share
+    folder, _, name = name.removesuffix("@_here_").rpartition("/")
     files = _files(f"{group}/{folder}".rstrip("/"))
     if name not in files:
         raise MissingConfigException(f"{group}={name} is unknown", f"{group}/{name}", [*files])
@@ -174,7 +176,7 @@ def description(path: Path) -> str:
 
 
 def _table(rows: Rows) -> str:
-    """Return rows as two columns, the second of which is broken into lines."""
+    """Format rows as two columns, and wrap the second column."""
     typed = {name if value is None else f"{name}={value}": comment for name, (value, comment) in rows.items()}
     column = max((len(left) for left in typed if len(left) <= WIDEST), default=0) + 4
     lines = []

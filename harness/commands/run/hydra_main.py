@@ -33,8 +33,8 @@ from harness.settings.outside_hydra import composed_as_typed
 def command_line(main: Callable[[], None]) -> None:
     """Run Hydra's `main`; a user's mistake ends in one sentence and exit status 1, an interrupt in 130.
 
-    If a launcher such as torchrun has started several ranks, rank 0 runs `main` and the others work for it and exit
-    with its status. With HYDRA_FULL_ERROR=1 in the environment every error is raised with its traceback.
+    If a launcher such as torchrun has started several ranks, rank 0 runs `main` and the other ranks run its job and
+    exit with its status. With HYDRA_FULL_ERROR=1 in the environment every error is raised with its traceback.
     """
     end_quickly()
     world = _joined(sys.argv[1:])
@@ -55,7 +55,7 @@ def _joined(arguments: Sequence[str]) -> World | None:
     world, here = find_world(os.environ), os.getcwd()
     if world is None or world.launcher != SRUN or is_sweep(arguments) or asks_for_help(arguments):
         return joined_world(os.environ, arguments)
-    with suppress(*MISTAKES):  # they are reported later
+    with suppress(*MISTAKES):  # the run reports these mistakes later
         arguments = continued([*map(quoted, arguments)], says=False)
         if (config := composed_as_typed(arguments)) is not None:
             arguments = [*arguments, f"hardware={config.hardware._target_}".lower()]
@@ -80,7 +80,7 @@ def _leading(world: World, main: Callable[[], None]) -> int:
 
 
 def _after_opening_store(world: World, main: Callable[[], None]) -> None:
-    """Open the store first: the other ranks then wait as long as this process lives, however long it prepares."""
+    """Open the store, then run `main`, so that the other ranks keep waiting however long rank 0 prepares."""
     if world.hosts_store and world.size > 1:
         import_without_collecting("hardware.real.world.world_store")
         from hardware.real.world.world_store import store_of  # noqa: PLC0415 - imports torch, unlike --help
@@ -91,13 +91,14 @@ def _after_opening_store(world: World, main: Callable[[], None]) -> None:
 
 def _following(world: World) -> int:
     try:
-        with suppress(*MISTAKES):  # rank 0 reports them
-            sys.argv[1:] = continued([*map(quoted, from_agent(sys.argv[1:]))], says=False)  # this may change folder
+        with suppress(*MISTAKES):  # rank 0 reports these mistakes
+            # this may change the directory
+            sys.argv[1:] = continued([*map(quoted, from_agent(sys.argv[1:]))], says=False)
         import_without_collecting("harness.commands.run.following")
         from harness.commands.run.following import following  # noqa: PLC0415 - imports torch, unlike --help
 
         return following(world, sys.argv[1:])
-    except KeyboardInterrupt:  # before it has set its own handlers
+    except KeyboardInterrupt:  # Ctrl-C came before this rank had set its signal handlers
         return 130
 
 
@@ -124,7 +125,7 @@ def _status(main: Callable[[], None]) -> int:
     except BrokenPipeError:
         if wants_traceback or not _unread(sys.stdout.fileno()):
             raise
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes it once more
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes stdout once more at exit
         return 141  # the shell's status for SIGPIPE, as after `| head`
     except OSError as error:
         if wants_traceback or not (error.filename or error.errno in REMEDIES):
@@ -146,7 +147,7 @@ def _is_from_hydra(error: ValueError) -> bool:
 
 
 def for_hydra(arguments: Sequence[str]) -> list[str]:
-    """Return the arguments as Hydra takes them: flags first, since its parser wants all overrides in one place.
+    """Return the arguments with the flags first, since Hydra's parser needs all overrides next to each other.
 
     Raises:
         UserError: if there is a flag that Hydra does not know.

@@ -14,10 +14,10 @@ from harness.settings.saved_command import SavedCommand
 
 
 def continued(arguments: Sequence[str], says: bool = True) -> list[str]:
-    """Return the arguments of the sweep or run that `resume=` names, and go to its working directory.
+    """Return the arguments of the sweep or run that `resume=` names, and change to its working directory.
 
     Args:
-        says: whether to print where its code and data are.
+        says: whether to print where the run's code and data are.
 
     Raises:
         UserError: if there is no such sweep, or it was started with other overrides than those beside `resume=`.
@@ -35,7 +35,7 @@ def continued(arguments: Sequence[str], says: bool = True) -> list[str]:
 
 
 def _of_run(name: str, given: Sequence[str], says: bool) -> list[str]:
-    """Return the arguments that continue the run in a folder. The given overrides are added to its own."""
+    """Return the arguments that continue the run in a folder: the run's saved overrides, then the given ones."""
     directory, asked = Path(name), f"{KEY}{name}"
     if name == "last" or saved_arguments(directory) is not None:
         raise UserError(f"{asked} continues a sweep, and this is a single run: add -m, or name the folder of a run")

@@ -10,12 +10,12 @@ from harness.settings.invocation import Invocation
 
 
 def start(config: DictConfig) -> float:
-    """Do one run, alone or as a job of a sweep; return the number that a sweeper may ask for.
+    """Execute one run, alone or as a job of a sweep, and return its objective for a sweeper.
 
     Raises:
-        TwinclockError: what went wrong with a single run.
+        TwinclockError: if a run fails that is not part of a sweep.
     """
-    key = config.get("objective", DEFAULT)  # a copy of an earlier config.yaml has none
+    key = config.get("objective", DEFAULT)  # a copy of an earlier version's config.yaml has no objective
     if Invocation.current().is_job:
         return run_job(config, key, raises=Report.hands_on)
     return objective(run(config), key)

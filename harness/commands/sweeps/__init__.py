@@ -1,1 +1,1 @@
-"""Many runs by one command: what `twinclock run -m` does around each of them."""
+"""Sweeps: how `twinclock run -m` plans, runs, logs and resumes many runs from one command."""

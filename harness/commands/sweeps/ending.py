@@ -11,12 +11,12 @@ from harness.terminal.console import Terminal
 
 
 def conclude(directory: Path) -> int:
-    """Give a sweep's jobs one baseline, and print their comparison and number; return how many did not finish."""
+    """Give a sweep's jobs one baseline, print their comparison and count, and return how many did not finish."""
     ended, console = journal.read(directory).values(), Terminal()
     failed = [each for each in ended if each.status != "finished"]
     try:
         runs, skipped = read_runs([directory])
-        # the failed jobs' own lines have given the reasons
+        # the reasons of failed jobs have been printed already, in each job's line
         reported = {(directory / each.folder).resolve() for each in failed}
         if runs:
             show(runs, [each for each in skipped if each.directory.resolve() not in reported], console)

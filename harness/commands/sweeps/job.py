@@ -29,7 +29,7 @@ from harness.terminal.summary import seconds, written
 
 
 def run_job(config: DictConfig, key: str, raises: bool = False) -> float:
-    """Run a job, and return a key of its summary. If it fails, return the worst possible number.
+    """Run a job, and return the value of `key` in its summary. If the job fails, return the worst possible value.
 
     Args:
         raises: whether a failure is raised instead, which ends the sweep.
@@ -58,7 +58,7 @@ def _run_job(config: DictConfig, key: str, raises: bool) -> float:
 
 @contextmanager
 def _screen() -> Iterator[Console | None]:
-    """Yield the terminal, if there is one that no other job uses."""
+    """Yield a console on the terminal if jobs run one at a time in this process, else None."""
     if is_local(Invocation.current().hydra):
         with terminal() as screen:
             yield screen

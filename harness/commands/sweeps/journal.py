@@ -27,7 +27,7 @@ class Ended:
 
     Args:
         number: the job's number, from 0.
-        label: the values of what the sweep varies, as typed.
+        label: the values of the swept settings, as typed.
         folder: the job's folder, relative to the sweep's.
         status: "refused" if the job never began.
         took_s: wall time in seconds, including its baselines.
@@ -97,7 +97,7 @@ def followed(directory: Path, tell: Callable[[Ended], None]) -> Iterator[None]:
 
 
 def read(directory: Path) -> dict[int, Ended]:
-    """Return the latest entry of each job by its number, without jobs that never ended or whose folder is gone."""
+    """Return the latest entry of each job by its number, except for jobs that never ended or whose folder is gone."""
     path = directory / FILE
     lines = path.read_text(encoding="utf-8").splitlines() if path.exists() else []
     ended = [Ended(**each) for each in map(_parsed, lines) if each]
@@ -107,5 +107,5 @@ def read(directory: Path) -> dict[int, Ended]:
 def _parsed(line: str) -> Mapping[str, Any]:
     try:
         return json.loads(line)
-    except ValueError:  # the disk was full, or the machine went down
+    except ValueError:  # a truncated line: the disk was full, or the machine went down
         return {}

@@ -17,7 +17,7 @@ LOG = "log.txt"  # in the folder of a job
 
 @contextmanager
 def logged(path: Path) -> Iterator[None]:
-    """Append what this process and those it starts print to a file, while the block runs.
+    """In this block, append the output of this process and its child processes to a file.
 
     Raises:
         UserError: if the file cannot be written.
@@ -36,7 +36,7 @@ def logged(path: Path) -> Iterator[None]:
 
 
 def _scrub(path: Path) -> None:
-    """Take the values that settings have from the environment out of a log, whoever has printed them."""
+    """Remove from a log the values that settings took from environment variables, whichever code printed them."""
     with suppress(OSError):
         text = path.read_bytes().decode("utf-8", "surrogateescape")
         if (cleaned := scrubbed(text)) != text:
@@ -61,7 +61,7 @@ def _descriptors(to: int) -> Iterator[None]:
 
 @contextmanager
 def terminal() -> Iterator[Console | None]:
-    """Yield a console on the terminal behind standard output, even if that is redirected later; None without one."""
+    """Yield a console on standard output's terminal, which survives later redirections; None without a terminal."""
     if not sys.stdout.isatty():
         yield None
         return

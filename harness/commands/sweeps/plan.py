@@ -1,4 +1,4 @@
-"""The jobs of a sweep: every combination of values, each checked with its own choices."""
+"""Plans the jobs of a sweep: one per combination of values, each checked with its own options."""
 
 import itertools
 import math
@@ -30,7 +30,7 @@ class Job:
 
     Args:
         folder: the name of its folder in the sweep's.
-        label: the values of what the sweep varies, as typed.
+        label: the values of the swept settings, as typed.
         refusal: why the job cannot run, in one sentence; "" if it can.
     """
 
@@ -116,7 +116,7 @@ def _values(override: Override) -> list[str]:
 
 
 def _checked(sweep: DictConfig, loader: ConfigLoader, number: int, overrides: Sequence[str]) -> Job:
-    """Return a job, after building its configuration and components once, as when it runs."""
+    """Return a job, after checking it by building its configuration and components as its run would."""
     given, varies, refusal = parsed(overrides), sweep.hydra.callbacks.report.varies, ""
     settings = settings_of(given)
     varied = {key: settings[key] for key in varies if key in settings}
@@ -132,10 +132,10 @@ def _checked(sweep: DictConfig, loader: ConfigLoader, number: int, overrides: Se
     except MISTAKES as error:
         refusal = scrubbed(sentence(error, overrides))
     except Exception:
-        refusal = ""  # a bug of the user's own component: the job shows its traceback
+        refusal = ""  # a bug in the user's own component: let the job run and show the traceback
     return Job(number, overrides, folder, label(given, varies), refusal)
 
 
 def choices(sweep: DictConfig, overrides: Sequence[str]) -> Mapping[str, Any]:
-    """Return the option of each group in a job, whether or not it can be composed."""
+    """Return the option that a job chooses in each config group, even if the job cannot be composed."""
     return {**sweep.hydra.runtime.choices, **settings_of(parsed(overrides))}

@@ -1,4 +1,4 @@
-"""Runs many simulated jobs in parallel, for commands that need no folder or log for each, as a multirun has."""
+"""Runs many simulated jobs in parallel, for commands that need no folder or log per job."""
 
 import multiprocessing
 from collections.abc import Callable, Sequence

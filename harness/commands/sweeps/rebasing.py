@@ -1,4 +1,4 @@
-"""Writes the speedups of a sweep's comparison into the records of its jobs, which knew only their own baselines."""
+"""Writes the speedups of a sweep's comparison into its jobs' records, where each job had used its own baseline."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -38,7 +38,7 @@ def rebase(runs: Sequence[Run]) -> Iterator[str]:
 
 
 def _rewritten(run: Run, recorded: Run) -> Run:
-    """Replace the speedups in a job's summary, and note it in its log; return the job with that summary."""
+    """Replace the speedups in a job's summary, note the change in the job's log, and return the updated job."""
     kept = {key: value for key, value in recorded.summary.items() if key in run.summary}
     new = {key: value for key, value in run.summary.items() if depends_on_baseline(key) or key.startswith("speedup/")}
     Record(run.directory).finish(kept | new, "finished")
@@ -48,7 +48,7 @@ def _rewritten(run: Run, recorded: Run) -> Run:
 
 
 def _on_wandb(changed: Sequence[tuple[Run, list[str]]]) -> Iterator[str]:
-    """Give the jobs that W&B has their new summaries, without the keys that they have lost."""
+    """Update the summaries of the jobs that are on W&B, and delete the keys that the new summaries lack."""
     tracked = [(settings, run, lost) for run, lost in changed if (settings := _tracking(run))]
     if not tracked:
         return

@@ -24,7 +24,7 @@ KEY = "resume="
 
 
 def begin(directory: Path, arguments: Sequence[str], continues: bool) -> None:
-    """Create the folder of a sweep and save its arguments. A continued sweep keeps its folder as it is.
+    """Create the folder of a sweep and save its arguments. The folder of a resumed sweep stays unchanged.
 
     Raises:
         UserError: if the folder has another sweep, or cannot be written.
@@ -52,7 +52,7 @@ def how_to_continue(directory: Path) -> str:
 
 
 def sweep_restarted(arguments: Sequence[str], is_asked: bool) -> list[str]:
-    """Return the arguments of a sweep, which continue an earlier one if its launcher's job has restarted.
+    """Return a sweep's arguments, changed to resume the earlier sweep if the launcher's job has restarted.
 
     Args:
         is_asked: whether `resume=auto` was typed, which continues the newest sweep with these overrides.
@@ -69,7 +69,7 @@ def sweep_restarted(arguments: Sequence[str], is_asked: bool) -> list[str]:
 
 
 def sweep_continued(name: str, rest: Sequence[str]) -> list[str]:
-    """Return the arguments that continue the sweep in a folder, or the `last` one.
+    """Return the arguments that resume the sweep in the folder `name`, or the newest sweep if `name` is "last".
 
     Raises:
         UserError: if there is no such sweep, or it was started with other overrides than those in `rest`.
@@ -102,7 +102,7 @@ def _command(arguments: Sequence[str]) -> Command:
 
 
 def _identity(arguments: Sequence[str]) -> str:
-    """Return a hash of the overrides that decide a sweep's runs, with the variables that they name."""
+    """Return a hash of the overrides that decide a sweep's runs, and of the environment variables that they use."""
     values = [os.environ.get(name) for name in sorted(re.findall(r"oc\.env:(\w+)", " ".join(_own(arguments))))]
     return digest([_own(arguments), folders(arguments)[1:], values])
 
@@ -125,7 +125,7 @@ def _runs_dir(arguments: Sequence[str]) -> Path:
 
 
 def _sweeps(arguments: Sequence[str]) -> list[Path]:
-    """Return the folders of all sweeps, the newest first. Their names are times."""
+    """Return the folders of all sweeps, the newest first. The folders are named by their start times."""
     return sorted((_runs_dir(arguments) / "sweeps").glob("*"), reverse=True)
 
 
@@ -146,6 +146,6 @@ def saved_arguments(directory: Path, file: str = FILE) -> list[str] | None:
 
 
 def _own(arguments: Sequence[str]) -> set[str]:
-    """Return the overrides that decide the sweep's runs, not its folder or its launcher."""
+    """Return the overrides that decide the sweep's runs, without the overrides of its folder or its launcher."""
     own = [each for each in arguments if is_override(each) and not of_hydra(each) and each not in FLAGS]
     return {each for each in own if not each.startswith("runs_dir=")}

@@ -1,4 +1,4 @@
-"""Runs the jobs of a sweep with one of Hydra's launchers, except those that are refused or have finished."""
+"""Runs the jobs of a sweep with one of Hydra's launchers, and skips refused and finished jobs."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager

@@ -1,4 +1,4 @@
-"""The answer of a tuning for one problem and clock: times, speedups and ties, from the runs with fresh seeds alone."""
+"""The answer of a tuning for one problem and clock: times, speedups and ties, only from runs with fresh seeds."""
 
 import math
 import shlex
@@ -49,13 +49,13 @@ class Measured:
 
     @property
     def batch_size(self) -> int:
-        """The samples of a worker in a step."""
+        """The batch size of one worker."""
         own = 1 if self.winner.row.case.is_sequential else self.winner.row.setup.algorithm.batch_size
         return int(dict(self.winner.settings).get(BATCH, own)) or self.winner.row.setup.problem.num_samples
 
     @property
     def global_batch(self) -> int:
-        """The samples of a step, over all workers that take it together."""
+        """The global batch size: the samples of one step over all workers that take the step together."""
         setup = self.winner.row.setup
         batches = setup.step_samples // (setup.algorithm.batch_size or setup.problem.num_samples)
         return self.batch_size * (1 if self.winner.row.case.is_sequential else batches)
@@ -74,16 +74,16 @@ class Measured:
         return (ratio if is_paired else unpaired_ratio)(self.samples(key), other.samples(key))
 
     def order(self) -> tuple[float, float]:
-        """Return a key that sorts the fastest first, and those with missing seeds after all others."""
+        """Return a sort key: the fastest row first, and rows in which a seed missed the target last."""
         share = len(self.summaries) / max(1, len(self.winner.runs))
         return -share, self.mean().value if self.summaries else math.inf
 
 
 class Contest:
-    """The winners of one problem and clock.
+    """The tuned rows of one problem and clock, which are ranked against each other.
 
     Attributes:
-        rows: the fastest first.
+        rows: the tuned rows, the fastest first.
         baseline: the tuned sequential run, or None if none reached the target.
     """
 
@@ -121,7 +121,7 @@ class Contest:
         return found | {"error": "" if row.summaries else why_not(row)}
 
     def amend_records(self) -> None:
-        """Give the runs their speedups over the baseline's run with the same seed."""
+        """Add to each run's record its speedups over the baseline's run with the same seed."""
         for row in self.rows if self.baseline else ():
             for seed, summary in row.summaries.items():
                 if self.baseline and (baseline := self.baseline.summaries.get(seed)):

@@ -18,7 +18,7 @@ simulated trials through a launcher of Hydra. See docs/guides/tune.md."""
 
 
 def parsed(arguments: list[str]) -> argparse.Namespace:
-    """Return the arguments, once all that can be checked without torch has been."""
+    """Parse the arguments, and run all checks that do not need torch."""
     about = (
         "Tune the learning rate of each algorithm and of the sequential baseline, and compare them with fresh seeds."
     )
@@ -42,10 +42,10 @@ def parsed(arguments: list[str]) -> argparse.Namespace:
 
 
 def tuned_as_typed(typed_arguments: list[str]) -> tuple[list[dict[str, Any]], bool]:
-    """Do the tuning of a command line; see `command.tune`."""
+    """Run the tuning that a command line asks for; see `command.tune`."""
     arguments, folder = continued(typed_arguments)
     given = parsed(arguments)
     import_without_collecting("harness.commands.tune.command")
-    from harness.commands.tune.command import tune  # noqa: PLC0415 - `--help` does without torch
+    from harness.commands.tune.command import tune  # noqa: PLC0415 - imports torch, unlike --help
 
     return tune(given, arguments, folder)

@@ -23,21 +23,21 @@ from harness.tuning.settings import Question
 from harness.tuning.trials import RATE, Settings
 
 WORKERS = "hardware.num_workers"
-CHEAPEST = ("hardware=sim_ethernet", "hardware/compute=fixed")  # the simulation that takes this machine the least time
+CHEAPEST = ("hardware=sim_ethernet", "hardware/compute=fixed")  # the hardware that is quickest to simulate
 MOST_ROWS = 1000
 _NOT_FOR_TUNING = ("baseline", "replay", "checkpoint.", "faults.", "sweep", "budget.seconds")
 
 
 @dataclass(frozen=True)
 class Case:
-    """A run, as any process can compose it.
+    """The description of a run, from which any process can compose the run.
 
     Args:
         hidden: further overrides, which the printed commands leave out.
-        is_sequential: whether its sequential baseline is meant.
-        is_real: whether it needs this machine for itself.
-        folder: where it is recorded; "" for a trial.
-        steps: if it only times this many steps, without a target.
+        is_sequential: whether the case is the run's sequential baseline.
+        is_real: whether the run uses real hardware, and so needs this machine for itself.
+        folder: the folder of the run's record; "" for a trial.
+        steps: if not 0, the run only times this many steps, and has no target.
     """
 
     overrides: tuple[str, ...]
@@ -49,10 +49,10 @@ class Case:
     steps: int = 0
 
     def config(self, *more: str) -> DictConfig:
-        """Compose the run with further overrides, and make it the current one.
+        """Compose the run's configuration with further overrides, and make it Hydra's current configuration.
 
         Raises:
-            UserError: if Hydra refuses them.
+            UserError: if Hydra refuses the overrides.
         """
         overrides = [*self.overrides, *self.hidden, *more]
         try:
@@ -70,8 +70,8 @@ class Row:
     """One algorithm on one machine and number of workers, or a sequential baseline.
 
     Args:
-        setup: its run, with the settings that the user has given; for a baseline, that of a row which it belongs to.
-        varied: those of its overrides that other rows do not have, except algorithm, hardware and workers.
+        setup: the row's run with the user's settings; a baseline has the setup of a row that it belongs to.
+        varied: the row's overrides that other rows do not have, except algorithm, hardware and workers.
         cheap: the same run on the hardware of trials that only count epochs.
     """
 
@@ -105,11 +105,11 @@ def rows_of(
     """Return the rows of a command line, and a sentence for each combination that cannot run.
 
     Args:
-        keys: the settings to tune beside the learning rate.
+        keys: the settings to tune in addition to the learning rate.
         hidden: see `Case`.
 
     Raises:
-        UserError: if none can, or if no row has one of the keys.
+        UserError: if no combination can run, or if no row has one of the keys.
     """
     everything = _combinations(settings)
     common = set.intersection(*map(set, everything))
@@ -179,16 +179,16 @@ def _row(case: Case, own: Sequence[str], keys: Sequence[str]) -> Row:
 
 
 def _cheapest(case: Case, setup: Setup) -> Case:
-    """Return a case with the same values whose trials take the least time, which is its own if a GPU computes them."""
+    """Return the quickest case that trains to the same values; `case` itself if, for one, a GPU computes them."""
     hardware = setup.hardware
     on_own_gpus = case.is_real and hardware.has_gpus
     has_own_host = any(each.startswith("hardware.values_on=") for each in case.overrides)
     if on_own_gpus or has_own_host or hardware.known_settings.deaths or setup.data.moves_rows:
         return case
     rest = [each for each in case.overrides if not each.lstrip("+~").startswith(("hardware", "timed_as"))]
-    if setup.timed_as is not None:  # values do not depend on it, except through the default of the batch size
+    if setup.timed_as is not None:  # `timed_as` affects the values only through the default batch size
         rest, setup = [*rest, f"problem.minibatch_size={setup.problem.minibatch_size}"], replace(setup, timed_as=None)
-    for machine in (CHEAPEST, CHEAPEST[:1]):  # workers that share the work on a sample need a model of operators
+    for machine in (CHEAPEST, CHEAPEST[:1]):  # model parallelism needs per-operator costs, not fixed ones
         cheap = replace(case, overrides=(*rest, *machine), is_real=False).with_workers(setup.num_workers)
         try:
             other, _ = check(compose(cheap.config()))
@@ -200,7 +200,7 @@ def _cheapest(case: Case, setup: Setup) -> Case:
 
 
 def _starts(setup: Setup, keys: Sequence[str]) -> Settings:
-    """Return the values of those keys that the run's algorithm has."""
+    """Return the current values of the settings to tune, for the settings that the run's algorithm has."""
     found = []
     for key in keys:
         rule = "must name a setting of the algorithm: sweep others with commas"

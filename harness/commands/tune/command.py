@@ -1,4 +1,4 @@
-"""Carries out a tuning: runs its trials, prints its answer, and writes its files."""
+"""Runs a tuning: executes its trials, prints its answer, and writes its files."""
 
 import shlex
 from argparse import Namespace
@@ -36,7 +36,7 @@ Answered = tuple[Contest, list[Scaling]]
 
 
 def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tuple[list[Entry], bool]:
-    """Do a tuning, or continue the one in a folder.
+    """Run a new tuning, or resume the tuning in `folder`.
 
     Returns:
         the entries of --json, and whether every combination has a result.
@@ -84,7 +84,7 @@ def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Prog
 
 
 def _results(trials: list[Trial], journal: Journal, parallel: pool.Pool, update: Callable[[int], None]) -> list[Result]:
-    """Run the trials that the journal lacks. Real ones have the machine to themselves, and take turns by seed."""
+    """Run the trials that the journal lacks. Real trials run one at a time, and take turns by seed."""
     missing = [trial for trial in dict.fromkeys(trials) if journal.get(trial) is None]
     real = [trial for trial in missing if isinstance(trial.case, Case) and trial.case.is_real]
     simulated = sorted((each for each in missing if each not in real), key=lambda trial: -trial.stop_epochs)

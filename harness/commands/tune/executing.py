@@ -1,4 +1,4 @@
-"""Runs one trial, or one of the runs that are reported, in whichever process is given it."""
+"""Runs one trial, or one final run with a fresh seed, in any process."""
 
 import math
 from dataclasses import replace
@@ -33,7 +33,7 @@ def as_overrides(settings: Settings) -> list[str]:
 
 
 def run_trial(trial: Trial) -> Result:
-    """Return the result of a trial. Its case says whether it is recorded.
+    """Run a trial and return its result. The trial's case says whether the run is recorded.
 
     Raises:
         UserError: if no trial of its case can have a result, or its record cannot be written.
@@ -79,7 +79,7 @@ def _baseline(setup: Setup) -> Result:
 
 
 def _timed(setup: Setup) -> Result:
-    """Return the epochs and the time of a whole run."""
+    """Run a setup to the end of its budget, and return its epochs and its time."""
     budget = replace(setup.settings.budget, observations=1, seconds=None, until_target=False)
     setup = replace(setup, settings=replace(setup.settings, budget=budget))
     outcome = execute(setup, run_info(setup, {}, None), "", _silent())

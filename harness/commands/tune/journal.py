@@ -1,6 +1,7 @@
 """The folder of a tuning: its arguments, and the results of its trials so far.
 
-A search depends only on the results that it is sent. So a resumed one begins anew, and finds its trials here.
+A search depends only on the results that it is sent. So a resumed search starts again, and looks up its finished trials
+here.
 """
 
 import json
@@ -31,7 +32,7 @@ class Journal:
                 entry = json.loads(line)
                 infinite = {key: math.inf for key, value in entry["result"].items() if value == "inf"}
                 self._results[entry["key"]] = Result(**entry["result"] | infinite)
-            except (ValueError, KeyError, TypeError):  # cut short by a kill: that trial runs again
+            except (ValueError, KeyError, TypeError):  # a line that a kill has cut short: that trial runs again
                 continue
 
     def __len__(self) -> int:
@@ -42,7 +43,7 @@ class Journal:
         return self._results.get(digest(asdict(trial)))
 
     def add(self, trial: Trial, result: Result) -> None:
-        """Keep a result.
+        """Append a trial's result to the journal.
 
         Raises:
             UserError: if the file cannot be written.
@@ -62,7 +63,7 @@ def begin(runs_dir: Path, arguments: Sequence[str]) -> Path:
     """Make the folder of a new tuning, and save its arguments.
 
     Raises:
-        UserError: if it cannot be written.
+        UserError: if the folder cannot be written.
     """
     folder = runs_dir / "tunings" / datetime.now().strftime("%Y-%m-%d_%H-%M-%S-%f")
     try:
@@ -79,12 +80,12 @@ def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
     """Return the arguments of a tuning, and its folder if `resume=` names one. Flags and launchers may be added.
 
     Raises:
-        UserError: if there is no such tuning, or settings were given that it did not have.
+        UserError: if there is no such tuning, or the arguments add settings that the tuning did not have.
     """
     named = [each for each in arguments if each.startswith("resume=")]
     if not named:
         return [*arguments], None
-    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415 - `--help` does without Hydra
+    from harness.settings.saved_command import SavedCommand  # noqa: PLC0415 - imports Hydra, unlike --help
 
     rest, name = [each for each in arguments if each not in named], named[-1].removeprefix("resume=")
     runs_dir = ["runs", *(each.removeprefix("runs_dir=") for each in rest if each.startswith("runs_dir="))][-1]

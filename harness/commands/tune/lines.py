@@ -14,7 +14,7 @@ LEFT = ("algorithm", "hardware", "tuned")
 
 
 def title(contest: Contest) -> str:
-    """Return the problem, its target and its clock."""
+    """Return a title that names the problem, its target and its clock."""
     setup = contest.setup
     own = [each for each in contest.rows[0].winner.row.varied if each.startswith(("problem.", "weights."))]
     own += [] if setup.timed_as is None else [f"timed as {setup.choices['timed_as']}"]
@@ -58,7 +58,7 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
 
 
 def critical_batch(scaling: Scaling) -> str:
-    """Return the critical batch size of an algorithm, or why it has none."""
+    """Return a text that gives an algorithm's critical batch size, or the reason why it has none."""
     fit = scaling.fit
     assert fit is not None
     if not fit.holds:
@@ -71,13 +71,13 @@ def critical_batch(scaling: Scaling) -> str:
 
 
 def name_of(scaling: Scaling, among: Sequence[Scaling]) -> str:
-    """Return an algorithm's name, with its hardware if there are several."""
+    """Return an algorithm's name, with its hardware if `among` has several kinds of hardware."""
     name, hardware, *varied = scaling.series
     return " ".join([name, *varied, *[f"on {hardware}"] * (len({each.series[1] for each in among}) > 1)])
 
 
 def table(contest: Contest) -> list[Cells]:
-    """Return a row of cells for each winner. `=` marks those that tie with the fastest."""
+    """Return a row of cells for each winner. `=` marks the winners that tie with the fastest."""
     rows = []
     for rank, row in enumerate(contest.rows, 1):
         entry = contest.entry(row)

@@ -48,7 +48,7 @@ def page(answers: Sequence[Answered]) -> str:
 
 
 def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figure]:
-    """Return those figures that have data, by name. An algorithm on a machine has one colour in all of them."""
+    """Return the figures that have data, by name. An algorithm on a machine has the same colour in all figures."""
     looks = [(each, words.name_of(each, scalings), colour) for each, colour in zip(scalings, cycle(PALETTE))]
     workers = sorted(
         {row.num_workers for row in contest.rows} | {p["num_workers"] for s in scalings for p in s.predictions}

@@ -40,7 +40,7 @@ def here(trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
 
 @contextmanager
 def processes(count: int, cores: Sequence[int]) -> Iterator[Pool]:
-    """Yield a pool of processes that start with their first trials, and end with the block."""
+    """Yield a pool whose processes start when they get their first trial, and end with the block."""
     if count == 1:
         yield here
         return
@@ -48,7 +48,7 @@ def processes(count: int, cores: Sequence[int]) -> Iterator[Pool]:
     executor = ProcessPoolExecutor(count, context, _begin, (cores, context.Value("i", 0)))
 
     def run(trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
-        with deaf():  # a process that starts now inherits this, and is not interrupted while it imports torch
+        with deaf():  # a process that starts now also ignores Ctrl-C, so its import of torch is not interrupted
             futures = {executor.submit(run_trial, trial): trial for trial in trials}
         return ((futures[future], future.result()) for future in as_completed(futures))
 
@@ -67,7 +67,7 @@ def _begin(cores: Sequence[int], count: "multiprocessing.sharedctypes.Synchroniz
     torch.set_num_threads(1)
     if sys.platform == "linux":
         die_with_parent()
-        with count.get_lock():  # a simulation stays on the core on which it begins
+        with count.get_lock():  # give each process its own core, since a simulation stays on the core where it begins
             pin({cores[count.value % len(cores)]})
             count.value += 1
 
@@ -76,11 +76,11 @@ def launcher(overrides: Sequence[str], folder: Path) -> Pool:
     """Return a pool that gives each trial to a launcher of Hydra as a job.
 
     Args:
-        overrides: those of Hydra's own section, such as hydra/launcher=joblib.
-        folder: for the files of the jobs.
+        overrides: the overrides of Hydra's own section, such as hydra/launcher=joblib.
+        folder: the folder for the jobs' files.
 
     Raises:
-        UserError: if Hydra refuses them.
+        UserError: if Hydra refuses the overrides.
     """
     setup_globals()
     loader = ConfigLoaderImpl(create_config_search_path(str(CONF)))

@@ -1,7 +1,7 @@
 """How each synchronous algorithm scales: its critical batch size, and predictions for other numbers of workers.
 
-A prediction has the same problem, target, machine and batch of a worker. Its steps come from the fit, and their time
-from a simulation of that many steps. Real machines get no predicted time.
+A prediction keeps the problem, target, machine and per-worker batch size. Its number of steps comes from the fit, and
+their time from a simulation of that many steps. Real machines get no predicted time.
 """
 
 import math
@@ -17,7 +17,7 @@ from harness.tuning.critical_batch import CriticalBatch, fitted
 from harness.tuning.learning_rate import SEEDS
 from harness.tuning.trials import RATE, Search, Trial, together
 
-BEYOND = 2  # predictions reach this factor beyond the most workers that were tuned
+BEYOND = 2  # predictions go up to this multiple of the largest number of workers that was tuned
 
 
 @dataclass(frozen=True)
@@ -25,10 +25,11 @@ class Scaling:
     """The rows of one algorithm on one machine.
 
     Args:
-        rows: those whose seeds all reached the target, by workers.
+        rows: the rows whose seeds all reached the target, by number of workers.
         steps: the steps of each run, by global batch.
-        fit: None without three global batches, or for an asynchronous algorithm.
-        predictions: entries with the keys of measured ones, by workers.
+        fit: the fit of the critical batch size; None with fewer than three global batch sizes, or for an asynchronous
+            algorithm.
+        predictions: predicted entries with the same keys as measured entries, by number of workers.
     """
 
     rows: Sequence[Measured]
@@ -43,7 +44,7 @@ class Scaling:
 
 
 def scalings(contest: Contest) -> Search[list[Scaling]]:
-    """Fit each algorithm's steps, and simulate the time of those that are predicted."""
+    """Fit each algorithm's steps to the target, and simulate the times at the predicted numbers of workers."""
     series = grouped([row for row in contest.rows if row.is_whole], lambda row: row.winner.row.series)
     return (yield from together([_scaling(sorted(rows, key=lambda row: row.num_workers), contest) for rows in series]))
 
@@ -72,7 +73,7 @@ def _scaling(rows: Sequence[Measured], contest: Contest) -> Search[Scaling]:
 
 
 def _on_the_same_curve(row: Measured, baseline: Measured | None) -> list[Measured]:
-    """Return the baseline in a list if the row's algorithm equals it with a larger batch; else an empty list."""
+    """Return `[baseline]` if the row's algorithm is the baseline with a larger batch, else an empty list."""
     if baseline is None or not baseline.is_whole:
         return []
     setup = row.winner.row.setup

@@ -14,8 +14,8 @@ from harness.tuning.learning_rate import point_of, rate_at
 from harness.tuning.settings import Tuned, tuned
 from harness.tuning.trials import RATE, Result, Search, Settings, Trial, together
 
-RETREATS = 2  # times that a winner's learning rate is lowered because a fresh seed has missed the target
-OTHER_SEEDS = 100  # added to the seeds at each retreat, since the earlier ones have then chosen the learning rate
+RETREATS = 2  # the most times that a winner's learning rate is lowered because a fresh seed has missed the target
+OTHER_SEEDS = 100  # added to the seeds whenever the rate is lowered, since the earlier seeds have influenced the choice
 
 _Item = TypeVar("_Item")
 
@@ -25,7 +25,8 @@ class Winner:
     """A row with its best settings.
 
     Args:
-        settings: those of its runs, whose learning rate is below that of `tuned` after a retreat.
+        settings: the settings of its final runs; the learning rate is lower than in `tuned` if a fresh seed missed the
+            target.
         runs: the results with fresh seeds, by seed; none if no trial reached the target.
     """
 
@@ -39,8 +40,8 @@ def study(rows: Sequence[Row], seeds: int, folder: Path, say: Callable[[str], No
     """Search for the winner of each row, and for the best baseline of each problem and clock.
 
     Args:
-        seeds: how many fresh seeds each gets.
-        folder: for their records.
+        seeds: the number of fresh seeds for each winner.
+        folder: the folder for the records of the final runs.
     """
     chains = [sorted(each, key=lambda row: row.setup.num_workers) for each in grouped(rows, lambda row: row.series)]
     chains += [[row] for row in baselines_of(rows)]
@@ -55,12 +56,12 @@ def study(rows: Sequence[Row], seeds: int, folder: Path, say: Callable[[str], No
 
 
 def grouped(items: Iterable[_Item], key: Callable[[_Item], tuple]) -> list[list[_Item]]:
-    """Return the items that share a key, in the order of the keys."""
+    """Group items by `key`, and return the groups sorted by key."""
     return [[*group] for _, group in groupby(sorted(items, key=key), key)]
 
 
 def _chain(rows: Sequence[Row], say: Callable[[str], None]) -> Search[list[tuple[Row, Tuned]]]:
-    """Tune rows one after the other, each from the learning rate of the one with fewer workers."""
+    """Tune rows one after the other; each search starts at the best learning rate of the row with fewer workers."""
     found: list[tuple[Row, Tuned]] = []
     for row in rows:
         found.append((row, best := (yield from tuned(row.question, found[-1][1] if found else None))))

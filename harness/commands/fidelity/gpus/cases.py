@@ -12,7 +12,7 @@ LARGE = (
     "problem.key_value_heads=8 problem.context=256 problem.synthetic_characters=1000000 problem.evaluated_samples=1 "
     "problem.minibatch_size=16 problem.minibatch_learning_rate=0.01 budget.steps=24"
 )
-# Which update a read sees cannot be replayed. So gradients are of all samples, and are applied under a lock.
+# The updates that a read sees cannot be replayed. So each gradient covers all samples, and is applied under a lock.
 _LOCKED = (
     "problem=least_squares problem.samples=8 problem.features=4 budget.steps=4 algorithm.batch_size=8 "
     "algorithm.locking=global_mutex"
@@ -28,12 +28,12 @@ class Case:
     """An algorithm with its settings.
 
     Args:
-        family: what the case stands for, in words.
-        algorithm: the option, and settings of both runs.
+        family: the name of the family of algorithms that the case represents.
+        algorithm: the option of `algorithm`, and the settings common to both runs.
         values: the settings of the run whose values are compared.
-        timed: those of the run that is timed; "" for none.
-        least_gpus: the GPUs that it needs, with that of a server.
-        resumes: whether the run of values is stopped, and resumed from its checkpoint.
+        timed: the settings of the timed run; "" for no timed run.
+        least_gpus: the number of GPUs that the case needs, including a server's.
+        resumes: whether the run whose values are compared is stopped, and resumed from its checkpoint.
     """
 
     family: str
@@ -46,7 +46,7 @@ class Case:
 
     @property
     def option(self) -> str:
-        """The option of `algorithm`."""
+        """The name of the case's `algorithm` option."""
         return self.algorithm.split()[0]
 
     def workers(self, num_gpus: int) -> int:
@@ -81,7 +81,7 @@ class Choice:
     """The cases and the overrides that a user's settings choose.
 
     Args:
-        num_workers: the workers of every case; None to let each choose.
+        num_workers: the workers of every case; None to let each case choose.
         hardware: further settings of the real GPUs.
         timed: further settings of the runs that are timed.
     """
@@ -93,10 +93,10 @@ class Choice:
 
     @classmethod
     def of(cls, settings: Sequence[str]) -> "Choice":
-        """Return the choice of these settings, one of which is hardware=gpus.
+        """Return the cases and overrides that these settings choose. The settings include hardware=gpus.
 
         Raises:
-            UserError: for a setting that the command makes itself, or an algorithm that has no case.
+            UserError: for a setting that the command sets itself, or an algorithm that has no case.
         """
         for each in settings:
             require("=" in each, "a setting", "must have the form key=value", each)

@@ -15,14 +15,14 @@ from harness.core.checkpoints.folder import CheckpointFolder
 from harness.core.contract.interleaving import FILE as DECISIONS
 from harness.records.record import Record
 
-TOLERANCE = 1e-9  # of a weight in float64, whose sums in another order differ by some 1e-15
+TOLERANCE = 1e-9  # the allowed difference of a float64 weight; another order of summation changes it by about 1e-15
 INTERRUPTED = 130  # the exit status of a run that has saved and stopped
 USUAL = "baseline=none", "tracking=files", "target.loss=null"
 TIMEOUT = "hardware.timeout_s=60"
 
 
 class _Failed(Exception):
-    """A run has failed. The message says which, and why."""
+    """Raised when a run has failed. The message names the run and the reason."""
 
 
 @dataclass
@@ -30,10 +30,10 @@ class Result:
     """The result of one case.
 
     Args:
-        skipped: why it has not run, or "".
+        skipped: why the case has not run, or "".
         commands: its commands, in order.
         losses: the final train/loss on the GPUs and on the CPU.
-        difference: the largest difference of a final weight between the two.
+        difference: the largest difference of a final weight between the GPUs and the CPU.
         rates: the samples per second of the real GPUs and of their twin, by "real" and "predicted".
         shares: the fractions of time in computing, communication and so on, by the same keys.
         failures: one sentence for each run that has failed, with its process.
@@ -59,7 +59,7 @@ class Check:
     """The runs that check one case: on the GPUs, on the CPU and simulated.
 
     Args:
-        folder: takes their folders and logs.
+        folder: the parent of the runs' folders and logs.
         limit_s: the time after which a run counts as hanging.
     """
 
@@ -68,7 +68,7 @@ class Check:
         self._case, self._choice, self._machine, self._folder, self._limit_s = case, choice, machine, folder, limit_s
 
     def run(self) -> None:
-        """Fill in the result. A run that fails leaves the others to be tried."""
+        """Run the case and fill in the result. If one run fails, the other runs are still tried."""
         case, count, asked = self._case, len(self._machine.devices), self._choice.num_workers
         if (needed := max(case.least_gpus, (asked or 0) + case.servers)) > count:
             self.result.skipped = f"needs {needed} GPUs, and there {f'are {count}' if count > 1 else 'is 1'}"
@@ -122,7 +122,7 @@ class Check:
         return [*common, *self._case.timed.split(), "budget.observations=3", "weights.save=false", *self._choice.timed]
 
     def _time_gpus(self, common: Sequence[str]) -> None:
-        """Measure the rate after the first evaluation point, since the first steps load kernels."""
+        """Measure the throughput after the first evaluation point, since the first steps load kernels."""
         record = Record(self._run("timed", "the timed run", [*self._timed_words(common), *self._gpus]))
         rows = [row for row in record.rows() if row["progress/sample"] > 0]
         first = rows[0] if len(rows) > 1 else {"progress/sample": 0, "time/run_s": 0.0}
@@ -145,7 +145,7 @@ class Check:
     def _run(
         self, name: str, title: str, words: Sequence[str], status: int = 0, meanwhile: Callable[[], object] = tuple
     ) -> Path:
-        """Do a run in a folder of this name, and return the folder."""
+        """Run a command in a folder called `name`, and return the folder."""
         places = f"runs_dir={self._folder}", f"hydra.run.dir={self._folder / name}"
         self._command(name, title, [*_without_repeats(words), *places], status, meanwhile)
         return self._folder / name
@@ -162,7 +162,7 @@ class Check:
 
 
 def _without_repeats(words: Sequence[str]) -> list[str]:
-    """Return the last setting of each key. Another problem drops the settings of the earlier one.
+    """Return the last setting of each key. Choosing another problem drops the earlier problem's settings.
 
     >>> _without_repeats(["problem=cnn", "problem.hidden=8", "seed=1", "problem=svm", "seed=2"])
     ['seed=2', 'problem=svm']

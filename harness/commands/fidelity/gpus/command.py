@@ -1,4 +1,4 @@
-"""Runs all cases, one after the other, and rewrites the report after each."""
+"""Runs all cases, one after the other, and rewrites the report after each case."""
 
 import pickle
 from collections.abc import Sequence
@@ -30,7 +30,7 @@ def check_gpus(settings: Sequence[str], limit_s: float) -> int:
     choice = Choice.of(settings)
     build(composed(["hardware=gpus", *choice.hardware]).hardware, "hardware")
     machine, console = _machine(limit_s), Terminal()
-    import_module("harness.commands.run.start")  # once, for all runs
+    import_module("harness.commands.run.start")  # imported once, before the runs are forked
     folder, results = Path("runs", "fidelity", f"{datetime.now():%Y-%m-%d_%H-%M-%S}-gpus"), list[Result]()
     folder.mkdir(parents=True)
     console.say(f"{len(choice.cases)} cases on {len(machine.devices)} x {machine.devices[0].name}")
@@ -56,7 +56,7 @@ def _write(folder: Path, machine: Machine, results: Sequence[Result]) -> Path:
 
 
 def _machine(limit_s: float) -> Machine:
-    """Look at the GPUs from another process."""
+    """Query the GPUs in another process, so that this process does not initialise CUDA."""
     with TemporaryDirectory(prefix="twinclock-") as folder:
         answer = Path(folder, "machine")
 

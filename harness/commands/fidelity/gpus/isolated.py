@@ -1,6 +1,6 @@
-"""Runs a function or a command in a process of its own, which may fail or hang without harm to this one.
+"""Runs a function or a command in its own process, which may fail or hang without harming this process.
 
-The process is forked, which saves the import of torch. So this one must never initialise CUDA.
+The process is forked, which saves the import of torch. So this process must never initialise CUDA.
 """
 
 import faulthandler
@@ -27,7 +27,7 @@ class Ended:
 
     Args:
         status: its exit status, or minus the signal that killed it; None if it was killed for taking too long.
-        output: all that it and its workers have printed.
+        output: everything that the process and its workers have printed.
     """
 
     status: int | None
@@ -35,7 +35,7 @@ class Ended:
 
     @property
     def reason(self) -> str:
-        """Why it failed, in one line."""
+        """The reason why the process failed, in one line."""
         if self.status is None:
             return "it did not end in time"
         lines = [line.strip() for line in self.output.splitlines() if line.strip()]
@@ -47,11 +47,11 @@ class Ended:
 def isolated(
     function: Callable[[], object], log: Path, limit_s: float, meanwhile: Callable[[], object] = tuple
 ) -> Ended:
-    """Call a function in a new process, and kill that after `limit_s` seconds. Its workers end with it.
+    """Call a function in a new process, and kill the process and its workers after `limit_s` seconds.
 
     Args:
-        log: takes its output.
-        meanwhile: called again and again while it runs.
+        log: the file for the process's output.
+        meanwhile: called repeatedly while the process runs.
     """
     log.parent.mkdir(parents=True, exist_ok=True)
     log.write_bytes(b"")
@@ -72,7 +72,7 @@ def isolated(
 
 
 def run_command(arguments: Sequence[str], log: Path, limit_s: float, meanwhile: Callable[[], object] = tuple) -> Ended:
-    """Do what `twinclock run` does with these arguments; see `isolated`."""
+    """Run `twinclock run` with these arguments in a new process; see `isolated`."""
 
     def run() -> None:
         sys.argv = [os.path.join(ROOT, "run.py"), *arguments]
@@ -83,7 +83,7 @@ def run_command(arguments: Sequence[str], log: Path, limit_s: float, meanwhile: 
 
 def _call(function: Callable[[], object], log: Path) -> None:
     die_with_parent()
-    os.setsid()  # Ctrl-C is for the parent, which kills this process
+    os.setsid()  # only the parent gets Ctrl-C, and it then kills this process
     descriptor = os.open(log, os.O_WRONLY | os.O_APPEND)
     for standard in (1, 2):
         os.dup2(descriptor, standard)

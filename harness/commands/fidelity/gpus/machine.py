@@ -43,7 +43,7 @@ class Machine:
 
     @classmethod
     def here(cls) -> "Machine":
-        """Describe this machine. That initialises CUDA, so this process cannot fork another that uses CUDA afterwards.
+        """Describe this machine. This initialises CUDA, so processes that are forked afterwards cannot use CUDA.
 
         Raises:
             UserError: if torch can use no GPU.
@@ -65,7 +65,7 @@ class Machine:
         return ["hardware=sim_pcie_a100", compute, *links]
 
     def doubts(self) -> list[str]:
-        """Return why the twin may be unlike this machine, one sentence each."""
+        """Return the ways in which the simulated twin may differ from this machine, one sentence each."""
         first, found = self.devices[0].name, []
         if not self._known:
             found += [f"no file in conf/hardware/compute describes {first}: predictions are for {self._nearest}"]

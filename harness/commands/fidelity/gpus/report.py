@@ -1,4 +1,4 @@
-"""The report of `twinclock fidelity hardware=gpus`, in Markdown, which a user can attach to a bug."""
+"""The report of `twinclock fidelity hardware=gpus`, in Markdown, which a user can attach to a bug report."""
 
 import getpass
 import os
@@ -15,13 +15,13 @@ from harness.records.accuracy import signed
 from harness.terminal.summary import time_fractions, written
 from twinclock_imports import ROOT
 
-LINES = 80  # the lines of a failed run's output that the report shows, from the end
+LINES = 80  # the report shows this many last lines of a failed run's output
 _SECRET = re.compile(r"KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTH", re.IGNORECASE)
 _ADDRESS = re.compile(r"(?<![\w.])(?!127\.)\d{1,3}(\.\d{1,3}){3}(?!\w|\.\d)|\b[0-9a-f]{1,4}(:[0-9a-f]{0,4}){3,7}\b")
 
 
 def verdict(result: Result) -> str:
-    """Return what a case has shown, in one line."""
+    """Return the outcome of a case in one line."""
     if result.skipped:
         return f"not run: {result.skipped}"
     found = [f"FAILED: {sentence}" for sentence, _ in result.failures]
@@ -73,7 +73,7 @@ def _block(text: str) -> list[str]:
 
 
 def anonymous(text: str) -> str:
-    """Return a text without secrets of the environment, this machine's folders and addresses, and its names."""
+    """Return the text without the environment's secrets, and without this machine's folders, addresses and names."""
     for name, value in os.environ.items():
         if _SECRET.search(name) and len(value) >= 6:
             text = text.replace(value, "<secret>")
