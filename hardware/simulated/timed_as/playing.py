@@ -83,7 +83,7 @@ class Player(Follower):
         }
 
     def _check_calls(self, rank: int) -> None:
-        """Refuse a step with a number of calls that no step of the large model has: their sizes cannot be matched."""
+        """Refuse a step whose number of calls matches no step of the large model: its sizes cannot be matched."""
         calls, steps = self._calls[rank], self._profile.ranks[rank].steps
         for site in calls.keys() & steps.keys() - self._checked[rank] if self.steps_before is not None else ():
             self._checked[rank].add(site)

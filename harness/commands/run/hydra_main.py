@@ -168,7 +168,7 @@ def _unread(pipe: int) -> bool:
 
 @contextmanager
 def beginning() -> Iterator[None]:
-    """Import the runner, and delete the run's folder if that or the block is interrupted before the run has begun."""
+    """Import the runner, and delete the run's folder if Ctrl-C comes before the run in the block has begun."""
     try:
         import_without_collecting("harness.commands.run.start")
         yield

@@ -61,7 +61,7 @@ class Measured:
         return self.batch_size * (1 if self.winner.row.case.is_sequential else batches)
 
     def samples(self, key: str) -> list[list[float]]:
-        """Return a value of each run that reached the target, as `harness.compare.statistics` takes them."""
+        """Return `key` of each run that reached the target, nested as `harness.compare.statistics` expects."""
         return [[summary[key]] for summary in self.summaries.values()]
 
     def mean(self, key: str = "target/time_s") -> Interval:
