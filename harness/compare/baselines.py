@@ -112,7 +112,7 @@ def _best(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline | None:
 
 
 def _setting(run: Run) -> tuple:
-    """Return the key that identifies a sequential setting, name first. It omits budgets, which may vary by seed."""
+    """Return the key that identifies a sequential setting, name first. The budget may differ between its seeds."""
     config, (option, machine, *_) = run.manifest["config"], run.manifest["tags"]
     epochs = config.get("budget", {}).get("epochs") if depends_on_length(config) else None
     return (option, in_brackets(run.name, option), machine, epochs), training(run.manifest)

@@ -63,7 +63,7 @@ def step_samples(summary: Summary) -> float | None:
 
 
 def tokens_per_s(summary: Summary) -> float | None:
-    """Return the predicted tokens per second of all workers; None if the summary has no tokens per step."""
+    """Return the predicted tokens per second of all workers; None if unknown, or if workers step independently."""
     each = summary.get("predicted/tokens_per_s_per_device")
     is_together = summary.get("progress/update", 0) <= summary.get("predicted/steps", 0) + 1
     return each * summary["run/num_workers"] if each and (is_together or "predicted/period" in summary) else None
@@ -101,7 +101,7 @@ def quantity(cell: Cell, measure: Measure) -> Interval | None:
 
 
 def shares(cell: Cell) -> dict[str, float]:
-    """Return the mean shares of workers x run time, which sum to 1, without those that no run has."""
+    """Return each activity's mean fraction of workers x run time, omitting activities that no run has."""
     timed = [run.summary for run in cell.runs if "perf/compute_frac" in run.summary]
     known = [name for name in SHARES if any(f"perf/{name}_frac" in each for each in timed)]
     return {name: fmean(each.get(f"perf/{name}_frac", 0.0) for each in timed) for name in known}

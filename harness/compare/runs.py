@@ -1,7 +1,7 @@
 """Finds runs on disk and reads them; nothing is written.
 
 A folder with a `manifest.json` is a run. Other folders are searched for runs, at any depth, except for hidden ones and
-two that every `runs_dir` has: `wandb`, and `baselines` unless it is named.
+two that every `runs_dir` has: `wandb`, and `baselines` unless the user names it.
 """
 
 import glob
@@ -41,9 +41,9 @@ class Run:
         summary: the content of `summary.json`; docs/reference/metrics.md defines its keys.
         varied: by column, the settings in which runs of the same name differ, such as {"hardware": "latency_s=0.001"};
             `read_runs` finds them.
-        is_retargeted: whether manifest and summary have another target than the run's files.
+        is_retargeted: whether `manifest` and `summary` use a different target than the run's files.
         baseline: the run that the speedups of `summary` are against, once `baselines.shared` has found it.
-        own_baseline: the run that it was compared with when it ended, likewise.
+        own_baseline: the baseline that the run had when it ended, once `baselines.shared` has found it.
     """
 
     directory: Path
@@ -65,7 +65,7 @@ class Run:
         return in_order(self.rows, Record(self.directory).probes())
 
     def changed(self, **changes: Any) -> "Run":
-        """Return the run with other values of its fields, without forgetting the rows that were read."""
+        """Return a copy of the run with some fields replaced, keeping the history rows that were already read."""
         found = replace(self, **changes)
         vars(found).update({name: vars(self)[name] for name in ("rows", "evaluations") if name in vars(self)})
         return found
@@ -102,7 +102,7 @@ class Run:
 
     @property
     def is_script(self) -> bool:
-        """Whether it is a run of a user's own script, which has steps but no epochs."""
+        """Whether this is a run of a user's own script, which has steps but no epochs."""
         return "script" in self.manifest["config"]
 
     @property
@@ -137,9 +137,10 @@ class Run:
 
     @property
     def algorithm(self) -> str:
-        """The algorithm with its unusual settings, such as `hogwild(locking=atomic)`."""
+        """The algorithm with its non-default settings, such as `hogwild(locking=atomic)`."""
         option = self.manifest["tags"][0]
-        changed = "changed" if self.manifest.get("changes") else ""  # its settings are only those of its last part
+        # A run resumed with changes records only the settings of its last part.
+        changed = "changed" if self.manifest.get("changes") else ""
         return labelled(option, in_brackets(self.name, option), self.varied.get("algorithm", ""), changed)
 
     @property
@@ -155,7 +156,7 @@ class Run:
 
     @property
     def timed_as(self) -> str:
-        """The large model whose clock the run has; "" if it has its own."""
+        """The large model by which the run is timed; "" if the run is timed by its own model."""
         return self.summary.get("timed_as/problem", "")
 
 
@@ -238,7 +239,7 @@ def read_run(directory: Path) -> Run | Skipped:
 
 
 def _refusal(run: Run) -> str:
-    """Return why a run is not compared; "" if it is."""
+    """Return why a run cannot be compared; "" if it can."""
     status, error = run.summary.get("run/status"), run.summary.get("run/error", "")
     if status == "running":
         return "is still running, or was killed"

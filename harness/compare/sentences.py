@@ -42,7 +42,7 @@ def lead_phrase(won: Winner) -> str:
 def deciding_sentence(race: Undecided) -> str:
     """Return a sentence on how to find out whether a cell that stopped early beats the leader.
 
-    It ends with a command, for copying.
+    The sentence ends with a command to copy.
     """
     if command := race.command:
         return f"run this, and compare its folder too: {command}"
@@ -79,7 +79,7 @@ def choice_sentence(choice: Choice) -> str:
 
 
 def coverage_sentence(rows: Sequence[Row]) -> Iterator[str]:
-    """Yield an explanation of "outside", if the table has it."""
+    """Yield an explanation of the word "outside", if the table shows it."""
     near = next((row.nearest for row in rows if row.nearest and not row.nearest.is_inside), None)
     if near is not None:
         yield (

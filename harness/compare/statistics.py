@@ -1,8 +1,8 @@
 """Statistics of a few runs: means with intervals, how many runs are missing, and rank correlation.
 
-Three to five seeds are usual. A bootstrap of so few undercovers badly: with 3 runs, only 75 of 100 intervals of the
-percentile bootstrap hold the true value, instead of 95. Intervals by Student's t on logarithms do hold it 95 times, as
-long as the logarithms are roughly normal, which is true of times that vary by factors;
+Three to five seeds are usual. A bootstrap of so few gives intervals that are far too narrow: with 3 runs, only 75 of
+100 intervals of the percentile bootstrap hold the true value, instead of 95. Intervals by Student's t on logarithms do
+hold it 95 times, as long as the logarithms are roughly normal, which is true of times that vary by factors;
 `tests/harness/compare/test_statistics.py` measures both.
 
 The few functions here are written out because importing SciPy takes longer than a whole comparison.
@@ -17,7 +17,7 @@ from statistics import fmean, stdev
 
 CONFIDENCE = 0.95
 WIDEST = 4.0  # an interval is not shown if the ratio of its ends is above this
-MANY = 100  # the most missing runs that are counted
+MANY = 100  # the cap on the estimated number of missing runs
 
 
 @dataclass(frozen=True)
@@ -26,7 +26,7 @@ class Interval:
 
     Args:
         value: the mean.
-        low, high: the ends; 0 and infinity for a single run, which does not show how much runs vary.
+        low, high: the ends of the interval; 0 and infinity for a single run, which does not show how much runs vary.
         size: the number of independent samples: seeds, or repetitions of the only seed.
     """
 
@@ -42,13 +42,13 @@ class Interval:
 
     @property
     def is_informative(self) -> bool:
-        """Whether the interval is narrow enough to show. That of two runs often spans a factor of 100."""
+        """Whether the interval is narrow enough to show. With two runs it often spans a factor of 100."""
         return self.high <= WIDEST * self.low
 
 
 @dataclass(frozen=True)
 class Reach:
-    """The time after which a run reached its target, or for which it missed it.
+    """A run's time to its target, or a lower bound on that time if the run missed the target.
 
     Args:
         time_s: the time to the target, or the length of the run that missed it.
@@ -60,7 +60,7 @@ class Reach:
 
 
 def geometric_mean(samples: Sequence[Sequence[float]]) -> Interval:
-    """Return the geometric mean of numbers with its interval; it is 0 if one of them is.
+    """Return the geometric mean of numbers with its interval. The mean is 0 if any number is 0.
 
     Args:
         samples: the repetitions of each seed. Repetitions of a seed are not independent if seeds matter, so they are
@@ -80,8 +80,8 @@ def ratio(of: Sequence[Sequence[float]], to: Sequence[Sequence[float]]) -> Inter
     """Return the geometric mean of the ratios of paired samples, with its interval.
 
     Args:
-        of, to: the repetitions of the same seeds, in the same order. Those of an only seed are paired one by one; a
-            simulation, whose repetitions are identical, is paired with every repetition of its real twin.
+        of, to: the repetitions of the same seeds, in the same order. With a single seed, its repetitions are paired one
+            by one; a simulation, whose repetitions are identical, is paired with every repetition of its real twin.
     """
     if len(of) == 1:
         repeated = list(of[0]) * (len(to[0]) if len(set(of[0])) == 1 else 1)
@@ -91,7 +91,7 @@ def ratio(of: Sequence[Sequence[float]], to: Sequence[Sequence[float]]) -> Inter
 
 
 def unpaired_ratio(of: Sequence[Sequence[float]], to: Sequence[Sequence[float]]) -> Interval:
-    """Return the ratio of two geometric means over different seeds, with an interval from those of both."""
+    """Return the ratio of two geometric means over different seeds, with an interval that combines both intervals."""
     one, other = geometric_mean(of), geometric_mean(to)
     value, half = one.value / other.value, math.hypot(*(math.log(each.high / each.value) for each in (one, other)))
     return Interval(value, value / _exp(half), value * _exp(half), min(one.size, other.size))
@@ -103,9 +103,9 @@ def spread(values: Sequence[float]) -> float | None:
 
 
 def missing_runs(interval: Interval, low: float, high: float) -> int:
-    """Return how many further runs would show whether the true value lies within two bounds; 0 if this is known.
+    """Return how many more runs would show whether the true value lies within two bounds; 0 if already known.
 
-    The further runs are assumed to vary as those that exist, around the same mean.
+    The further runs are assumed to have the mean and the spread of the existing runs.
 
     Returns:
         at most `MANY`, which means "that many or more".
@@ -120,10 +120,10 @@ def missing_runs(interval: Interval, low: float, high: float) -> int:
 
 
 def kendall(pairs: Sequence[tuple[Reach, Reach]]) -> float | None:
-    """Return Kendall's tau: the fraction of pairs in the same order in both lists, less that in opposite order.
+    """Return Kendall's tau: the fraction of concordant pairs minus the fraction of discordant pairs.
 
-    Only pairs whose order is known in both lists count, which excludes two that missed their targets. None if no pair
-    counts.
+    Only pairs whose order is known in both lists count, which excludes two runs that both missed their targets. The
+    result is None if no pair counts.
 
     >>> times = [(1, 10), (2, 30), (3, 20)]
     >>> kendall([(Reach(first, True), Reach(second, True)) for first, second in times])

@@ -1,7 +1,7 @@
 """Splits the steps of a run's workers by activity, from the run's timeline. The activities sum to the step.
 
-Each moment of a worker counts once: as computing if it computes, else as the communication in flight that began first,
-else as what it waits for, else as unnamed time.
+Each moment of a worker counts once: as computing if the worker computes, else as the communication in flight that began
+first, else as what it waits for, else as unnamed time.
 """
 
 from collections import defaultdict
@@ -37,10 +37,10 @@ class Steps:
     """The steps of one run.
 
     Args:
-        events: the events of its timeline.
+        events: the events of the run's timeline.
 
     Attributes:
-        begins_us: by worker, the times at which it took its batches.
+        begins_us: for each worker, the times at which it took its batches.
     """
 
     def __init__(self, events: Iterable[Event]) -> None:
@@ -53,16 +53,16 @@ class Steps:
 
     @property
     def complete(self) -> int:
-        """The number of complete steps, on the worker that takes most."""
+        """The number of complete steps, on the worker with the most steps."""
         return max(map(len, self.begins_us.values()), default=0) - 1
 
     def lengths_us(self) -> list[float]:
-        """Return the mean length over workers of each complete step."""
+        """Return the duration of each complete step, averaged over workers."""
         lengths = [np.diff(begins).tolist() for begins in self.begins_us.values()]
         return [fmean(own[step] for own in lengths if step < len(own)) for step in range(self.complete)]
 
     def times_s(self, first: int, end: int) -> dict[Kind, float]:
-        """Return the mean time per step of each kind of activity, and of the `WHOLE` step, over workers.
+        """Return the time per step of each kind of activity and of the `WHOLE` step, averaged over workers.
 
         Args:
             first, end: the steps to average are `first` .. `end` - 1.
@@ -106,8 +106,8 @@ def differences(first: Steps, second: Steps, begin: int) -> tuple[Difference, li
     """Compare the activities of two runs in the complete steps that both have, from step `begin` on.
 
     Returns:
-        the difference of the whole step; and those of all activities, the largest first, which sum to it together with
-        unnamed time.
+        the difference of the whole step, and the differences of all activities, largest first. These sum to the whole
+        together with unnamed time.
     """
     end = min(first.complete, second.complete)
     ours, others = first.times_s(begin, end), second.times_s(begin, end)

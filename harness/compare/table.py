@@ -22,13 +22,13 @@ from harness.records.accuracy import signed
 from harness.terminal.commands import typed
 from harness.terminal.summary import written
 
-WIDTH = 130  # columns, if the output is no terminal
+WIDTH = 130  # the width in characters, if the output is not a terminal
 UNITS = {"s": 1.0, "ms": 1e-3, "µs": 1e-6, "ns": 1e-9}
 BYTES = {"GB": 1e9, "MB": 1e6, "kB": 1e3, "B": 1.0}
 HEADERS = {"compute": "comp\n%", "comm": "comm\n%", "idle": "idle\n%", "data": "data\n%", "other": "other\n%"}
 CAUSES = {"compute": "= computing", "comm": "+ exposed communication", "idle": "+ idle", "other": "+ other"}
 CAUSES |= {"data": "+ data"}
-LOSS = "loss at\nthe end"  # of runs that missed their target
+LOSS = "loss at\nthe end"  # the header of the column for runs that missed their target
 SPARE = {  # columns to leave out on a narrow terminal, before names are wrapped
     "memory": ("memory",),
     "bytes sent": ("sent", "sent\na step"),
@@ -45,7 +45,7 @@ def show(runs: Sequence[Run], skipped: Sequence[Skipped], console: Console, metr
     """Print all tables of a comparison, and what was skipped.
 
     Args:
-        runs, skipped: from `read_runs`.
+        runs, skipped: the results of `read_runs`.
         metrics: keys of `summary.json` to show too.
     """
     width, console.width = console.width, console.width if console.is_terminal else WIDTH
@@ -104,7 +104,7 @@ def _show_table(table: Table, console: Console) -> None:
 
 
 def _fit(grid: Grid, console: Console) -> list[str]:
-    """Leave out columns while a table is wider than the console; return what they show."""
+    """Drop optional columns while a table is wider than the console, and return the names of the dropped ones."""
     left_out = []
     for name, headers in SPARE.items():
         others = [column for column in grid.columns if column.header not in headers]
@@ -124,7 +124,7 @@ def _say(console: Console, sentence: str) -> None:
 
 
 def title(table: Table) -> str:
-    """Return the problem of a table and what it is ranked by."""
+    """Return a table's title: its problem, and the quantity by which it is ranked."""
     if table.key == TARGET:
         return f"{table.problem}: time until {table.target}"
     if table.unit:
@@ -156,7 +156,7 @@ def _colour(text: str) -> str:
 
 def _ranking(table: Table) -> Grid:
     unit = _unit(table)
-    # A real cell with several twins comes once.
+    # A real cell with several twins is listed once.
     lines = {(id(row.twins.real), id(line.cell), line.key): (row, line) for row in table.rows for line in row.lines}
     stopped = {id(race.line.cell) for kind in KINDS for race in undecided(table.on(kind))}
     found = [
@@ -261,7 +261,7 @@ def _between(error: Error) -> str:
 
 
 def _judged(error: Error) -> str:
-    """Return an error with its verdict, if it has one."""
+    """Format an error with its verdict, if it has one."""
     if error.is_exact and error.signed == 0:
         return "equal"
     return signed(error.signed) + ("" if error.missing_runs else f" {error.verdict}")
@@ -291,7 +291,7 @@ def _causes(rows: Sequence[Row]) -> Grid:
 
 
 def _unit(table: Table) -> str:
-    """Return the unit in which the shortest time of a table is at least 1."""
+    """Return the time unit in which the shortest time of a table is at least 1."""
     times = [line.reach.time_s for row in table.rows for line in row.lines if line.reach.time_s]
     return next((unit for unit, size in UNITS.items() if min(times, default=1.0) >= size), "ns")
 

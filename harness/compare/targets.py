@@ -26,7 +26,7 @@ def with_target(runs: Sequence[Run], wanted: Wanted, option: str) -> tuple[list[
     """Return the runs with their results at another target, and those that cannot be measured against it.
 
     Args:
-        option: how the user has named the target, such as "--target ".
+        option: the option with which the user has named the target, such as "--target ".
 
     Raises:
         UserError: if the target cannot be read, or no run has its metric.
@@ -49,10 +49,10 @@ def with_target(runs: Sequence[Run], wanted: Wanted, option: str) -> tuple[list[
 
 
 def retargeted(run: Run, target: Target) -> Run:
-    """Return a run with its results at a target. If that is not its own, it has no speedups any more.
+    """Return a run with its results at `target`. If the target is not the run's own, the speedups are dropped.
 
     Raises:
-        UserError: if its rows are needed and cannot be read.
+        UserError: if the run's history is needed and cannot be read.
     """
     if _identity(target) == _identity(run.target):
         return with_uncertainty(run)
@@ -70,14 +70,14 @@ def with_uncertainty(run: Run) -> Run:
     """Return a run with `target/uncertainty_frac`, which earlier versions did not record."""
     key = "target/uncertainty_frac"
     if key not in run.summary and run.summary.get("target/time_s"):
-        with suppress(UserError):  # the table does without the rows
+        with suppress(UserError):  # the table can be shown without the history
             if key in (found := run.target.summary(run.rows)):
                 return run.changed(summary={**run.summary, key: found[key]})
     return run
 
 
 def _target(wanted: Wanted, own: Target, option: str) -> Target:
-    """Return the target that a user means for a run.
+    """Resolve the target that the user has asked for, given a run's own target.
 
     >>> [str(_target(each, Target(0.4), "")) for each in ("eval/accuracy>=0.9", "eval/loss=1", 0.5)]
     ['eval/accuracy >= 0.9', 'eval/loss <= 1', 'train/loss <= 0.5']
@@ -98,6 +98,6 @@ def _identity(target: Target) -> tuple:
 
 
 def _metrics(run: Run) -> set[str]:
-    """Return the keys of a run's history that a target may be on."""
+    """Return the keys of a run's history on which a target may be set."""
     keys = set() if run.is_script else {key for row in run.rows for key in row}
     return {key for key in keys if not key.startswith(("progress/", "time/", "perf/"))}

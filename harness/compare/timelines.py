@@ -19,7 +19,7 @@ from harness.compare.table import BYTES, UNITS
 from harness.errors import UserError
 from harness.terminal.summary import written
 
-TOP = 10  # differences to show
+TOP = 10  # the number of differences to show
 
 
 @dataclass(frozen=True)
@@ -31,12 +31,12 @@ class Timeline:
 
     @cached_property
     def steps(self) -> Steps:
-        """The activities of its workers in each step."""
+        """The activities of the run's workers in each step."""
         return Steps(self.events)
 
     @property
     def clock(self) -> str:
-        """The kind of its time: "virtual time" or "wall time"."""
+        """The timeline's clock: "virtual time" or "wall time"."""
         return f"{self.run.clock} time"
 
 
@@ -45,7 +45,7 @@ class Pair:
     """Two timelines, one above the other; a simulated one is above a real one.
 
     Args:
-        step: the first steady step of both, at which they are aligned.
+        step: the first step that is steady in both timelines, at which they are aligned.
     """
 
     upper: Timeline
@@ -57,7 +57,7 @@ class Pair:
         """Read the timelines of two runs.
 
         Raises:
-            UserError: if there are not two, or one has no timeline with steps.
+            UserError: if there are not exactly two runs, or one has no timeline with steps.
         """
         if len(runs) != 2:
             raise UserError(f"--timeline lays two runs over each other, got {len(runs)}: name two folders of runs")
@@ -65,7 +65,7 @@ class Pair:
         return cls(upper, lower, first_steady([upper.steps, lower.steps]))
 
     def events(self) -> Iterator[Event]:
-        """Yield the events of both timelines, aligned, and with numbers that do not collide."""
+        """Yield the events of both timelines, aligned, and with ids that do not collide."""
         begins = [next(iter(each.steps.begins_us.values()))[self.step] for each in (self.upper, self.lower)]
         processes = [max(event["pid"] for event in each.events) for each in (self.upper, self.lower)]
         shift = 10 ** len(str(processes[0]))  # so that worker 3 is process 3 above, and 13 below
@@ -97,9 +97,9 @@ def _moved(timeline: Timeline, later_us: float, shift: int, lanes: Iterator[int]
     """Yield the events of a timeline, shifted and renumbered; the names of processes show their run and clock.
 
     Args:
-        shift: added to numbers of processes; the order of processes follows it.
-        lanes: numbers that no other lane has.
-        arrows: added to numbers of arrows.
+        shift: the offset for process ids, which also decide the order of processes.
+        lanes: yields unused thread ids.
+        arrows: the offset for the ids of flow arrows.
     """
     numbers: dict[int, int] = {}
     for event in timeline.events:
@@ -123,7 +123,7 @@ def read(run: Run) -> Timeline:
     """Read the timeline of a run.
 
     Raises:
-        UserError: if it has none, or one without two steps.
+        UserError: if the run has no timeline, or one with fewer than two steps.
     """
     path = run.directory / FILE
     if not path.exists():
@@ -142,7 +142,7 @@ def read(run: Run) -> Timeline:
 
 
 def largest(pair: Pair) -> list[tuple[str, Difference]]:
-    """Return the largest differences between steps, by name; with "everything else" they sum to the last one."""
+    """Return the largest differences by name. Together with "everything else" they sum to the last entry."""
     whole, kinds = differences(pair.upper.steps, pair.lower.steps, pair.step)
     shown = kinds[:TOP]
     named_s = np.sum([(each.first_s, each.second_s) for each in shown], axis=0)
@@ -175,7 +175,7 @@ def _labels(upper: Run, lower: Run) -> tuple[str, str]:
 
 
 def _number(value: float) -> str:
-    """Return a number with three digits; a rounding error becomes 0."""
+    """Format a number with three digits; a rounding error becomes 0."""
     return ("-" if value < 0 else "") + written(abs(value)) if abs(value) > 1e-6 else "0"
 
 

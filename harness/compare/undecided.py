@@ -10,7 +10,7 @@ from harness.compare.ranking import EPOCH, TARGET, Line
 from harness.compare.repeating import command
 from harness.compare.runs import Run
 
-MARGIN = 1.2  # the budget of the deciding run over the leader's time, since real times vary
+MARGIN = 1.2  # the deciding run's budget as a multiple of the leader's time, since real times vary
 LIMITS = ("epochs", "steps", "tokens", "seconds")  # a run ends at the first of these limits that it reaches
 
 
@@ -19,7 +19,7 @@ class Undecided:
     """A cell that may be faster than the leader.
 
     Args:
-        stopped_s: the length of its shortest run that stopped too early.
+        stopped_s: the length of the cell's shortest run that stopped too early.
     """
 
     line: Line
@@ -28,7 +28,7 @@ class Undecided:
 
     @property
     def settings(self) -> list[str]:
-        """The settings with which its runs last until the target, or longer than any of the leader's."""
+        """The settings with which the cell's runs last until the target, or longer than any run of the leader."""
         cell, config = self.line.cell, self.line.cell.runs[0].manifest["config"]
         budget_s = MARGIN * max(*self.leader.cell.values(TARGET), *cell.values(TARGET), self.stopped_s)
         if _can_end_early(cell.runs[0]):
@@ -42,14 +42,15 @@ class Undecided:
 
     @property
     def command(self) -> str:
-        """The command that repeats all its seeds with these settings; "" if its own command was not recorded."""
+        """The command that repeats all seeds of the cell with `settings`; "" if its command was not recorded."""
         return command(self.line.cell, self.settings)
 
 
 def undecided(lines: Sequence[Line]) -> list[Undecided]:
     """Return the cells that may yet beat the fastest of some lines on one clock, in the order of their ranks.
 
-    A run that diverged has lost. A short run does not count if the same training also ran with a budget that decides.
+    A run that diverged has lost. A short run does not count if the same training also ran with a budget that is long
+    enough to decide.
     """
     if not lines:
         return []

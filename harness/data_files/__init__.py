@@ -1,1 +1,1 @@
-"""Finds and reads data files as people save them: downloads, decompresses and parses them, and caches the result."""
+"""Finds and reads data files in common formats: downloads, decompresses and parses them, and caches the result."""

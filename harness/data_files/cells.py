@@ -1,4 +1,4 @@
-"""The cells of a table: their text, and their numbers with a decimal point or a decimal comma."""
+"""Parses the cells of a table as text, or as numbers with a decimal point or a decimal comma."""
 
 import re
 import unicodedata
@@ -16,15 +16,17 @@ from harness.errors import UserError
 if TYPE_CHECKING:
     from harness.data_files.columns import Columns
 
-MISSING = frozenset({"", "?", "na", "n/a", "#n/a", "<na>", "nan", "null", "\\n"})  # in lower case
-NO_NUMBER = MISSING | {"none", "-", "--", "–", "—", ".", "n.a."}  # in a column of text, these may be categories
+# Spellings of a missing value, in lower case.
+MISSING = frozenset({"", "?", "na", "n/a", "#n/a", "<na>", "nan", "null", "\\n"})
+# Missing in a column of numbers; in a column of text these may be categories.
+NO_NUMBER = MISSING | {"none", "-", "--", "–", "—", ".", "n.a."}
 _MARKS = {"point": (".", ","), "comma": (",", ".")}  # the separators of decimals and of thousands
 _NUMBERS = {
     style: re.compile(rf"[-+]?(?=[{mark}]?\d)(\d*|[1-9]\d{{0,2}}([{group}' ]\d{{3}})+)([{mark}]\d*)?(e[-+]?\d+)?")
     for style, (mark, group) in _MARKS.items()
 }
 _SYMBOLS = str.maketrans("−’", "-'", "$€£¥")
-# matches codes, but not `ca. 12` or `12 kg`
+# matches codes such as `B/7 12`, but not `ca. 12` or `12 kg`
 _CODE = re.compile(r"(?![a-z.]+ \d+$|[\d.,]+ \D+$)(?=.*\d)(?=.*[A-Za-z]|\d{3,}[-/]\d{4})")
 _ID_NAME = re.compile(r"(\b|_)(?i:id|no|nr|code|key|sku|ticket|invoice|serial|zip|postcode)\.?$|[a-z](ID|Id|No|Code)$")
 TEXT = np.dtypes.StringDType()
@@ -32,7 +34,7 @@ FEW = 20  # a column with at most this many different values may be categories, 
 
 
 def cleaned(cell: str) -> str:
-    """Return a cell without blanks at its ends, and with one spelling of accents and of unusual blanks."""
+    """Strip a cell, and normalise the Unicode form of its accents and unusual whitespace."""
     return cell.strip() if cell.isascii() else unicodedata.normalize("NFC", " ".join(cell.split()))
 
 
@@ -52,7 +54,7 @@ def folded(name: str) -> str:
 
 
 def listed(names: Iterable[str]) -> str:
-    """Return names for a message; of many, only the first and the last ones."""
+    """Format names for a message. A long list shows only its first and last names."""
     some = [name for name in names if name]
     return " ".join(", ".join(some if len(some) <= 20 else [*some[:10], "...", *some[-10:]]).split())
 
@@ -81,18 +83,18 @@ def number(cell: str, style: str) -> float:
 def numeric_columns(
     table: "Columns", names: Collection[str], decimal: str, required: bool, usual: Collection[str] = ()
 ) -> tuple[dict[str, np.ndarray], set[str]]:
-    """Read those of these columns in which most cells are numbers, unless they are codes such as `4711` and `B/7 12`.
+    """Parse the named columns in which most cells are numbers, except columns of codes like `4711` and `B/7 12`.
 
     Args:
         decimal: "point", "comma", or "auto" for the one that fits the column or else the other columns.
         required: whether all of these columns must have numbers.
-        usual: the decimal separators of a related file, which count if this one shows none.
+        usual: the decimal separators of a related file, which are used if this file shows none.
 
     Returns:
         the columns as float64, with nan for missing cells, and the decimal separators that the file has shown.
 
     Raises:
-        UserError: if such a column also has text, or its decimal separator is ambiguous.
+        UserError: if a column of numbers also has text, or its decimal separator is ambiguous.
     """
     readings = {name: found for name in names if (found := _readings(table, name, decimal, required))}
     written = (found for name, found in readings.items() if name not in table.typed)
@@ -101,7 +103,7 @@ def numeric_columns(
 
 
 def _readings(table: "Columns", name: str, decimal: str, required: bool) -> dict[str, np.ndarray]:
-    """Return the values of a column in each style that fits all its cells; nothing for a column of text."""
+    """Return a column's values in each decimal style that fits all its cells; empty for a column of text."""
     cells, decimal = table.cells[name], "point" if name in table.typed else decimal
     with suppress(ValueError):  # NumPy is many times faster on a column that plainly has decimal points
         values = np.where(cells == "", "nan", cells).astype(np.float64)
@@ -125,11 +127,11 @@ def _readings(table: "Columns", name: str, decimal: str, required: bool) -> dict
 
 
 def _are_codes(name: str, numbers: np.ndarray, others: np.ndarray) -> bool:
-    """Return whether whole numbers and texts are ids or categories together, rather than numbers and mistakes."""
+    """Return whether a column's mix of integers and texts is ids or categories, rather than numbers with mistakes."""
     distinct, counts = set(numbers.tolist()), Counter(others.tolist())
     if not counts or not all(map(str.isdecimal, distinct)):
         return False
-    # few categories, such as 0, 1, 2, 3+
+    # an id column by its name, or a few categories such as 0, 1, 2, 3+
     if _ID_NAME.search(name) or (len(distinct) + len(counts) <= FEW and min(counts.values()) > 1):
         return True
     return sum(bool(_CODE.match(text)) for text in counts) >= max(2, len(counts) / 2)

@@ -8,26 +8,26 @@ import numpy as np
 from harness.data_files.kept import kept
 from harness.data_files.text import pieces
 
-_TYPES = (np.uint8, np.int16, np.int32)  # each is a dtype of torch too
+_TYPES = (np.uint8, np.int16, np.int32)  # torch supports each of these dtypes too
 _CHARACTERS = 0x110000  # the number of Unicode code points
 
 
 def read(path: Path) -> np.ndarray:
-    """Return the characters of a text file as numbers, as `numbered` does.
+    """Return the characters of a text file as ids, as `numbered` does.
 
     Raises:
-        UserError: if it cannot be read, or its encoding is unknown.
+        UserError: if the file cannot be read, or its encoding is unknown.
     """
     return kept(path, "characters", lambda path: {"numbers": numbered(pieces(path))})["numbers"]
 
 
 def numbered(parts_of_text: Iterable[str]) -> np.ndarray:
-    """Return the number of every character among those that occur, in the order of Unicode.
+    """Return each character's id: its index among the text's distinct characters, in Unicode order.
 
     >>> numbered(["ba", "cb"])
     array([1, 0, 2, 1], dtype=uint8)
     """
-    seen = np.full(_CHARACTERS, -1, np.int32)  # in the order of their first appearance
+    seen = np.full(_CHARACTERS, -1, np.int32)  # characters are first numbered in order of appearance
     parts: list[np.ndarray] = []
     distinct = 0
     for piece in parts_of_text:
@@ -41,7 +41,7 @@ def numbered(parts_of_text: Iterable[str]) -> np.ndarray:
     places[seen[found]] = np.arange(distinct)
     numbers = np.empty(sum(map(len, parts)), places.dtype)
     end = len(numbers)
-    while parts:  # so that each is freed as soon as it is copied
+    while parts:  # pop the parts, so that each is freed as soon as it is copied
         part = parts.pop()
         end -= len(part)
         numbers[end : end + len(part)] = places[part]

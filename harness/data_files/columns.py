@@ -1,4 +1,4 @@
-"""Reads the columns of a table as text, from CSV, JSON Lines or Parquet. The content tells the format."""
+"""Reads the columns of a table as text, from CSV, JSON Lines or Parquet. The format is detected from the content."""
 
 import codecs
 import re
@@ -25,7 +25,7 @@ _INVISIBLE = dict.fromkeys(map(ord, "\ufeff\u200b\u200e\u200f\x1a"))
 
 
 def _as_windows_1252(error: UnicodeError) -> tuple[str, int]:
-    """Decode bytes that are not UTF-8 as Excel writes them in western languages."""
+    """Decode bytes that are not UTF-8 as Windows-1252, which Excel writes in western languages."""
     assert isinstance(error, UnicodeDecodeError)
     return error.object[error.start : error.end].decode("cp1252", "backslashreplace"), error.end
 
@@ -42,7 +42,7 @@ class Columns(NamedTuple):
         header: the name of the column at each position; without a header, the position itself.
         counted: what `lines` counts, "line" or "row".
         typed: the columns that the file stores as numbers, whose cells have decimal points.
-        notices: what the user should know about the first lines.
+        notices: notes for the user about how the first lines were read.
     """
 
     path: Path
@@ -60,11 +60,11 @@ class Columns(NamedTuple):
         return f"{self.path} {self.counted} {self.lines[row]}"
 
     def name(self, typed: str, field: str) -> str:
-        """Return the name of the column that a setting means; see `names`."""
+        """Return the name of the column that a setting refers to; see `names`."""
         return self.names([typed], field)[0]
 
     def names(self, typed: Iterable[str], field: str, by_position: bool = True) -> list[str]:
-        """Return the columns that settings mean: by name, whatever its case and blanks, or else by position.
+        """Return the columns that settings refer to: by name, ignoring case and whitespace, or else by position.
 
         Raises:
             UserError: if there is no such column.
@@ -85,14 +85,14 @@ class Columns(NamedTuple):
 
 
 def read_columns(path: Path, label: str, header: bool | None = None) -> Columns:
-    """Return the columns of a file, without empty rows and columns without a name, such as the index of pandas.
+    """Read a file's columns. Empty rows and unnamed columns, such as pandas' index, are left out.
 
     Args:
         label: the name or the position of a column, which helps to find the header of a CSV file.
-        header: whether a CSV file has a header; None to tell it from the rows.
+        header: whether a CSV file has a header; None to detect this from the rows.
 
     Raises:
-        UserError: if it cannot be read, a CSV file lacks the label column, or has rows of different lengths.
+        UserError: if the file cannot be read, or a CSV file lacks the label column or has rows of different lengths.
     """
     if (frame := read_parquet(path)) is not None:
         return _of_frame(path, frame, "row")

@@ -21,10 +21,10 @@ def read_cells(path: Path, lines: Iterator[str], start: Start, width: int) -> tu
     """Return the first `width` cells of each row that is not empty, and the line on which each row ends.
 
     Args:
-        lines: those of the file, from the table's first row on.
+        lines: the lines of the file, from the table's first row on.
 
     Raises:
-        UserError: if a row has another length than the first, or there are no rows or too many.
+        UserError: if a row's length differs from the first row's, or there are no rows or too many.
     """
     import pandas as pd  # noqa: PLC0415 - takes half a second, and workers get the parsed rows
 
@@ -40,7 +40,7 @@ def read_cells(path: Path, lines: Iterator[str], start: Start, width: int) -> tu
         cells = np.strings.strip(values.astype(TEXT)) if text.isascii() else texts(values)
         is_sample = (cells != "").any(axis=1)
         if start.is_header and not _may_repeat(start.cells, cells):
-            again = np.flatnonzero(cells[:, -1] == start.cells[width - 1])  # files that were concatenated repeat it
+            again = np.flatnonzero(cells[:, -1] == start.cells[width - 1])  # concatenated files repeat the header
             is_sample[again] &= (cells[again] != start.cells[:width]).any(axis=1)
         chunks.append(cells if is_sample.all() else cells[is_sample])
         ends.append(np.array([end for end, _ in chunk])[is_sample])
@@ -55,14 +55,15 @@ def read_cells(path: Path, lines: Iterator[str], start: Start, width: int) -> tu
 
 
 def _may_repeat(header: list[str], cells: np.ndarray) -> bool:
-    """Return whether a sample may equal the header, as among whole numbers under the names 0, 1 and 2."""
+    """Return whether a data row may equal the header, as with integer columns that are named 0, 1 and 2."""
     return "".join(header).isdecimal() and "".join(cells.ravel().tolist()).isdecimal()
 
 
 def _checked(path: Path, lines: Iterator[str], separator: str, start: Start, width: int) -> Iterator[tuple[int, str]]:
     """Yield the number of each row's last line, and its text.
 
-    pandas would pad short rows, and join the rows between two stray quotes, and it names no lines.
+    This check is needed because pandas would pad short rows, join the rows between two stray quotes, and report no line
+    numbers.
     """
     end, length = start.skipped, len(start.cells)
     for line in lines:
@@ -84,7 +85,7 @@ def _checked(path: Path, lines: Iterator[str], separator: str, start: Start, wid
 
 
 def _next_row(lines: Iterator[str], separator: str) -> tuple[list[str], list[str]]:
-    """Return the cells of the next row, and the lines that it takes."""
+    """Return the cells of the next row, and the lines that it spans."""
     taken: list[str] = []
 
     def trimmed(line: str) -> str:

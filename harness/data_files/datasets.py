@@ -28,7 +28,7 @@ _COMPRESSED = (
     "covtype.libsvm.binary covtype.libsvm.binary.scale gisette_scale gisette_scale.t ijcnn1 ijcnn1.t news20.binary "
     "rcv1_train.binary rcv1_test.binary real-sim"
 )
-_ON_PAGE = {  # name -> file on the page
+_ON_PAGE = {  # maps a data set's name to its file on the LIBSVM page
     "mushrooms": "mushrooms",
     **{name + suffix: name + suffix for name in _ADULT_AND_WEB for suffix in ("", ".t")},
     **{name: name + ".bz2" for name in _COMPRESSED.split()},
@@ -40,11 +40,11 @@ def find(path: str, download: bool, field: str = "problem.path") -> Path:
 
     Args:
         path: a path, an http(s) address, or a name on the LIBSVM page; with or without the suffix of a compressed file.
-        download: download it into the user's cache if it is nowhere else and its address is known.
+        download: whether to download the data set into the user's cache if it is not found and its address is known.
         field: the setting to name in an error.
 
     Raises:
-        UserError: if it is not found, or cannot be downloaded; the message names every place searched.
+        UserError: if the data set is not found, or cannot be downloaded; the message names every place searched.
     """
     if Path(os.path.expanduser(path)).is_dir():
         raise UserError(f"{field}={path!r} is a folder: name a file in it")
@@ -67,7 +67,7 @@ def find_folder(path: str, field: str = "problem.path") -> Path:
     """Return the path of a folder of data: as given, in the folders of TWINCLOCK_DATA, or in the cache.
 
     Raises:
-        UserError: if it is not found; the message names every place searched.
+        UserError: if the folder is not found; the message names every place searched.
     """
     places = _places(path)
     found = next((place for place in places if place.is_dir()), None)
@@ -145,7 +145,7 @@ def _fetch(address: str, place: Path, field: str) -> Path:
         partial.replace(place)
     except (OSError, http.client.HTTPException) as error:
         if isinstance(error, urllib.error.HTTPError):
-            error.close()  # it keeps the connection open
+            error.close()  # an HTTP error keeps its connection open
         raise UserError(
             f"{field}: {address} could not be fetched ({error}): check the network, or put the file at {place}"
         ) from error

@@ -15,14 +15,14 @@ if TYPE_CHECKING:
     import pandas as pd
 
 _CELL_BYTES = 100  # the memory of a cell while it is a Python object
-_CHECKED_EVERY = 1 << 14  # the rows between two checks
+_CHECKED_EVERY = 1 << 14  # the number of rows between two checks of free memory
 
 
 def read_parquet(path: Path) -> "pd.DataFrame | None":
     """Return the rows of a Parquet file, numbered from 1; None if the file has another format.
 
     Raises:
-        UserError: if it is damaged, or does not fit in memory.
+        UserError: if the file is damaged, or does not fit in memory.
     """
     try:
         with path.open("rb") as file:
@@ -30,7 +30,7 @@ def read_parquet(path: Path) -> "pd.DataFrame | None":
             if not stream.peek(len(PARQUET)).startswith(PARQUET):
                 return None
             content = io.BytesIO(stream.read())
-    except DAMAGE:  # the reader of text says what is wrong
+    except DAMAGE:  # the text reader will report the damage
         return None
     import pandas as pd  # noqa: PLC0415 - takes half a second, and workers get the parsed rows
     from pyarrow import ArrowException, parquet  # noqa: PLC0415
@@ -60,7 +60,7 @@ def read_json(path: Path, head: Sequence[str], lines: Iterable[str]) -> tuple["p
     `pandas.read_json` would round numbers, guess dates, and name no line in its errors.
 
     Raises:
-        UserError: naming the first line that is not a JSON object, or if the file does not fit in memory.
+        UserError: if a line is not a JSON object (the message names the first), or if the file does not fit in memory.
     """
     import pandas as pd  # noqa: PLC0415 - takes half a second, and workers get the parsed rows
 
@@ -74,7 +74,8 @@ def read_json(path: Path, head: Sequence[str], lines: Iterable[str]) -> tuple["p
         names.update(row)
         if len(rows) % _CHECKED_EVERY == 0:
             check_room(path, _CELL_BYTES * len(rows) * len(names))
-    flat = pd.DataFrame([*rows.values()], dtype=object)  # whole numbers stay so beside missing ones
+    # With dtype object, integers stay integers next to missing values.
+    flat = pd.DataFrame([*rows.values()], dtype=object)
     is_nested = any(isinstance(cell, dict) for row in rows.values() for cell in row.values())
     return (pd.json_normalize([*rows.values()]) if is_nested else flat).set_axis([*rows]), counted
 

@@ -8,12 +8,12 @@ import numpy as np
 from harness.environment.limits import free_bytes
 from harness.errors import UserError
 
-_SPARE = 1.05  # length to allocate / length estimated from what was read of the file
+_SPARE = 1.05  # allocate this multiple of the length that is estimated from the part read so far
 _USES = 2  # a run needs as much memory again for what it computes from the arrays
 
 
 class Growing:
-    """Arrays that are filled from the front, by name.
+    """Named arrays that are filled from the front.
 
     An array is allocated once its length can be estimated from the part of the file that has been read. Memory pages
     that are not written to take no space.
@@ -29,7 +29,7 @@ class Growing:
         self._filled = dict.fromkeys(dtypes, 0)
 
     def end(self, name: str, room: int) -> np.ndarray:
-        """Return the free end of an array, with room for at least this many elements; then call `fill`."""
+        """Return the unfilled end of an array, with room for at least `room` elements. Call `fill` after writing."""
         array, filled = self._arrays[name], self._filled[name]
         if len(array) < filled + room:
             promised = int(_SPARE * filled / self._share) if self._share else 0

@@ -13,21 +13,21 @@ from typing import NamedTuple
 from harness.data_files.cells import cleaned, folded, listed, number
 from harness.errors import UserError
 
-HEAD = 100  # lines in which to search for the header, since there may be a title above it
+HEAD = 100  # the number of lines to search for the header, since a title may precede it
 BLANKS = " "  # the separator that stands for any run of blanks and tabs
 POSITION = re.compile(r"-?[0-9]{1,9}")
 _SEPARATORS = ",;\t|" + BLANKS
-_BY_RARITY = "\t;|," + BLANKS  # the later ones occur more often within cells, as decimal commas do
+_BY_RARITY = "\t;|," + BLANKS  # the later separators occur more often inside cells, as decimal commas do
 _NUMBER = re.compile(r"[-+$]?(\d{1,3}([.,]\d{3})*|\d*)[.,]?\d+([eE][-+]?\d+| ?[a-z%]+)?")
-_COMPARED = 200  # columns whose cells tell a header from a sample: half of them at each end
+_COMPARED = 200  # the number of columns that are inspected to detect a header, half at each end
 
 
 class Start(NamedTuple):
     """The first row of a table.
 
     Args:
-        skipped: the number of lines above it.
-        is_plain: whether it is beyond doubt a header, so that the user need not be told.
+        skipped: the number of lines above the row.
+        is_plain: whether the row is clearly a header, so that the user needs no notice.
     """
 
     separator: str
@@ -41,10 +41,10 @@ class _Evidence(NamedTuple):
     """How a row compares with the rows below it.
 
     Args:
-        names: how many of its cells are text above a column of numbers.
-        numbers: those of its cells that are numbers.
-        outliers: how many of these lie far from all numbers below them.
-        repeated: those of its texts that occur again in their column.
+        names: the number of the row's cells that are text above a column of numbers.
+        numbers: the row's cells that are numbers.
+        outliers: how many of these numbers lie far from all numbers below them.
+        repeated: the row's texts that occur again in their column.
     """
 
     names: int
@@ -63,7 +63,7 @@ def find_start(path: Path, head: Sequence[str], label: str, header: bool | None)
 
     Args:
         label: the name or the position of a column.
-        header: whether the table has a header; None to tell it from the rows.
+        header: whether the table has a header; None to detect this from the rows.
 
     Raises:
         UserError: if there is no table, the label is in no header, or the first row may be a header or a sample.
@@ -117,7 +117,7 @@ def _likeliest_table(rows: dict[str, list[Start]]) -> list[Start]:
     def merit(table: list[Start]) -> tuple[bool, float, int]:
         separator, cells = table[0].separator, [cell for row in table[-5:] for cell in _ends(row.cells)]
         numbers: float = sum(len(cell) < 40 and bool(_NUMBER.fullmatch(cell)) for cell in cells)
-        if separator == BLANKS:  # blanks also cut numbers out of texts, so these count little
+        if separator == BLANKS:  # splitting at blanks also finds numbers inside texts, so these numbers count little
             has_commas = any("," in cell for cell in cells)  # then splitting at commas gives as many numbers
             numbers = numbers + has_commas / 2 if numbers == len(cells) else (2 * numbers > len(cells)) / 2
         is_regular = len(table) >= 0.8 * max(map(len, tables))
@@ -127,7 +127,7 @@ def _likeliest_table(rows: dict[str, list[Start]]) -> list[Start]:
 
 
 def _named_row(rows: dict[str, list[Start]], label: str, table: list[Start]) -> Start | None:
-    """Return the first row that has the label in a cell. Blanks separate only if the rows show it, unlike a title."""
+    """Return the first row that has the label in a cell. Rows split at blanks count only if the table is."""
     wanted = folded(label)
     by_line = sorted(
         (row for each in _SEPARATORS[:-1] for row in rows[each]), key=lambda row: (row.skipped, -_filled(row))
@@ -171,7 +171,7 @@ def _is_header(row: Start, below: list[Start]) -> bool | None:
     found = _evidence(row, below)
     if found.names:
         return found.names > len(found.numbers) or None
-    if row.cells == [*map(str, range(len(row.cells)))]:  # as pandas names columns
+    if row.cells == [*map(str, range(len(row.cells)))]:  # pandas' default column names
         return None
     return False if found.numbers or 2 * len(found.repeated) > len({*_ends(row.cells)}) else None
 
@@ -180,7 +180,8 @@ def _check_position(path: Path, row: Start, label: str, header: bool | None) -> 
     """Refuse a label that is the name of one column and the position of another, unless the user has chosen."""
     if header or not POSITION.fullmatch(label) or not 0 <= int(label) < len(row.cells):
         return
-    if label not in row.cells[int(label) : int(label) + 1 + (row.cells[0] == "")]:  # pandas' index comes first
+    # A file saved by pandas may have an unnamed index column first.
+    if label not in row.cells[int(label) : int(label) + 1 + (row.cells[0] == "")]:
         raise UserError(
             f"problem.label={label} may be a name in line {row.skipped + 1} of {path}, or a position: set "
             f"problem.header=true for the name, or problem.label={int(label) - len(row.cells)} for the position"

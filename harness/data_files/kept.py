@@ -20,15 +20,15 @@ from harness.data_files.datasets import cache
 
 Arrays = dict[str, np.ndarray]
 
-_FORMAT = 2  # increase it when the results of a parser change
+_FORMAT = 2  # increase this when the results of a parser change
 _LEAST_BYTES = 1 << 20  # smaller results are parsed as fast as they are loaded
-_MOST_BYTES = 4 << 30  # the size limit of the cache; the least recently used are deleted
-_FREE = 4  # free disk space, as a multiple of the entry's size, since runs need room too
+_MOST_BYTES = 4 << 30  # the size limit of the cache; the least recently used entries are deleted
+_FREE = 4  # the free disk space needed, as a multiple of the entry's size, since runs need room too
 _SETTLED_S = 2.0  # a file changed more recently may change again with the same time stamp
 
 
 def kept(path: Path, kind: str, parse: Callable[[Path], Arrays]) -> Arrays:
-    """Return the arrays that `parse` makes of a file, from the cache if possible.
+    """Return the arrays that `parse` reads from a file, from the cache if possible.
 
     Args:
         kind: the name of the format, which distinguishes results for the same file.
@@ -40,7 +40,7 @@ def kept(path: Path, kind: str, parse: Callable[[Path], Arrays]) -> Arrays:
     size = sum(array.nbytes for array in arrays.values())
     is_settled = time.time() - path.stat().st_ctime > _SETTLED_S
     if size >= _LEAST_BYTES and is_settled and _entry(path, kind) == entry:
-        with suppress(OSError):  # without space or permission it is parsed again next time
+        with suppress(OSError):  # without disk space or permission, the file is parsed again next time
             _save(entry, arrays, size)
     return arrays
 

@@ -10,9 +10,9 @@ class Ratings:
     """Known entries of a matrix of ratings.
 
     Args:
-        users: int64, shape (ratings,).
-        items: int64, shape (ratings,).
-        values: float64, shape (ratings,).
+        users: the user of each rating, int64, shape (ratings,).
+        items: the item of each rating, int64, shape (ratings,).
+        values: the ratings, float64, shape (ratings,).
     """
 
     users: np.ndarray
@@ -30,7 +30,7 @@ def numbered(ids: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Number ids from 0 without gaps.
 
     Returns:
-        the ids, ascending, shape (distinct,), and the number of each, int64, shape (len(ids),).
+        the distinct ids in ascending order, and the new index of each id, int64, shape (len(ids),).
 
     >>> numbered(np.array([7, 3, 7]))
     (array([3, 7]), array([1, 0, 1]))

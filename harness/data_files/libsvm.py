@@ -15,7 +15,7 @@ from harness.errors import UserError
 from harness.kernels.libsvm_text import parse
 from harness.kernels.sparse_rows import SparseRows
 
-MOST = 2**31 - 1  # rows and features, which are numbered by int32
+MOST = 2**31 - 1  # the most rows and features, since their indices are int32
 _ARRAYS = {"labels": np.float64, "indptr": np.int64, "indices": np.int32, "values": np.float64}
 
 
@@ -28,7 +28,7 @@ def read(
 
     Args:
         dtype: the dtype of the values.
-        normalize: divide each row by its Euclidean norm.
+        normalize: whether to divide each row by its Euclidean norm.
 
     Returns:
         for each file its rows, and its labels as written, float64, shape (samples,).
@@ -78,7 +78,7 @@ def _rows(arrays: Arrays, num_features: int) -> SparseRows:
 
 
 def _parse(path: Path, dtype: torch.dtype, normalize: bool) -> Arrays:
-    """Return labels and rows, with features numbered as in the file; `ends` are the smallest and the largest."""
+    """Parse labels and rows, with feature indices as in the file. `ends` holds the smallest and the largest index."""
     arrays = _parse_text(path)
     ends = arrays["indices"].min(), arrays["indices"].max()
     rows = _rows(arrays, int(ends[1]) + 1)

@@ -26,11 +26,11 @@ _DECIMALS = re.compile(r"\d,(\d{1,2}|\d{4,})(?!\d)")
 
 
 def read(path: Path) -> Ratings:
-    """Return the ratings of a file, with its own ids if all are integers, and otherwise with numbered ids.
+    """Return the ratings of a file. Ids are kept if all are integers, and are otherwise replaced by indices.
 
     Raises:
-        UserError: if it cannot be read or is empty, if a line is not a rating, or if a user rates an item twice; the
-            message names file and line.
+        UserError: if the file cannot be read or is empty, if a line is not a rating, or if a user rates an item twice;
+            the message names file and line.
     """
     arrays = kept(path, "ratings", _parse)
     return Ratings(arrays["users"], arrays["items"], arrays["values"])
@@ -46,7 +46,7 @@ def _parse(path: Path) -> Arrays:
 
 
 def _read_integer_ids(path: Path, form: Layout) -> tuple[Ratings, None, str] | None:
-    """Return the ratings and examples of numbers with commas, at NumPy's speed; None if a line has something else."""
+    """Read ratings with integer ids quickly by NumPy, with examples of numbers with commas; None if that fails."""
     arrays, rows, with_commas = Growing(path, _COLUMNS), 0, []
     for block in blocks(path):
         text = block.text.decode()
@@ -87,7 +87,7 @@ def _numbers(lines: list[str], form: Layout) -> np.ndarray:
         return np.empty(0, _ROW)
     if form.separator != ",":
         lines = [line.replace(",", ".") for line in lines]
-    if form.separator == "::":  # NumPy reads separators of one character
+    if form.separator == "::":  # NumPy supports only separators of one character
         lines = [line.replace("::", "\t") for line in lines]
     read: Callable[[list[str]], np.ndarray] = partial(
         np.loadtxt,

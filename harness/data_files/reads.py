@@ -1,6 +1,6 @@
-"""Notes the files that a user's code imports, opens or lists, in this process and in its workers.
+"""Records the files that a user's code imports, opens or lists, in this process and in its workers.
 
-It uses an audit hook (PEP 578), which belongs to the process and cannot be removed; hence the state of this module.
+This module uses an audit hook (PEP 578), which belongs to the process and cannot be removed; hence the global state.
 The hook is installed only when a setting names code from outside the project.
 """
 
@@ -35,7 +35,7 @@ _KINDS = {
 
 packages: set[str] = set()  # the top-level packages that settings have named
 _first: dict[str, str] = {}  # the first stamp of each "kind:name"
-_log = -1  # a file without a name, to which this process and its workers append what they read
+_log = -1  # the descriptor of an unnamed file, to which this process and its workers append what they read
 
 
 def is_users(module: str) -> bool:
@@ -44,7 +44,7 @@ def is_users(module: str) -> bool:
 
 
 def watch(module: str) -> None:
-    """Note from now on what the package of a dotted name reads, and any code that is not installed."""
+    """Start recording the files that a module's package reads, and that any uninstalled code reads."""
     if is_users(module):
         packages.add(module.partition(".")[0])
         if _log < 0:
@@ -66,7 +66,7 @@ def report_to_parent() -> None:
 
 
 def first_stamps() -> dict[str, str]:
-    """Return the stamp that each "kind:name" had when it was first seen. Call it while no worker runs."""
+    """Return the stamp that each "kind:name" had when it was first seen. Call this while no worker runs."""
     if _log >= 0:
         for line in os.pread(_log, os.fstat(_log).st_size, 0).split(b"\n")[:-1]:
             _first.setdefault(*json.loads(line))
@@ -84,7 +84,7 @@ def _start(path: str) -> None:
 def _hook(event: str, arguments: tuple) -> None:
     if event not in _KINDS or (event == "open" and arguments[2] & (os.O_WRONLY | os.O_CREAT)):
         return
-    with suppress(OSError, TypeError, ValueError):  # such as a descriptor in place of a path
+    with suppress(OSError, TypeError, ValueError):  # for example, a file descriptor in place of a path
         path, kind = os.path.abspath(os.fsdecode(arguments[0] or ".")), _KINDS[event]
         path = source_from_cache(path) if path.endswith(".pyc") else path
         entry = f"{kind}:{path}"
@@ -94,16 +94,16 @@ def _hook(event: str, arguments: tuple) -> None:
 
 
 def _is_for_user(frame: FrameType | None, path: str) -> bool:
-    """Return whether the innermost caller that is no library is the user's code, or makes the user's objects."""
+    """Return whether the innermost caller outside of libraries is the user's code, or builds the user's objects."""
     while frame:
         module, file = str(frame.f_globals.get("__name__")), frame.f_code.co_filename
         package = module.partition(".")[0]
         if file.startswith(("<frozen importlib", _FINDERS)) and not path.endswith(".py"):
-            return False  # the search for a module, or a library that sets itself up
+            return False  # the import system's search, or a library's own setup
         if file.startswith(_OWN_FOLDERS):
             is_import = module == "harness.settings.build" and path.endswith(".py") and not path.startswith(LIBRARIES)
             return is_import or module.startswith(("harness.problems.custom", "harness.problems.streams"))
         if package in packages or not file.startswith((*LIBRARIES, _FINDERS)):
-            return module != "__main__" or package in packages  # run.py calls Hydra
+            return module != "__main__" or package in packages  # `__main__` may be run.py, which only calls Hydra
         frame = frame.f_back
-    return not path.startswith(LIBRARIES)  # a pool of threads may read for the user
+    return not path.startswith(LIBRARIES)  # a thread pool may read on the user's behalf

@@ -1,4 +1,4 @@
-"""Writes a file whose parts take long to compute, so that a process that is killed leaves its work to the next one.
+"""Writes a file whose parts are slow to compute, so that the next process can continue where a killed one stopped.
 
 The parts must be the same each time. Where locks do not reach other hosts, two writers then put equal bytes in equal
 places.
@@ -13,16 +13,16 @@ from itertools import islice
 from pathlib import Path
 from typing import BinaryIO
 
-SAVE_S = 5.0  # between two records of the progress
+SAVE_S = 5.0  # the time between two records of the progress
 
 Part = Callable[[], bytes]
 
 
 def complete_file(path: Path, parts: Iterable[Part], most_bytes: int | None = None) -> None:
-    """Write a file, unless it exists. It gets its name once it is whole. Other writers of it wait meanwhile.
+    """Write a file unless it exists. It is renamed into place when complete; other writers wait meanwhile.
 
     Args:
-        parts: each returns its bytes. Those that an earlier process has written are not called.
+        parts: functions that each return a part's bytes. Parts that an earlier process has written are skipped.
         most_bytes: the size at which the file ends; None for all parts.
     """
     if path.is_file():

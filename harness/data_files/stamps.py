@@ -1,4 +1,4 @@
-"""Stamps of files and folders: short texts that change when the content may have changed."""
+"""Stamps of files and folders: short strings that change when the content may have changed."""
 
 import glob
 import hashlib
@@ -15,7 +15,7 @@ _SKIPPED = {"__pycache__", ".git"}
 
 
 def stamp(path: Path) -> str:
-    """Return a hash of a small file's content; of a large file, its size and time stamps; "" if there is no file."""
+    """Return a small file's content hash, or a large file's size and time stamps; "" if there is no file."""
     try:
         if not path.is_file():
             return ""
@@ -31,7 +31,7 @@ def status_stamp(status: os.stat_result) -> str:
 
 
 def joined(stamps: Iterable[str]) -> str:
-    """Return one stamp for many."""
+    """Combine several stamps into one."""
     found = hashlib.sha256()
     for each in stamps:
         found.update(os.fsencode(each) + b"\0")

@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-SEPARATORS = ("::", "\t", ";", "|", ",", None)  # None: blanks
+SEPARATORS = ("::", "\t", ";", "|", ",", None)  # None stands for whitespace
 NOTHING = " \t,;|\"'"  # a line that has only these characters is empty
 _NAMES = (
     ("user", re.compile("user|reviewer|customer|uid")),
@@ -12,9 +12,9 @@ _NAMES = (
     ("rating", re.compile("rating|score|stars")),
 )
 _NUMBER = re.compile(r"[-+]?\d[\d.,]*(e[-+]?\d+)?", re.IGNORECASE)
-_NO_RATING = re.compile("(id|date|time|timestamp)$")  # such as rating_id
-_STATISTIC = re.compile("avg|average|mean|num|.*count$")  # such as avg_rating, which counts only if it is alone
-_HEAD = 20  # lines in which to search for a header, since there may be a title above it
+_NO_RATING = re.compile("(id|date|time|timestamp)$")  # suffixes of columns that are not ratings, such as rating_id
+_STATISTIC = re.compile("avg|average|mean|num|.*count$")  # such as avg_rating; used only without a better column
+_HEAD = 20  # the number of lines to search for a header, since a title may precede it
 
 
 class Layout(NamedTuple):
@@ -43,7 +43,7 @@ def layout(lines: Sequence[str]) -> Layout | None:
     """
     has_title = False
     for number, line in enumerate(lines[:_HEAD], start=1):
-        if not line.strip() or re.fullmatch(r'"?sep=."?', line.strip()):  # the latter is for Excel
+        if not line.strip() or re.fullmatch(r'"?sep=."?', line.strip()):  # Excel's "sep=" line
             continue
         for separator in SEPARATORS:
             fields = [field.strip(" \"'").lower() for field in line.split(separator)]
@@ -68,15 +68,15 @@ def _with_text_ids(lines: Sequence[str]) -> Layout | None:
 def _named(names: Sequence[str]) -> tuple[int, int, int] | None:
     """Return the columns of user, item and rating, found by their names; None if one is missing or ambiguous."""
     found: dict[str, int] = {}
-    for kind, pattern in reversed(_NAMES):  # user_rating is a rating
+    for kind, pattern in reversed(_NAMES):  # in reverse, so that user_rating counts as a rating and not as a user
         able = [place for place, name in enumerate(names) if pattern.search(name) and place not in found.values()]
         if kind == "rating":
             able = [place for place in able if not _NO_RATING.search(names[place])]
             able = [place for place in able if not _STATISTIC.match(names[place])] or able
         exact = [place for place in able if re.fullmatch(f"({pattern.pattern})(s|[-_ ]?id)?", names[place])]
-        if kind == "rating" and len(able) > 1 and not exact:  # such as my_rating and their_rating
+        if kind == "rating" and len(able) > 1 and not exact:  # ambiguous, such as my_rating and their_rating
             return None
-        if able:  # item_id rather than item, and item rather than facebook_id or item_name
+        if able:  # prefer item_id to item, and item to facebook_id or item_name
             found[kind] = min(exact or able, key=lambda place: not names[place].endswith("id"))
     if found.get("rating", -1) - found.get("user", 0) == 2:
         found.setdefault("item", found["user"] + 1)  # the column between user and rating

@@ -10,14 +10,14 @@ from typing import IO, NamedTuple
 from harness.data_files.unpacking import DAMAGE, unpacked
 from harness.errors import UserError
 
-_MARKS = {  # in this order: the mark of UTF-32 begins with that of UTF-16
+_MARKS = {  # the order matters: UTF-32's byte-order mark begins with UTF-16's
     codecs.BOM_UTF8: "utf-8-sig",
     codecs.BOM_UTF32_LE: "utf-32",
     codecs.BOM_UTF32_BE: "utf-32",
     codecs.BOM_UTF16_LE: "utf-16",
     codecs.BOM_UTF16_BE: "utf-16",
 }
-_BLOCK = 1 << 20  # characters of a block, without the rest of its last line
+_BLOCK = 1 << 20  # the characters per block, not counting the rest of its last line
 
 
 class Block(NamedTuple):
@@ -38,7 +38,7 @@ def blocks(path: Path) -> Iterator[Block]:
     """Yield the lines of a file of numbers, about a megabyte at a time.
 
     Raises:
-        UserError: if it cannot be read.
+        UserError: if the file cannot be read.
     """
     size, line, rest = max(path.stat().st_size, 1), 1, ""
     with opened(path, errors="replace") as (file, text):
@@ -58,7 +58,7 @@ def pieces(path: Path) -> Iterator[str]:
     """Yield a whole text, about a million characters at a time.
 
     Raises:
-        UserError: if it cannot be read, or its encoding is unknown.
+        UserError: if the file cannot be read, or its encoding is unknown.
     """
     with opened(path, errors="strict") as (_, text):
         while part := text.read(_BLOCK):
@@ -73,7 +73,7 @@ def opened(path: Path, errors: str) -> Iterator[tuple[IO[bytes], io.TextIOWrappe
         errors: how to treat bytes that are not text, as in `open`.
 
     Raises:
-        UserError: if it cannot be read, also if that is found within the block.
+        UserError: if the file cannot be read, even if that shows only inside the `with` block.
     """
     try:
         with path.open("rb") as file:
@@ -94,6 +94,6 @@ def _encoding(head: bytes) -> str:
     for mark, encoding in _MARKS.items():
         if head.startswith(mark):
             return encoding
-    if b"\x00" in head[:2]:  # Windows programs leave out the mark at times
+    if b"\x00" in head[:2]:  # Windows programs sometimes omit the byte-order mark
         return "utf-16-le" if head[1:2] == b"\x00" else "utf-16-be"
     return "utf-8"

@@ -15,15 +15,16 @@ from harness.data_files.table import NOTHING, Layout
 from harness.data_files.text import opened
 from harness.errors import UserError
 
-_NO_ID = re.compile(r"[-+]?(inf|\d*[.,]\d+|[\d.,]+e\+\d+)", re.IGNORECASE)  # fractions, and ids that were rounded
+# Fractions, and ids rounded to scientific notation.
+_NO_ID = re.compile(r"[-+]?(inf|\d*[.,]\d+|[\d.,]+e\+\d+)", re.IGNORECASE)
 _WHOLE = re.compile(r"\d+\.0+")  # pandas writes ids as 12.0 if some are missing
 
 
 def read_text_ids(path: Path, form: Layout) -> tuple[Ratings, list[list[str]], str]:
-    """Return the ratings, the ids of users and of items in the order of their numbers, and the ratings with commas.
+    """Return the ratings, the user ids and item ids in index order, and examples of ratings written with commas.
 
     Raises:
-        UserError: naming the first line that is not a rating.
+        UserError: if a line is not a rating. The message names the first such line.
     """
     seen: tuple[dict[str, int], ...] = {}, {}
     numbers, values, with_commas = (array("q"), array("q")), array("d"), set()

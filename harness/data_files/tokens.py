@@ -23,10 +23,10 @@ from harness.errors import UserError
 
 _HEADER_BYTES = 1024
 _FORMATS = {20240520: (1, "<u2"), 20240801: (7, "<u4")}  # the version and the dtype for each magic number
-_RAW = {16: "<u2", 32: "<u4", 64: "<i8"}  # by the bits of a token
+_RAW = {16: "<u2", 32: "<u4", 64: "<i8"}  # the dtype for each token size in bits
 _LOOKED_AT_BYTES = 2**16  # the bytes inspected at each of three places in a file without a header
 
-Part = Sequence[int] | Callable[[], Sequence[int]]  # some tokens, or the function that computes them
+Part = Sequence[int] | Callable[[], Sequence[int]]  # a sequence of tokens, or a function that computes it
 
 
 class Shard(NamedTuple):
@@ -64,10 +64,10 @@ def open_shard(path: Path, bits: int | None = None) -> Shard:
     """Return the layout of a token file.
 
     Args:
-        bits: the size of a token if the file has no header; None to tell it from the ids.
+        bits: the size of a token if the file has no header; None to detect the size from the ids.
 
     Raises:
-        UserError: if it cannot be read, is cut off, or has an unknown version.
+        UserError: if the file cannot be read, is truncated, or has an unknown version.
     """
     try:
         size, header = path.stat().st_size, np.fromfile(path, "<i4", 3).tolist()
@@ -91,7 +91,7 @@ def open_shard(path: Path, bits: int | None = None) -> Shard:
 
 
 def _bits_of(path: Path, size: int) -> int:
-    """Return the size of the tokens in a file without a header.
+    """Detect the token size in bits of a file without a header.
 
     Vocabularies have less than 2^20 tokens, so the upper half of a 32-bit id is below 16. It is above 0 only in a large
     vocabulary, whose lower halves are large too. In 16-bit text every second token would have to look like that.
@@ -99,7 +99,7 @@ def _bits_of(path: Path, size: int) -> int:
     last = max(0, size - _LOOKED_AT_BYTES)
     parts = [np.fromfile(path, "<u2", _LOOKED_AT_BYTES // 2, offset=start // 8 * 8) for start in (0, last // 2, last)]
     halves = np.concatenate([part[: len(part) // 4 * 4] for part in parts])
-    halves[halves == 0xFFFF] = 0  # of negative ids, which are refused when they are read
+    halves[halves == 0xFFFF] = 0  # the upper halves of negative ids, which are refused later
     lower, upper = halves[0::2].max(initial=0), halves[1::2].max(initial=0)
     if not (lower and (upper == 0 or (upper < 16 and lower >= 4096))):
         return 16

@@ -15,14 +15,15 @@ _QUANTITY = re.compile(
     rf"(?P<sign>[-+−(]?)(?P<before>{_CURRENCY})? ?(?P<number>[-+−(]?[.,]?\d(?:[\d.,' ]*\d)?(?:[eE][-+]?\d+)?)"
     r"(?P<after> ?(?:[^\W\d_]|[°℃℉‰$¢-¥฿₠-⃀㎀-㏟])(?:[^\d()]{0,15}|[^\d()]{0,6}[23]))?(?P<end>\)?)"
 )
-_CODE = re.compile(rf"(?!([KMGT]B|[KMVWL]|HP|CC|{_CURRENCY})$)[A-Z]+\d?")  # as in the id 1001A
-_NO_UNIT = re.compile(  # dates, ordinals, addresses and names of files
+# A suffix that is no unit, as in the id 1001A.
+_CODE = re.compile(rf"(?!([KMGT]B|[KMVWL]|HP|CC|{_CURRENCY})$)[A-Z]+\d?")
+_NO_UNIT = re.compile(  # suffixes of dates, ordinals, addresses and file names
     r"(?i) ?(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)(uary|ruary|ch|il|e|y|ust|tember|ober|ember)?"
     r"|st|nd|rd|th| .* (st|street|ave|avenue|rd|road)\.?"
     r"|.*\.(jpe?g|png|tiff?|wav|mp3|txt|csv|npy|dcm|pdf)"
 )
 _FACTORS = {"k", "m", "b", "mn", "bn", "mio", "thousand", "million", "billion", "lakh", "cr", "crore"}
-_LAKHS = re.compile(r"\d\d?(,\d\d)+,\d{3}(\.\d+)?")  # India writes 1,20,000
+_LAKHS = re.compile(r"\d\d?(,\d\d)+,\d{3}(\.\d+)?")  # Indian digit grouping, as in 1,20,000
 
 
 def quantity(cell: str) -> tuple[str, str] | None:
@@ -54,12 +55,13 @@ def common_unit(cells: np.ndarray) -> str | None:
                 return None
             units[found[1]] += count
     unit = max(units, key=lambda each: (units[each], each), default=None)
-    others = set() if unit is None or unit.lower().rpartition(" ")[2] in _FACTORS else {""}  # 900 is not 900k
+    # Bare numbers cannot mix with a factor such as k: 900 is not 900k.
+    others = set() if unit is None or unit.lower().rpartition(" ")[2] in _FACTORS else {""}
     return unit if units.keys() <= {unit, *others} else None
 
 
 def without_unit(cells: np.ndarray, unit: str) -> np.ndarray:
-    """Return the cells without this unit. Cells with another one stay as they are."""
+    """Strip this unit from the cells. Cells with another unit are unchanged."""
     distinct, index = numbered_texts(cells)
     bare = [found[0] if (found := quantity(cell)) and found[1] == unit else cell for cell in distinct]
     return np.array(bare, cells.dtype)[index]

@@ -12,7 +12,7 @@ from typing import IO, Any, cast
 from harness.errors import UserError
 
 SUFFIXES = (".gz", ".bz2", ".xz", ".zip")  # suffixes of compressed files
-PARQUET = b"PAR1"  # the first bytes of such a file
+PARQUET = b"PAR1"  # the magic bytes of a Parquet file
 DAMAGE = (OSError, EOFError, ValueError, RuntimeError, zlib.error, lzma.LZMAError, zipfile.BadZipFile)
 
 _PACKERS: dict[bytes, Callable[[IO[bytes]], IO[bytes]]] = {
@@ -44,7 +44,7 @@ def unpacked(file: IO[bytes], allowed: bytes = b"") -> "io.BufferedReader[Any]":
         allowed: the first bytes of a format other than text that the caller reads.
 
     Raises:
-        UserError: if its format is not supported. The message lacks the file's name.
+        UserError: if the file's format is not supported. The message lacks the file's name.
         DAMAGE: now or while the bytes are read, if the file is damaged.
     """
     while True:

@@ -1,4 +1,4 @@
-"""The Problem: what is minimised, on which data.
+"""The base class of problems, which define the loss to minimise and its data.
 
 A complete toy problem:
 
@@ -70,14 +70,14 @@ class Problem(Component, ABC):
     Args:
         dtype: the dtype of model and data, one of `dtypes`.
         learning_rate: a good learning rate of sequential SGD; the default of `algorithm.learning_rate`.
-        minibatch_size: samples of a good minibatch; the default of `algorithm.batch_size` of batched algorithms.
+        minibatch_size: a good minibatch size; the default of `algorithm.batch_size` for batched algorithms.
         minibatch_learning_rate: a good learning rate of sequential SGD with such minibatches.
         target_loss: the default of `target.loss`.
     """
 
     loss_reads: ClassVar[tuple[str, ...]] = ()  # names of the cached tensors that `loss` reads; `to` moves them
     dtypes: ClassVar[tuple[str, ...]] = ("float32", "float64")
-    merges_adapters: ClassVar[bool] = False  # whether its adapters are saved merged into the weights too
+    merges_adapters: ClassVar[bool] = False  # whether the model's adapters are also saved merged into the weights
     _weights_file: ClassVar[Path | None] = None  # the file that the setting `weights.load` names
     _large_bytes: ClassVar[int] = LARGE_MODEL_BYTES  # the setting `weights.large_bytes`
     _run_device: ClassVar[str] = "cpu"  # a device of the run's workers that this process can use too
@@ -104,25 +104,25 @@ class Problem(Component, ABC):
         require(self.dtype in self.dtypes, "problem.dtype", rule, self.dtype)
 
     def starting_from(self, path: Path | None) -> Self:
-        """Return the same problem, whose `build_model` loads the weights of a safetensors file."""
+        """Return a copy of the problem whose `build_model` loads the weights of a safetensors file."""
         started = copy.copy(self)
         started.__dict__["_weights_file"] = path
         return started
 
     def large_from(self, size_bytes: int) -> Self:
-        """Return the same problem, whose model counts as large if its parameters have at least this size."""
+        """Return a copy of the problem whose model counts as large if its parameters have at least `size_bytes`."""
         return self.with_findings({"_large_bytes": size_bytes})
 
     def with_old_shards(self) -> Self:
-        """Return the same problem, whose model is split as in checkpoints of format 1, which fit no other layout."""
+        """Return a copy of the problem whose model is sharded as in checkpoints of format 1, which need that layout."""
         return self.with_findings({"_has_old_shards": True})
 
     def for_workers_on(self, device: str) -> Self:
-        """Return the same problem, whose trial passes may use a device like those of the run's workers."""
+        """Return a copy of the problem whose trial passes may use the kind of device that the run's workers use."""
         return self if device == self._run_device else self.with_findings({"_run_device": device})
 
     def without_data(self) -> Self:
-        """Return the same problem without what it has loaded. It keeps its `findings`."""
+        """Return a copy of the problem without its loaded data, but with its `findings`."""
         return replace(self).starting_from(self._weights_file).with_findings(self.findings())
 
     def findings(self) -> dict[str, Any]:
@@ -130,13 +130,13 @@ class Problem(Component, ABC):
         return {name: vars(self)[name] for name in _FINDINGS if name in vars(self)}
 
     def with_findings(self, findings: Mapping[str, Any]) -> Self:
-        """Return the same problem with a result of `findings`."""
+        """Return a copy of the problem with the result of `findings` from another copy."""
         informed = copy.copy(self)
         informed.__dict__.update(findings)
         return informed
 
     def without_kernel(self) -> Self:
-        """Return the same problem without its native kernel, which a GPU cannot run."""
+        """Return a copy of the problem without its native kernel, which a GPU cannot run."""
         loaded = {name: getattr(self, name) for name in self.loss_reads}  # some of these tensors come from the kernel
         bare = copy.copy(self)
         bare.__dict__.update(loaded, kernel=None)
@@ -171,16 +171,16 @@ class Problem(Component, ABC):
 
     @property
     def is_large(self) -> bool:
-        """Whether no process builds the whole model unless it trains all of it (docs/reference/models.md).
+        """Whether the model is so large that each process builds only the part it trains (docs/reference/models.md).
 
-        The model of a native kernel is one vector, and never counts.
+        The model of a native kernel is one vector, and never counts as large.
         """
         has_kernel = type(self).kernel is not Problem.kernel
         return not (self.is_fake or has_kernel) and self.model_facts.total_bytes >= max(self._large_bytes, 1)
 
     @property
     def trial_device(self) -> torch.device:
-        """The CPU, unless the model runs only on the devices of the workers."""
+        """The device of trial passes: the CPU, unless the model runs only on the workers' devices."""
         return torch.device(trial_way(self).device)
 
     @property
@@ -189,12 +189,12 @@ class Problem(Component, ABC):
         return None
 
     def samples_with(self, tokens: float) -> int | None:
-        """Return how many samples have this many tokens, rounded up; None if that is unknown."""
+        """Return the number of samples that together hold `tokens` tokens, rounded up; None if that is unknown."""
         return math.ceil(tokens / self.tokens_per_sample) if self.tokens_per_sample else None
 
     @cached_property
     def training_stream(self) -> "Stream | None":
-        """The training set if it can only be iterated, else None. Indices are then positions, which epochs continue."""
+        """The training set if it is iterable-only, else None. Indices are then stream positions, across epochs."""
         return None
 
     @property
@@ -210,7 +210,7 @@ class Problem(Component, ABC):
         return ""
 
     def model_size(self) -> tuple[int, str] | None:
-        """Return the model's bytes and the reason for its size, if the data decide it; else None."""
+        """Return the model's size in bytes and the reason for it, if the data determine the size; else None."""
         return None
 
     def notices(self) -> list[str]:
@@ -219,7 +219,7 @@ class Problem(Component, ABC):
 
     @abstractmethod
     def build_model(self, device: torch.device, seed: int) -> nn.Module:
-        """Return the initial model, in the mode in which it trains. It is equal for equal seeds, on every worker.
+        """Return the initial model, in the mode in which it trains. Equal seeds give equal models on every worker.
 
         The global generators are seeded with `seed` for this call (harness/state/building.py).
         """
@@ -241,7 +241,7 @@ class Problem(Component, ABC):
         """The model's properties that one trial pass reveals, such as unused parameters; defaults for fake tensors.
 
         Raises:
-            UserError: naming a parameter that cannot be trained.
+            UserError: if a parameter cannot be trained. The message names it.
         """
         if self.is_fake:
             return Traits()
@@ -252,7 +252,7 @@ class Problem(Component, ABC):
 
     @cached_property
     def loss_terms(self) -> LossTerms:
-        """How the loss adds up over the parts of a batch. Trial passes find that out if it is a user's."""
+        """How the loss adds up over the parts of a batch. For a user's loss, trial passes find this out."""
         if self.is_fake or not self.runs_user_code:
             return LossTerms()
         assert self.traits  # this refuses a model that cannot be trained
@@ -280,15 +280,15 @@ class Problem(Component, ABC):
                 they may also be rows received from a data server; `rows_of` turns both into rows on the model's device.
 
         Returns:
-            scalar, differentiable with respect to the model's parameters.
+            a scalar that is differentiable with respect to the model's parameters.
         """
 
     @abstractmethod
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return `train/loss`, the objective over all training data, and `eval/*` if there is test data.
 
-        The model is in eval mode, and autograd is off. It is on the CPU, unless `evaluates_on_device` or it runs only
-        on a GPU.
+        The model is in eval mode, and autograd is off. The model is on the CPU, unless `evaluates_on_device` is true or
+        the model runs only on a GPU.
         """
 
     @property
@@ -323,7 +323,7 @@ class Problem(Component, ABC):
         return type(self).gather is not Problem.gather
 
     def rows_of(self, samples: Samples) -> tuple[torch.Tensor, ...]:
-        """Return the rows of a batch: those received, or those that the indices select."""
+        """Return the rows of a batch: the rows received from a data server, or the rows that the indices select."""
         return samples.rows if isinstance(samples, Batch) else read_rows(self, samples)
 
     @property
@@ -332,7 +332,7 @@ class Problem(Component, ABC):
         return not is_ours(type(self).gather.__module__)
 
     def read(self, samples: torch.Tensor, stream: RandomStream | None) -> tuple[torch.Tensor, ...]:
-        """Return `gather(samples)`, which draws from the given random stream, if any, so that processes agree."""
+        """Return `gather(samples)`, drawing any augmentation from `stream`, so that all processes get the same rows."""
         if stream is None:
             return self.gather(samples)
         with stream.once(), torch.autocast("cpu", enabled=False) if torch.is_autocast_enabled("cpu") else nullcontext():
@@ -372,7 +372,7 @@ class Problem(Component, ABC):
 
 
 def _moved(value: Any, device: torch.device) -> Any:
-    """Return a tensor, or the tensors in a tuple or dataclass, on a device; other values as they are."""
+    """Move a tensor, or the tensors in a tuple or dataclass, to a device. Other values are returned unchanged."""
     if isinstance(value, tuple):
         return tuple(_moved(each, device) for each in value)
     if is_dataclass(value) and not isinstance(value, type):

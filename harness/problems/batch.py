@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Batch:
-    """Samples whose rows came from a data server. It offers what algorithms use of a tensor of indices.
+    """Samples whose rows came from a data server. Algorithms can use a `Batch` like a tensor of indices.
 
     Args:
-        rows: what `problem.gather` returns.
+        rows: the result of `problem.gather`.
         size: the number of samples.
     """
 
@@ -49,13 +49,13 @@ class RowReader(Protocol):
     """The object that reads a worker's batches; see harness/core/worker/reader.py."""
 
     def rows(self, problem: "Problem", samples: torch.Tensor) -> tuple[torch.Tensor, ...] | None:
-        """Return the rows of some samples; None if they are no part of a batch that the worker has been given."""
+        """Return the rows of some samples; None if they are not part of a batch that the worker has been given."""
 
     def readings(self) -> list[int]:
-        """Return how much has been read so far."""
+        """Return counts of the reads so far, for `forget`."""
 
     def forget(self, readings: list[int]) -> None:
-        """Forget what has been read since a call of `readings`."""
+        """Reset the counts of reads to an earlier result of `readings`."""
 
 
 _thread = threading.local()
@@ -72,7 +72,7 @@ def read_by(reader: RowReader) -> Iterator[None]:
 
 
 def read_rows(problem: "Problem", samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
-    """Return the rows of some samples on their device, by the reader of the calling thread if it knows them."""
+    """Return the samples' rows on their device, from the calling thread's reader if that reader has them."""
     reader: RowReader | None = getattr(_thread, "reader", None)
     if reader is not None and (rows := reader.rows(problem, samples)) is not None:
         return rows
@@ -82,7 +82,7 @@ def read_rows(problem: "Problem", samples: torch.Tensor) -> tuple[torch.Tensor, 
 
 
 def moved(value: Any, device: torch.device, pinned: bool = True) -> Any:
-    """Return a tensor on a device, and any other value as it is. The host waits for no copy from pinned memory."""
+    """Move a tensor to a device, and return other values unchanged. Copies from pinned memory do not block."""
     if not isinstance(value, torch.Tensor):
         return value
     if pinned and device.type == "cuda" and value.device.type == "cpu" and value.layout == torch.strided:
@@ -92,7 +92,7 @@ def moved(value: Any, device: torch.device, pinned: bool = True) -> Any:
 
 @contextmanager
 def previewing() -> Iterator[None]:
-    """Run a block whose rows will be read again, with the same augmentation. Otherwise each reading has its own."""
+    """Read rows in this context with the same augmentation as their next read. Normally each read draws its own."""
     reader: RowReader | None = getattr(_thread, "reader", None)
     readings = reader.readings() if reader else []
     yield
@@ -110,7 +110,7 @@ def packed(rows: tuple[torch.Tensor, ...]) -> torch.Tensor:
 
 
 def message_bytes(layout: Layout) -> int:
-    """Return the length of a message of such rows."""
+    """Return the size in bytes of a message with rows of this layout."""
     return sum(_nbytes(shape, dtype) for shape, dtype in layout)
 
 

@@ -1,11 +1,12 @@
 """Presents a model as a chain of layers, each of which takes the output of the one before it.
 
-An `nn.Sequential` is such a chain. A Hugging Face decoder of the Llama or GPT-2 kind becomes one of its own modules:
+An `nn.Sequential` is such a chain. A Hugging Face decoder of the Llama or GPT-2 kind is turned into a chain of its own
+modules:
 
     embeddings -> block -> ... -> block -> final norm and head, with Gemma 2's cap of the logits
 
-Its blocks also take a causal mask and positions. Those depend only on the sequence length, so they are recorded once
-from the model's own `forward`, and stages send only hidden states.
+A decoder's blocks also take a causal mask and positions. These depend only on the sequence length, so they are recorded
+once from the model's own `forward`, and stages send only hidden states.
 """
 
 from contextlib import suppress
@@ -42,14 +43,14 @@ class LearnedPositions(nn.Module):
 
 
 class DecoderBlock(nn.Module):
-    """A decoder's block with all its arguments but the hidden states."""
+    """A decoder's block with all its arguments bound, except the hidden states."""
 
     def __init__(self, block: nn.Module, arguments: Arguments) -> None:
         super().__init__()
         self.block, (self._args, self._kwargs) = block, arguments
 
     def forward(self, hidden: torch.Tensor) -> torch.Tensor:
-        """Map shape (batch, sequence, width) to the same."""
+        """Map shape (batch, sequence, width) to the same shape."""
         output = self.block(hidden, *self._args, **self._kwargs)
         return output[0] if isinstance(output, tuple) else output
 
@@ -90,11 +91,11 @@ def chain_of(model: nn.Module, sample_shape: tuple[int, ...] | None = None) -> n
 
 
 class _Recorded(Exception):
-    """Ends a forward pass at the last block."""
+    """An exception that ends a forward pass at the last block."""
 
 
 def block_arguments(model: nn.Module, blocks: nn.ModuleList, shape: tuple[int, ...]) -> dict[nn.Module, Arguments]:
-    """Return what the model passes to each block for one sample, which broadcasts to any batch. No block computes."""
+    """Record the arguments that the model passes to each block for one sample, without running the blocks."""
     found: dict[nn.Module, Arguments] = {}
 
     def record(block: nn.Module, hidden: torch.Tensor, *args: Any, **kwargs: Any) -> torch.Tensor:
@@ -107,7 +108,7 @@ def block_arguments(model: nn.Module, blocks: nn.ModuleList, shape: tuple[int, .
     own = {block: vars(block)["forward"] for block in blocks if "forward" in vars(block)}
     for block in blocks:
         block.forward = partial(record, block)
-    with suppress(_Recorded), torch.no_grad():  # in eval mode it draws no random numbers
+    with suppress(_Recorded), torch.no_grad():  # in eval mode the model draws no random numbers
         model.eval()(torch.zeros(1, *shape, dtype=torch.int64, device=next(model.parameters()).device), use_cache=False)
     for block in blocks:
         del block.forward

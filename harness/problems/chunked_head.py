@@ -1,6 +1,6 @@
 """Lets the output layer of a language model return the loss of each token in place of its logits.
 
-The loss is computed inside the layer's call, so its weights are there under FSDP and in a pipeline stage.
+The loss is computed inside the layer's call, so the layer's weights are available under FSDP and in a pipeline stage.
 """
 
 from collections.abc import Callable, Iterator
@@ -28,8 +28,8 @@ class HeadSplit(NamedTuple):
 
     Args:
         hidden: returns the hidden states with which this rank computes.
-        targets: returns the targets of those.
-        vocabulary: None if every rank has all of it.
+        targets: returns the targets that belong to these hidden states.
+        vocabulary: how the vocabulary is split; None if every rank has all of it.
     """
 
     hidden: Callable[[Tensor], Tensor] | None = None
@@ -45,20 +45,20 @@ def output_layer(model: nn.Module) -> Any:
 
 
 def mark_head_(problem: Problem, model: nn.Module) -> None:
-    """Note in the output layer of a whole model if it is going to return losses."""
+    """Mark the output layer of an unsplit model, if that layer is going to return losses."""
     if isinstance(problem, Layered) and problem.has_chunked_loss:
         vars(output_layer(model))[CHUNKED] = True
 
 
 @contextmanager
 def returning_losses(model: nn.Module, targets: Tensor, chunks: Chunks) -> Iterator[None]:
-    """Run a block in which a model, or its last layers, return the losses of tokens, shape (batch, context)."""
+    """Make a model, or its last layers, return per-token losses of shape (batch, context) within this context."""
     head, found = output_layer(model), list[Tensor]()
     with ExitStack() as undo:
         own = vars(head).get("forward")
         undo.callback(partial(delattr, head, "forward") if own is None else partial(setattr, head, "forward", own))
         head.forward = partial(_losses, head, targets, chunks)
-        if hasattr(model, "base_model"):  # a decoder's own `forward` would rescale them
+        if hasattr(model, "base_model"):  # a decoder's own `forward` would rescale the losses as if they were logits
             undo.enter_context(head.register_forward_hook(lambda _, inputs, losses: found.append(losses)))
             undo.enter_context(model.register_forward_hook(lambda *_: found.pop()))
         yield

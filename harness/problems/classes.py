@@ -12,7 +12,7 @@ from torch.nn.functional import cross_entropy
 from harness.environment.torch_private import tree_map
 from harness.problems.evaluation_share import current_share
 
-AT_ONCE = 512  # samples of a batch in evaluations
+AT_ONCE = 512  # the batch size of evaluations
 Seen = Callable[[torch.Tensor, torch.Tensor], None]
 
 
@@ -23,14 +23,14 @@ def logits_of(outputs: Any) -> torch.Tensor:
 
 
 class MeanProbability(nn.Module):
-    """The mean of the probabilities that models give to classes, as logarithms. Classes are along `dim`."""
+    """An ensemble that returns the log of its models' mean class probabilities. Classes are along `dim`."""
 
     def __init__(self, models: Sequence[nn.Module], dim: int = -1) -> None:
         super().__init__()
         self.models, self.dim = nn.ModuleList(models), dim
 
     def forward(self, *inputs: Any, **named: Any) -> torch.Tensor:
-        """Return the logarithms of the mean probabilities for the inputs that each model takes."""
+        """Call each model with these inputs, and return the log of the mean probabilities."""
         logs = torch.stack([logits_of(model(*inputs, **named)).log_softmax(self.dim) for model in self.models])
         return logs.logsumexp(0) - math.log(len(logs))
 
@@ -39,9 +39,9 @@ class MeanOutput(nn.ModuleList):
     """The mean of the outputs of several models, each of which may be any nesting of tensors."""
 
     def forward(self, *inputs: Any, **named: Any) -> Any:
-        """Return the mean outputs for the arguments that each model takes."""
+        """Call each model with these arguments, and return the mean of their outputs."""
 
-        def mean(*each: Any) -> Any:  # what is no tensor, such as a cache of keys and values, has no mean
+        def mean(*each: Any) -> Any:  # values other than tensors, such as a KV cache, have no mean
             return torch.stack(each).mean(0) if torch.is_tensor(each[0]) else each[0]
 
         return tree_map(mean, *(model(*inputs, **named) for model in self))
@@ -55,7 +55,7 @@ def measure(
 
     Args:
         batches: inputs and classes.
-        seen: gets the scores, shape (labels, classes), and the classes of each batch.
+        seen: a callback that gets each batch's scores, shape (labels, classes), and its classes.
     """
     device, share = next(model.parameters()).device, current_share()
     loss, right, count = 0.0, 0.0, 0.0
@@ -66,7 +66,7 @@ def measure(
         count += len(wanted)
         if seen:
             seen(scores, wanted)
-        del scores  # before the next batch's are computed
+        del scores  # free the scores before the next batch's are computed
     loss, right, count = share.summed([loss, right, count])
     return loss / count, right / count
 

@@ -18,8 +18,8 @@ class SmallCNN(ImageClassification):
     """Two convolutions, each followed by 2 x 2 max pooling, and two linear layers (as LeCun et al., 1998).
 
     Args:
-        channels: channels of the first convolution; the second one has twice as many.
-        hidden: units between the linear layers.
+        channels: the number of channels of the first convolution; the second one has twice as many.
+        hidden: the number of units between the two linear layers.
     """
 
     channels: Count
@@ -78,15 +78,15 @@ class Head(nn.Module):
 class ResNet(ImageClassification):
     """The residual networks of He, Zhang, Ren and Sun (CVPR 2016), section 4.2, of 6 n + 2 layers; n = 3 is ResNet-20.
 
-    We deviate in that group normalisation (Wu and He, ECCV 2018) replaces batch normalisation. With the latter, the
-    gradient of a batch is not the mean of the gradients of its parts, and a model has statistics besides its
-    parameters: workers that share a batch, and micro-batches, would not compute what one worker does.
+    We deviate in that group normalisation (Wu and He, ECCV 2018) replaces batch normalisation. With batch
+    normalisation, the gradient of a batch is not the mean of the gradients of its parts, and a model has statistics
+    besides its parameters: workers that share a batch, and micro-batches, would not compute what one worker does.
 
     Args:
-        channels: channels of the first stage; the second and third have two and four times as many. 16 in the
-            paper.
-        blocks: n, the blocks of two convolutions in each of three stages.
-        groups: groups of channels that are normalised together.
+        channels: the number of channels of the first stage (16 in the paper); the second and third have two and four
+            times as many.
+        blocks: n, the number of two-convolution blocks in each of the three stages.
+        groups: the number of groups in group normalisation.
     """
 
     channels: Count

@@ -1,4 +1,4 @@
-"""Finds the parts of a Hugging Face decoder by the names that its kinds give them."""
+"""Finds the parts of a Hugging Face decoder by the module names that each model family uses."""
 
 from typing import Any, NamedTuple
 
@@ -41,10 +41,10 @@ def _child(name: str, module: nn.Module, keys: tuple[str, ...]) -> str:
 
 
 class Rescaling(nn.Module):
-    """A decoder's change to the results of its head: Cohere multiplies them, Granite divides, and Gemma 2 caps them.
+    """A decoder's rescaling of its logits: Cohere multiplies them, Granite divides, and Gemma 2 caps them.
 
     Args:
-        config: the configuration of the model's text; None for a model that leaves its logits as they are.
+        config: the configuration of the text model; None for a model that does not rescale its logits.
     """
 
     def __init__(self, config: Any = None) -> None:
@@ -58,7 +58,7 @@ class Rescaling(nn.Module):
         return self.factor is None and self.divisor is None and self.cap is None
 
     def forward(self, logits: torch.Tensor) -> torch.Tensor:
-        """Rescale logits of shape (batch, context, vocabulary). The losses of a head in chunks pass unchanged."""
+        """Rescale logits of shape (batch, context, vocabulary). A chunked head's losses pass unchanged."""
         return logits if logits.dim() == 2 else self.rescaled(logits)
 
     def rescaled(self, logits: torch.Tensor) -> torch.Tensor:
@@ -68,7 +68,7 @@ class Rescaling(nn.Module):
         return logits if self.cap is None else torch.tanh(logits / self.cap) * self.cap
 
     def backward_(self, gradient: torch.Tensor, rescaled: torch.Tensor) -> torch.Tensor:
-        """Turn the gradient of rescaled logits into that of the head's results, in place."""
+        """Turn the gradient of the rescaled logits into the gradient of the head's outputs, in place."""
         if self.cap is not None:
             gradient *= 1 - (rescaled / self.cap).square()
         if self.factor is not None or self.divisor is not None:

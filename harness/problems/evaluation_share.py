@@ -15,9 +15,9 @@ class EvaluationShare:
     """One process's share of the batches of `Problem.evaluate`. By default it has all of them.
 
     Args:
-        batch_size: the most samples of a forward pass for which the device is known to have room.
-        rank, size: the process's number among those that evaluate, and how many these are.
-        summed: returns the sums of some numbers over these processes. All of them call it.
+        batch_size: the largest batch that is known to fit on the device.
+        rank, size: this process's index among the evaluating processes, and their number.
+        summed: sums numbers over the evaluating processes. All of them must call it.
     """
 
     batch_size: int = sys.maxsize

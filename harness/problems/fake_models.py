@@ -16,7 +16,7 @@ _OF_EVERY_MODULE = frozenset(vars(nn.Module()))
 
 
 def copy_of(model: nn.Module) -> nn.Module:
-    """Return new modules around the same tensors. It is ten times as fast as `copy.deepcopy` for plain modules."""
+    """Copy a model's modules, sharing its tensors. For plain modules this is ten times as fast as `copy.deepcopy`."""
     modules = dict.fromkeys(model.modules())
     if not all(_is_plain(module, modules) for module in modules):
         return copy.deepcopy(model, {id(each): each for module in modules for each in _tensors(module)})
@@ -35,7 +35,7 @@ def give_memory_(model: nn.Module, device: torch.device, held: nn.Module | None 
     Args:
         held: only the tensors of these modules are replaced; None for all.
     """
-    made: dict[int, tuple[torch.Tensor, torch.Tensor]] = {}  # the old tensor stays alive, so that its id stays its own
+    made: dict[int, tuple[torch.Tensor, torch.Tensor]] = {}  # keep the old tensor alive, so that its id is not reused
     for module in (model if held is None else held).modules():
         for each in _tensors(module):
             if each.is_meta and id(each) not in made:
@@ -83,7 +83,8 @@ def _is_plain(module: nn.Module, modules: Container[nn.Module]) -> bool:
 def assume_whole_sequences() -> None:
     """Let transformers treat each fake sample as one sequence, so that attention needs no mask.
 
-    It reads the positions to see whether several sequences are packed into a sample, and assumes so if it cannot.
+    Transformers reads the positions to see whether several sequences are packed into a sample, and assumes so if it
+    cannot.
     """
     if (masking := sys.modules.get("transformers.masking_utils")) and hasattr(masking, "find_packed_sequence_indices"):
         _replace_once(masking)

@@ -24,9 +24,10 @@ from harness.environment.torch_private import (
 _PLAIN = {int, float, bool, str, type(None), torch.dtype, torch.device, torch.layout, torch.memory_format}
 _PLAIN_VIEWS = {getattr(torch.ops.aten, name).default for name in ("view", "as_strided", "detach", "t")}
 _PLAIN_VIEWS |= {torch.ops.aten.slice.Tensor, torch.ops.aten.transpose.int}
-_SPLITS = ("aten::split_with_sizes", "aten::split.Tensor", "fsdp::all_gather_copy_in")  # they return several views
+# These operators return several views.
+_SPLITS = ("aten::split_with_sizes", "aten::split.Tensor", "fsdp::all_gather_copy_in")
 _ITEM, _EACH_SQRT = torch.ops.aten._local_scalar_dense.default, torch.ops.aten._foreach_sqrt.default
-_FSDP_COPIES = ("split_with_sizes_copy.default", "chunk_cat.default")  # they fill tensors that exist
+_FSDP_COPIES = ("split_with_sizes_copy.default", "chunk_cat.default")  # these operators fill existing tensors
 _DEVICE = torch.ops.prim.device.default
 _UNKNOWN: Any = object()
 _UNSAFE_VIEW, _VIEW = torch.ops.aten._unsafe_view.default, torch.ops.aten.view.default
@@ -48,17 +49,17 @@ def _has_no_value(tensor: Any) -> bool:
 
 
 class FakeTensors(FakeTensorMode):
-    """Torch's mode for fake tensors, which several threads may enter at the same time: each has its own stack."""
+    """A `FakeTensorMode` that several threads may enter at the same time. Each thread has its own stack."""
 
     def __init__(self) -> None:
         self._of_thread = threading.local()
         self._cached: dict[tuple, Any] = {}  # torch's cache entry for each call; None where it has none
         self._attributes: dict[torch.device, dict[str, Any]] = {}  # the attributes of a new fake tensor on each device
-        super().__init__(allow_non_fake_inputs=True)  # such as the data that a user's problem keeps
+        super().__init__(allow_non_fake_inputs=True)  # allow real inputs, such as the data of a user's problem
 
     @property
     def enter_stack(self) -> list:
-        """The modes to which the calling thread returns."""
+        """The calling thread's stack of modes to restore on exit."""
         return self._of_thread.__dict__.setdefault("stack", [])
 
     @enter_stack.setter
@@ -98,11 +99,11 @@ class FakeTensors(FakeTensorMode):
         if func.namespace == "profiler":
             return self._label(func, types, args, kwargs)
         if _changes_lists_in_place(func) and all(_has_no_value(each) for each in args[0]):
-            return None  # torch would go through the tensors one by one, to change nothing
+            return None  # torch would visit each tensor, and change nothing
         if func.namespace == "fsdp" and func.__name__ in _FSDP_COPIES:
             return None
         if func is _UNSAFE_VIEW:
-            func = _VIEW  # the same below autograd, and cached by torch
+            func = _VIEW  # below autograd this is the same as `view`, which torch caches
         if func in _PLAIN_VIEWS and _has_no_value(args[0]) and args[0].fake_mode is self:
             with in_kernel_invocation_manager(self):  # no cache would help the many views of one flat vector
                 view = func(*args, **kwargs)
@@ -111,7 +112,8 @@ class FakeTensors(FakeTensorMode):
             with in_kernel_invocation_manager(self):
                 views = func(*args, **kwargs)
             return type(views)(each if each is whole else self.wrapped(each, whole.fake_device) for each in views)
-        if func is _ITEM and getattr(args[0], "constant", None) is not None:  # an optimizer's count of its steps
+        # A constant, such as an optimizer's step count.
+        if func is _ITEM and getattr(args[0], "constant", None) is not None:
             with torch._C._DisableTorchDispatch():
                 return args[0].constant.item()
         if func is _EACH_SQRT:
@@ -132,13 +134,13 @@ class FakeTensors(FakeTensorMode):
         return tuple(made) if entry.is_output_tuple else made[0]
 
     def _label(self, func: Any, types: Sequence[type], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        """Return what an operator that labels a trace returns. No trace is kept, so all labels share one handle."""
+        """Return the result of a profiler label operator. No trace is kept, so all labels share one handle."""
         if (func,) not in self._cached:
             self._cached[func,] = super().dispatch(func, types, args, kwargs)
         return self._cached[func,]
 
     def _describe(self, arguments: Iterable[Any], key_parts: list) -> bool:
-        """Append all that torch's result depends on; return False for arguments that this key does not cover."""
+        """Append everything that torch's result depends on to the cache key; return False for unsupported arguments."""
         for each in arguments:
             kind = type(each)
             if kind is FakeTensor:
@@ -170,7 +172,7 @@ class FakeTensors(FakeTensorMode):
         return entry if plain else None
 
     def _made(self, info: Any, args: Sequence[Any]) -> Any:
-        """Return an output, made from a cache entry as torch makes it."""
+        """Build an output from a cache entry, as torch does."""
         if info.inplace_idx is not None:
             return args[info.inplace_idx]
         like = info.metadata

@@ -19,11 +19,11 @@ import torch
 from harness.data_files.unpacking import DAMAGE, SUFFIXES, unpacked
 from harness.errors import UserError
 
-_DIGITS = "datasets/data/digits.csv.gz"  # in the package sklearn
+_DIGITS = "datasets/data/digits.csv.gz"  # relative to the sklearn package
 _IDX = ("train-images-idx3-ubyte", "train-labels-idx1-ubyte", "t10k-images-idx3-ubyte", "t10k-labels-idx1-ubyte")
 _CIFAR = (*(f"data_batch_{part}.bin" for part in range(1, 6)), "test_batch.bin")
 _CIFAR_IMAGE = (3, 32, 32)  # channels, rows, columns
-_BYTES = 0x08  # an IDX file's code of its dtype
+_BYTES = 0x08  # the IDX dtype code for unsigned bytes
 
 
 @dataclass(frozen=True)
@@ -59,7 +59,7 @@ def digits(test_fraction: float, seed: int) -> tuple[Images, Images]:
 
 @cache
 def _load_digits() -> tuple[np.ndarray, np.ndarray]:
-    """Return pixels, shape (samples, 64), and classes from scikit-learn's file, since its import takes seconds."""
+    """Read pixels, shape (samples, 64), and classes from scikit-learn's file, to avoid its slow import."""
     package = find_spec("sklearn")
     if package and package.origin and (file := Path(package.origin).parent / _DIGITS).is_file():
         table = np.loadtxt(file, delimiter=",", dtype=np.int64)
@@ -94,7 +94,7 @@ def read(files: list[Path]) -> tuple[Images, Images]:
     """Return the training and test set.
 
     Args:
-        files: from `files_in`.
+        files: the result of `files_in`.
 
     Raises:
         UserError: if a file does not have the format that its name promises.
@@ -112,7 +112,7 @@ def read(files: list[Path]) -> tuple[Images, Images]:
 
 
 def _spelling(file: Path) -> Path | None:
-    """Return a file, plain or compressed, also if its name has a point before "idx", as in some copies."""
+    """Find a file, plain or compressed, even if its name has a period before "idx", as in some copies."""
     names = (file.name, file.name.replace("-idx", ".idx"))
     places = [file.with_name(name + suffix) for name in names for suffix in ("", *SUFFIXES)]
     return next((place for place in places if place.is_file()), None)
@@ -126,7 +126,7 @@ def _idx_pair(images: Path, classes: Path) -> Images:
 
 
 def _idx(file: Path, dimensions: int) -> torch.Tensor:
-    """Read the array of an IDX file: 0, 0, dtype, dimensions, their sizes, bytes.
+    """Read the array of an IDX file, which holds two zero bytes, the dtype, the rank, the sizes and the data.
 
     The format is described at https://yann.lecun.com/exdb/mnist.
     """
@@ -142,7 +142,7 @@ def _idx(file: Path, dimensions: int) -> torch.Tensor:
 
 
 def _cifar(file: Path) -> Images:
-    """Read rows of 3,073 bytes: a class, then an image."""
+    """Read a CIFAR-10 file, whose rows of 3,073 bytes each hold a class and an image."""
     content = np.frombuffer(_content(file), np.uint8)
     row = 1 + int(np.prod(_CIFAR_IMAGE))
     rows = content[: len(content) // row * row].reshape(-1, row)

@@ -116,7 +116,7 @@ class ImageClassification(Layered):
 
     @cached_property
     def _sets(self) -> tuple[Images, Images, tuple[torch.Tensor, torch.Tensor]]:
-        """Training and test set, and the scale: workers get only these from the process that reads the files."""
+        """The training set, test set and `scale`, which are all that workers get from the process that reads files."""
         sets = image_files.read(self._files) if self._files else image_files.digits(self.test_fraction, self.seed)
         return *sets, _scale(sets[0].images, getattr(torch, self.dtype))
 

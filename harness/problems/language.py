@@ -26,7 +26,8 @@ class NextToken(Layered):
     """Cross entropy of the next token, from logits of shape (batch, context, vocabulary).
 
     Args:
-        loss_chunk_tokens: the tokens whose logits exist at a time in training; None for all. See `token_losses.py`.
+        loss_chunk_tokens: the number of tokens whose logits exist at a time in training; None for all. See
+            `token_losses.py`.
         float32_logits: whether the loss converts logits of 16 bits to float32.
     """
 
@@ -72,7 +73,7 @@ class NextToken(Layered):
 
     @property
     def rescaling(self) -> Rescaling:
-        """The model's change to the results of its output layer."""
+        """How the model rescales the logits of its output layer."""
         return Rescaling()
 
     @override
@@ -87,14 +88,14 @@ class LanguageModel(NextToken):
     """Cross entropy of the next token; a sample has `context` consecutive tokens.
 
     Args:
-        layers: blocks of attention and feed-forward.
-        width: size of the vectors between layers.
-        hidden: units of a feed-forward layer.
-        heads: heads of attention.
-        key_value_heads: heads of keys and values.
-        context: tokens of a sample.
-        rotary_base: wavelengths of rotary positions go from 2 pi up to nearly 2 pi times this.
-        norm_epsilon: added to mean squares.
+        layers: the number of transformer blocks.
+        width: the size of the hidden states between blocks.
+        hidden: the number of hidden units of a feed-forward layer.
+        heads: the number of attention heads.
+        key_value_heads: the number of key and value heads.
+        context: the number of tokens per sample.
+        rotary_base: the base of rotary embeddings, whose wavelengths go from 2 pi up to nearly 2 pi times this.
+        norm_epsilon: the epsilon of RMSNorm.
     """
 
     layers: Count
@@ -108,7 +109,7 @@ class LanguageModel(NextToken):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        rule = f"must be a multiple of 2 x problem.heads={self.heads}"  # because halves of heads are rotated
+        rule = f"must be a multiple of 2 x problem.heads={self.heads}"  # rotary embeddings need an even head size
         require(self.width % (2 * self.heads) == 0, "problem.width", rule, self.width)
         rule = f"must divide problem.heads={self.heads}"
         require(self.heads % self.key_value_heads == 0, "problem.key_value_heads", rule, self.key_value_heads)

@@ -20,19 +20,19 @@ from twinclock_imports.users_modules import is_ours
 
 
 class FeatureSplit(Protocol):
-    """The last dimension of some outputs, split among several workers: equally, unless it is a vocabulary.
+    """The last dimension of some outputs, split among several workers. Shards are equal, except of a vocabulary.
 
     Attributes:
-        first: the first feature that this worker has.
+        first: the index of this worker's first feature.
     """
 
     first: int
 
     def sum(self, parts: torch.Tensor) -> torch.Tensor:
-        """Return the sum over all workers, on each; differentiable. `parts` may be overwritten."""
+        """All-reduce a sum over the workers, differentiably. `parts` may be overwritten."""
 
     def largest(self, values: torch.Tensor) -> torch.Tensor:
-        """Return the maximum over all workers, on each; it has no derivative."""
+        """All-reduce a maximum over the workers. The result has no gradient."""
 
 
 @dataclass(frozen=True)
@@ -63,11 +63,11 @@ class Layered(Problem):
             targets: the targets of the same samples.
 
         Returns:
-            scalar, differentiable.
+            a differentiable scalar.
         """
 
     def objective_of_part(self, outputs: torch.Tensor, targets: torch.Tensor, split: FeatureSplit) -> torch.Tensor:
-        """Return the objective if each worker has only some features of the outputs; equal on all workers.
+        """Return the objective from this worker's shard of the output features. The result is equal on all workers.
 
         Without this method all features are gathered first.
         """
@@ -85,11 +85,11 @@ class Layered(Problem):
         return False
 
     def expecting(self, model: nn.Module, targets: torch.Tensor) -> AbstractContextManager[Any]:
-        """Return the context of a forward pass of the model, or of its last layers, whose result `objective` gets."""
+        """Return the context for a forward pass of the model or its last layers, whose result goes to `objective`."""
         return nullcontext()
 
     def without_chunks(self) -> Self:
-        """Return the same problem, whose loss leaves the model's outputs as they are."""
+        """Return the problem without a chunked loss, so that the model returns its normal outputs."""
         return self
 
     @override

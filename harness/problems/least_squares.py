@@ -39,12 +39,12 @@ class LeastSquares(Problem):
     """Dense least squares on random data.
 
     Args:
-        samples: rows of A, n.
-        features: columns of A.
+        samples: n, the number of rows of A.
+        features: the number of columns of A.
         condition: condition number of the Hessian A'A/n.
         noise: standard deviation of the noise in b.
         l2: factor of |w|^2 / 2 in the objective.
-        seed: decides A and b.
+        seed: the seed from which A and b are drawn.
     """
 
     loss_reads: ClassVar[tuple[str, ...]] = ("matrix", "labels")
@@ -68,12 +68,12 @@ class LeastSquares(Problem):
 
     @cached_property
     def matrix(self) -> torch.Tensor:
-        """A, of `dtype`, shape (samples, features)."""
+        """The matrix A, of `dtype`, shape (samples, features)."""
         return self._exact[0].to(getattr(torch, self.dtype))
 
     @cached_property
     def labels(self) -> torch.Tensor:
-        """b, of `dtype`, shape (samples,)."""
+        """The vector b, of `dtype`, shape (samples,)."""
         return self._exact[1].to(getattr(torch, self.dtype))
 
     @cached_property
@@ -124,7 +124,7 @@ class LeastSquares(Problem):
         return {"train/loss": self._objective(weights)}
 
     def _objective(self, weights: torch.Tensor) -> float:
-        """Return the objective of weights, shape (features,), or of several models' mean, shape (models, features)."""
+        """Return the objective at weights of shape (features,), or at the mean of several, shape (models, features)."""
         (matrix, labels), each = self._exact, torch.atleast_2d(weights)
         squares = (matrix @ each.mean(0) - labels).square().mean()
         return float(0.5 * squares + 0.5 * self.l2 * each.square().sum(1).mean())

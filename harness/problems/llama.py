@@ -18,9 +18,9 @@ class Llama(LanguageModel):
     """A transformer on meaningless tokens, for timing steps: there is nothing to learn.
 
     Args:
-        vocabulary: distinct tokens.
-        samples: size of the training set; tokens are computed by arithmetic.
-        seed: decides the tokens.
+        vocabulary: the number of distinct tokens.
+        samples: the size of the training set, whose tokens come from a formula.
+        seed: the seed of the tokens.
         fake: whether the model has fake tensors, so that it fits into any memory; false computes with values.
         evaluated_samples: the most samples on which the loss is measured; None for all.
     """

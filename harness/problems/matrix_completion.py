@@ -2,10 +2,10 @@
 
     f(L, R) = 1/n sum over known (u, v) of (L_u . R_v - Z_uv)^2 / 2  +  l2/2 (|L|^2 + |R|^2)
 
-The second problem of Hogwild! (Niu, Recht, Re, Wright, NIPS 2011, section 2, equation 5), divided by 2n: its mu is
-2 n l2. As there, the regulariser is split over the known entries, so that each touches only L_u and R_v: entry
-(u, v) gets l2/2 (r_u |L_u|^2 + r_v |R_v|^2) with r_u = n / entries of user u. Jellyfish (Recht, Re,
-Mathematical Programming Computation 2013) solves the same problem without conflicts.
+The second problem of Hogwild! (Niu, Recht, Re, Wright, NIPS 2011, section 2, equation 5), divided by 2n: its mu is 2 n
+l2. As in the paper, the regulariser is split over the known entries, so that each touches only L_u and R_v: entry (u,
+v) gets l2/2 (r_u |L_u|^2 + r_v |R_v|^2) with r_u = n / entries of user u. Jellyfish (Recht, Re, Mathematical
+Programming Computation 2013) solves the same problem without conflicts.
 """
 
 from collections.abc import Sequence
@@ -60,18 +60,19 @@ class MatrixCompletion(Problem):
 
     Args:
         path: ratings (see `harness.data_files.ratings`); None for synthetic ones.
-        download: download files that are not on this computer.
-        center: subtract the mean of the training ratings from all ratings of a file (synthetic ones have mean 0).
+        download: whether to download files that are not on this computer.
+        center: whether to subtract the mean of the training ratings from all ratings of a file (synthetic ones have
+            mean 0).
         test_fraction: the fraction of ratings held out.
-        rank: columns of L and R.
+        rank: the number of columns of L and R.
         l2: factor of (|L|^2 + |R|^2) / 2 in the objective.
-        synthetic_users: without a `path`, the rows of the planted matrix.
-        synthetic_items: without a `path`, its columns.
-        synthetic_ratings: without a `path`, the known entries, held-out ones included.
+        synthetic_users: without a `path`, the number of rows of the planted matrix.
+        synthetic_items: without a `path`, the number of columns of the planted matrix.
+        synthetic_ratings: without a `path`, the number of known entries, held-out ones included.
         synthetic_rank: the rank of the planted matrix.
-        synthetic_noise: standard deviation of the noise; that of the planted entries is 1.
-        synthetic_user_exponent: the user with the k-th most ratings has a number proportional to k^-exponent.
-        synthetic_item_exponent: the same for items.
+        synthetic_noise: the standard deviation of the noise; the planted entries have standard deviation 1.
+        synthetic_user_exponent: the number of ratings of the k-th most active user is proportional to k^-exponent.
+        synthetic_item_exponent: the number of ratings of the k-th most rated item is proportional to k^-exponent.
         seed: decides the synthetic ratings, and which ratings are held out.
     """
 
@@ -120,12 +121,12 @@ class MatrixCompletion(Problem):
 
     @property
     def values(self) -> torch.Tensor:
-        """The Z of each training rating, of `dtype`, shape (samples,)."""
+        """The value Z_uv of each training rating, of `dtype`, shape (samples,)."""
         return self._sets[2][1]
 
     @cached_property
     def rarity(self) -> torch.Tensor:
-        """Ratings / ratings of the row, for each row of [L; R], shape (users + items,); it scales the regulariser."""
+        """For each row of [L; R], the number of all ratings divided by the row's own. It scales the regulariser."""
         return self.kernel.rarity
 
     @cached_property
@@ -192,7 +193,7 @@ class MatrixCompletion(Problem):
 
     @cached_property
     def _sets(self) -> tuple[int, int, tuple[torch.Tensor, torch.Tensor], tuple[torch.Tensor, torch.Tensor]]:
-        """Users, items, and the training and held-out ratings: rows of [L; R], and values."""
+        """The numbers of users and items, then the training and held-out ratings, each as rows of [L; R] and values."""
         train, test = self._split(self._generate() if self.path is None else ratings.read(self._file))
         mean = train.values.mean() if self.center and self.path is not None else 0.0
         users, items = (numbered(ids)[0] for ids in (train.users, train.items))

@@ -19,7 +19,7 @@ from harness.problems.layered import Layered
 from harness.rules import Count, Natural, ProperFraction
 
 _PIXELS, _CLASSES, _WHITE = 64, 10, 16.0
-_WIDTH = 64  # units of a hidden layer that is suggested for a model without any
+_WIDTH = 64  # the hidden size that is suggested for a model without hidden layers
 
 
 @dataclass(frozen=True)
@@ -27,7 +27,7 @@ class MLP(Layered):
     """A ReLU network on rows of features.
 
     Args:
-        hidden_sizes: units of each hidden layer; an empty list gives a linear model.
+        hidden_sizes: the size of each hidden layer; an empty list gives a linear model.
     """
 
     loss_reads: ClassVar[tuple[str, ...]] = ("train",)
@@ -75,7 +75,8 @@ class MLP(Layered):
 
     def tensor_plan(self) -> Mapping[str, str]:
         """Pair the linear layers, column-parallel then row-parallel; an unpaired last one is replicated."""
-        linear = range(0, 2 * len(self.hidden_sizes) + 1, 2)  # between them are ReLUs
+        # The indices of the linear layers, which have ReLUs between them.
+        linear = range(0, 2 * len(self.hidden_sizes) + 1, 2)
         pairs = zip(linear[::2], linear[1::2], strict=False)
         return {str(layer): how for pair in pairs for layer, how in zip(pair, ("column", "row"), strict=True)}
 

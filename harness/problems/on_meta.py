@@ -30,9 +30,10 @@ class ModelFacts(NamedTuple):
     """The sizes of a model's parameters, in bytes.
 
     Args:
-        why_whole: why the model cannot be built without its values; "" if it can.
-        is_reused: whether parameters outlive their model, as those of a module that the user's code caches do.
-        key: names the copy that the processes of a host share if it cannot be built so; "" if they cannot share one.
+        why_whole: why the model cannot be built on "meta"; "" if it can.
+        is_reused: whether parameters outlive their model, as in a module that the user's code caches.
+        key: the name of the copy that a host's processes share if the model cannot be built on "meta"; "" if they
+            cannot share one.
     """
 
     total_bytes: int = 0
@@ -46,7 +47,7 @@ class ModelFacts(NamedTuple):
 def on_meta(problem: "Problem", seed: int, device: torch.device) -> OnMeta:
     """Return the model of `build_model` with its parameters on "meta", and all other tensors on a device.
 
-    No rank watches it, and the generators stay as they are.
+    No rank watches the model for snapshots, and the random generators are unchanged.
     """
     facts, build = problem.model_facts, partial(problem.build_model, CPU, seed)
     with unwatched(), _disable_current_modes():
@@ -60,7 +61,7 @@ def on_meta(problem: "Problem", seed: int, device: torch.device) -> OnMeta:
 
 
 def all_on_meta(problem: "Problem") -> nn.Module:
-    """Return `build_model` on "meta", although that may draw its weights on the CPU whatever the device is."""
+    """Build the model wholly on "meta", even if `build_model` draws its weights on the CPU for any device."""
     if problem.model_facts.why_whole:
         return on_meta(problem, 0, META).model
     with unwatched():
@@ -69,13 +70,13 @@ def all_on_meta(problem: "Problem") -> nn.Module:
 
 @contextmanager
 def without_large_values(problem: "Problem") -> Iterator[None]:
-    """Run a block that builds a model, computes only those large tensors that it reads, and keeps none."""
+    """Return a context for building a model, in which large tensors are computed only if read, and are not kept."""
     with recorded(hollow_from(problem)) as recording, recording.active():
         yield
 
 
 def hollow_from(problem: "Problem") -> int:
-    """Return the size from which a tensor is not computed while a model is built."""
+    """Return the size from which a tensor's values are not computed while a model is built."""
     return max(problem._large_bytes // _SMALL, 64)
 
 
@@ -85,7 +86,7 @@ def examine(problem: "Problem") -> ModelFacts:
         try:
             with recorded(hollow_from(problem)) as recording:
                 return _facts(problem, recording)
-        except Exception as error:  # a fault of the model itself shows again below
+        except Exception as error:  # an error in the model itself is raised again below
             if isinstance(error, UserError) and problem._weights_file is not None:
                 fresh = examine(problem.starting_from(None))
                 if fresh.total_bytes >= problem._large_bytes and not fresh.why_whole:

@@ -30,10 +30,10 @@ class Outline:
     """The output and the cost of a layer, for a batch of some size.
 
     Args:
-        shape: the shape of its output.
-        dtype: the dtype of its output; None if the output is not one tensor.
-        flops: floating-point operations of its forward pass, by torch's flop counter.
-        in_place: whether it overwrites its input.
+        shape: the shape of the layer's output.
+        dtype: the dtype of the layer's output; None if the output is not one tensor.
+        flops: the floating-point operations of the layer's forward pass, by torch's flop counter.
+        in_place: whether the layer overwrites its input.
     """
 
     shape: torch.Size
@@ -55,14 +55,14 @@ def whole_layout(problem: Problem) -> list[Slot]:
 
 @cached_on_problem
 def tied_names(problem: Problem) -> list[str]:
-    """Return the further names of trainable parameters that several modules share."""
+    """Return the alias names of trainable parameters that several modules share."""
     model = model_to_look_at(problem)
     named, first = model.named_parameters(remove_duplicate=False), dict(model.named_parameters())
     return [name for name, parameter in named if parameter.requires_grad and name not in first]
 
 
 def model_to_look_at(problem: Problem) -> nn.Module:
-    """Return a model that is not called. `shapes_of` may untie the parameters of a user's model."""
+    """Return a model only for inspection, with its ties intact. `shapes_of` may untie a user's parameters."""
     if problem.is_fake:
         return _template(problem)
     if problem.is_large:
@@ -110,7 +110,8 @@ def _on_meta(problem: "Layered", samples: int) -> list[Outline]:
 @cached_on_problem
 def _of_two_and_three(problem: "Layered", autocast: str | None) -> list[tuple[Outline, Outline]]:
     """Return each layer's outlines for batches of two and three samples, from a trial model that may read values."""
-    with trial_model(problem) as model, sdpa_kernel(SDPBackend.MATH):  # the counter misses the CPU's fused attention
+    # The flop counter misses the CPU's fused attention.
+    with trial_model(problem) as model, sdpa_kernel(SDPBackend.MATH):
         inputs = problem.gather(first_samples(problem, 3))[0]
         precision = torch.autocast(inputs.device.type, getattr(torch, autocast)) if autocast else nullcontext()
         with precision, torch.no_grad():
@@ -149,7 +150,7 @@ def _traced(model: nn.Module, inputs: Any, skips_equal: bool) -> list[Outline]:
     for layer in chain_of(model, inputs.shape[1:]):
         kind, before = before, kind_of(layer) if skips_equal and isinstance(inputs, torch.Tensor) else None
         if before is not None and kind == before and len(found) > 1 and _keeps_shape(*found[-2:]):
-            found.append(found[-1])  # an equal layer on an equal input
+            found.append(found[-1])  # an equal layer with an equal input has the same outline
             continue
         version = getattr(inputs, "_version", 0)
         with FlopCounterMode(display=False) as counter:

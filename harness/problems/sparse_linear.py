@@ -46,12 +46,12 @@ class SparseLinear(Problem):
         path: training set, LIBSVM text (see `harness.data_files.libsvm`); None for synthetic rows.
         test_path: test set; None to hold out the last rows of the training set.
         test_fraction: the fraction of rows held out if there is no `test_path`.
-        download: download files that are not on this computer.
-        normalize: divide each row by its Euclidean norm (synthetic rows have norm 1).
+        download: whether to download files that are not on this computer.
+        normalize: whether to divide each row by its Euclidean norm (synthetic rows have norm 1).
         l2: factor of |w|^2 / 2 in the objective.
-        synthetic_samples: without a `path`, the rows to generate, held-out ones included.
-        synthetic_features: without a `path`, the length of the model.
-        synthetic_nonzeros_per_sample: without a `path`, the mean over rows.
+        synthetic_samples: without a `path`, the number of rows to generate, held-out ones included.
+        synthetic_features: without a `path`, the number of features.
+        synthetic_nonzeros_per_sample: without a `path`, the mean number of nonzeros per row.
         synthetic_popularity: without a `path`, the distribution of features: zipf (as in text) or uniform.
         synthetic_label_noise: without a `path`, the probability that a label is flipped.
         seed: decides the synthetic rows.
@@ -83,7 +83,7 @@ class SparseLinear(Problem):
     @property
     @abstractmethod
     def loss_code(self) -> int:
-        """The number of the loss in the native kernel."""
+        """The code by which the native kernel identifies the loss."""
 
     @abstractmethod
     def pointwise(self, margins: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:

@@ -46,7 +46,7 @@ def with_one_layer(built: OnMeta, device: torch.device) -> nn.Module:
 
 @contextmanager
 def sharing_activations() -> Iterator[None]:
-    """Run passes that keep one activation of each shape for their backward pass, whose gradients are then wrong."""
+    """Return a context that saves only one activation of each shape for the backward pass. Gradients are then wrong."""
     kept: WeakValueDictionary[tuple, torch.Tensor] = WeakValueDictionary()
 
     def pack(tensor: torch.Tensor) -> torch.Tensor:
@@ -63,12 +63,12 @@ def with_fake_tensors(built: OnMeta, device: torch.device) -> Iterator[nn.Module
     """Yield the model with fake parameters. In the block, an operator whose effect would be lost raises an error."""
     mode, log = FakeTensorMode(allow_non_fake_inputs=True), logging.getLogger(FakeTensor.__module__)
     for parameter in built.model.parameters():
-        if parameter.is_meta:  # it stays the same object, as with `torch.utils.swap_tensors`
+        if parameter.is_meta:  # the parameter stays the same object, as with `torch.utils.swap_tensors`
             fake = FakeTensor(mode, parameter.detach(), device).requires_grad_(parameter.requires_grad)
             parameter.__class__ = FakeTensor
             vars(parameter).update(vars(fake), _is_param=True)
             swap_(parameter, fake)
-    was_disabled, log.disabled = log.disabled, True  # it prints each error that it raises
+    was_disabled, log.disabled = log.disabled, True  # the fake mode logs each error that it raises
     try:
         with _BesideRealTensors():
             yield built.model
@@ -84,7 +84,7 @@ class _BesideRealTensors(TorchDispatchMode):
     @classmethod
     @override
     def _should_skip_dynamo(cls) -> bool:
-        return False  # the inherited answer loads torch's compiler, which takes a second
+        return False  # torch's default would import its compiler, which takes a second
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if FakeTensor in types and hasattr(func, "_schema"):

@@ -17,7 +17,7 @@ class LinearSVM(SparseLinear):
     """Hinge loss on sparse rows; at the kink the subgradient is -y x.
 
     Args:
-        squared: take the square of the hinge, which is smooth (the L2-loss SVM of liblinear).
+        squared: whether to square the hinge loss, which makes it smooth (the L2-loss SVM of liblinear).
     """
 
     squared: bool

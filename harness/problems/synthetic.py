@@ -3,14 +3,14 @@
 Sparse rows have the shape of RCV1 (Lewis, Yang, Rose, Li, JMLR 2004): text, as term weights.
 
 Feature popularity follows a log-uniform law, P(k) = log(1 + 1/k) / log(d + 1) for rank k = 1 .. d, the integer form of
-Zipf's law, or is uniform; values are a lognormal term frequency times log(1 + 1/q), q being the probability of
-the feature in a row; rows have norm 1. Ranks are scattered over feature numbers, so that hot features do not share
-cache lines. Labels are signs of a planted model, some of them flipped; its weights are normal with variance q at one
-feature in ten, zero elsewhere.
+Zipf's law, or is uniform; values are a lognormal term frequency times log(1 + 1/q), q being the probability of the
+feature in a row; rows have norm 1. Popularity ranks are assigned to random feature indices, so that hot features do not
+share cache lines. Labels are signs of a planted model, some of them flipped; its weights are normal with variance q at
+one feature in ten, zero elsewhere.
 
 Ratings are entries of a planted matrix L R' whose entries have variance 1, plus noise. Users and items are drawn from
-power laws, P(k) ~ k^-exponent for rank k, independently, until as many pairs as wanted are distinct; ranks are
-scattered over their numbers, so that the most popular do not share cache lines.
+power laws, P(k) ~ k^-exponent for rank k, independently, until as many pairs as wanted are distinct; popularity ranks
+are assigned to random indices, so that the most popular do not share cache lines.
 
 Text is a Markov chain of made-up words. Each word is followed by one of a few others, with equal chances, so that no
 model can predict a word and the space behind it with fewer than log2(successors) bits.
@@ -37,10 +37,10 @@ def sparse_rows(
     seed: int,
     popularity: Popularity = "zipf",
 ) -> tuple[SparseRows, torch.Tensor]:
-    """Return rows and labels, equal for equal arguments.
+    """Return synthetic sparse rows and their labels. Equal arguments give equal data.
 
     Args:
-        nonzeros_per_sample: mean over rows.
+        nonzeros_per_sample: the mean number of nonzeros per row.
         label_noise: probability that a label is flipped.
         popularity: the distribution of features.
 
@@ -73,12 +73,12 @@ def low_rank_ratings(
     item_exponent: float,
     seed: int,
 ) -> Ratings:
-    """Return ratings in random order, equal for equal arguments; a user or an item may have none.
+    """Return synthetic ratings in random order. Equal arguments give equal data. A user or item may have no rating.
 
     Args:
-        num_ratings: <= users * items / 2, so that enough distinct pairs are found soon.
+        num_ratings: at most users * items / 2, so that enough distinct pairs are found quickly.
         rank: rank of the planted matrix.
-        noise: standard deviation of the noise that is added to it.
+        noise: standard deviation of the noise that is added to the planted matrix.
         user_exponent: exponent of the power law of users.
     """
     random = np.random.default_rng(seed)
@@ -98,7 +98,7 @@ def markov_text(num_characters: int, num_words: int, successors: int, seed: int)
     """Return words of 2 to 8 letters with spaces between them; equal for equal arguments.
 
     Args:
-        num_words: distinct words, of which not all need occur.
+        num_words: the size of the vocabulary; not every word needs to occur.
         successors: the number of words that may follow each word, <= num_words.
     """
     random = np.random.default_rng(seed)
@@ -149,7 +149,7 @@ def _distinct(
     by_rank = np.argsort(-chances).astype(np.int32)
     uniform = random.random((num_samples, draws))
     if popularity == "zipf":
-        rank = np.exp(uniform * np.log(num_features + 1)).astype(np.int32) - 1  # from 0
+        rank = np.exp(uniform * np.log(num_features + 1)).astype(np.int32) - 1  # the popularity rank, from 0
     else:
         rank = (uniform * num_features).astype(np.int32)
     feature = by_rank[np.minimum(rank, num_features - 1)]  # (samples, draws)

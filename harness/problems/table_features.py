@@ -20,9 +20,9 @@ from harness.problems.table_reading import Reading, has_quantities, read
 if TYPE_CHECKING:
     from harness.problems.table import Table
 
-_MOST_CLASSES = 20  # labels with more different integers are quantities
+_MOST_CLASSES = 20  # an integer label with more distinct values is a regression target
 _MOST_CATEGORIES = 1000
-_RARE = 0.01  # the fraction of a test file that may have classes too rare for the training file to have them
+_RARE = 0.01  # the fraction of test rows that may have rare classes which the training file lacks
 
 
 class Encoded(NamedTuple):
@@ -31,9 +31,9 @@ class Encoded(NamedTuple):
     Args:
         num_outputs: the number of classes; 1 for regression.
         scale: the standard deviation by which regression labels were divided.
-        notices: how the file was read.
+        notices: notes for the user about how the file was read.
         choices: see `Reading`.
-        mean: what was subtracted from regression labels.
+        mean: the mean that was subtracted from regression labels.
     """
 
     train: tuple[torch.Tensor, ...]
@@ -49,7 +49,7 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     """Read the training file, and the test file if there is one.
 
     Raises:
-        UserError: if they cannot be read, or leave no rows, features or different labels to train on.
+        UserError: if the files cannot be read, or leave no rows, no features or only one label value to train on.
     """
     reading = read(problem, files)
     columns, labels, first_rows = reading.columns, reading.labels, len(reading.files[0].lines)
@@ -113,7 +113,7 @@ def _is_quantity(labels: np.ndarray) -> bool:
 def _check_test_labels(
     problem: "Table", reading: Reading, train: np.ndarray, test: np.ndarray, has_classes: bool
 ) -> list[str]:
-    """Refuse a test file whose classes are not those of the training file; return a warning for a few rare ones."""
+    """Refuse a test file with classes that the training file lacks; only warn if they are few and rare."""
     (table, other), labels = reading.files, reading.labels
     if not len(test):
         raise UserError(f"{other.path} has no row with a label: name a test file with labels, or none")
@@ -146,7 +146,7 @@ def _similar_classes(labels: np.ndarray) -> list[str]:
 
 
 def _features(columns: list[np.ndarray], count: int, dtype: str) -> torch.Tensor:
-    """Return standardised numbers, a flag for each of those that may be missing, and one-hot categories."""
+    """Return the features: standardised numbers, flags for missing numbers, and one-hot categories."""
     dense, codes = [], []
     for values in columns:
         if _is_numeric(values):

@@ -19,13 +19,13 @@ _NUMERALS = frozenset("0123456789.,+-eE%")  # most columns have no other charact
 
 
 class Reading(NamedTuple):
-    """The rows of the training file, followed by those of the test file.
+    """The rows of the training file, followed by the rows of the test file.
 
     Args:
         columns: the values of each feature column, as float64 or text; `labels` likewise.
         files: the cells of each file, for messages.
         categorical: the columns that the user has declared to be categories.
-        choices: what was decided beyond taking numbers and names as they are written.
+        choices: the decisions that were made in reading the files, beyond taking numbers and names as written.
     """
 
     columns: dict[str, np.ndarray]
@@ -40,7 +40,7 @@ def read(problem: "Table", files: Sequence[Path]) -> Reading:
     """Read the training file, and the test file if there is one.
 
     Raises:
-        UserError: if they cannot be read, or their columns do not fit the settings or each other.
+        UserError: if the files cannot be read, or their columns do not fit the settings or each other.
     """
     table = read_columns(files[0], str(problem.label), problem.header)
     label = table.name(str(problem.label), "problem.label")
@@ -49,7 +49,7 @@ def read(problem: "Table", files: Sequence[Path]) -> Reading:
     names = [name for name, cells in table.cells.items() if name == label or (name not in ignored and any(cells != ""))]
     numbers, styles, units = _numbers(table, [name for name in names if name not in texts], problem.decimal)
     if label not in numbers and label not in texts and _is_mostly_numbers(table.cells[label]):
-        numeric_columns(table, [label], problem.decimal, required=True)  # a mistake must not become a class
+        numeric_columns(table, [label], problem.decimal, required=True)  # a mistyped number must not become a class
     columns = {name: numbers.get(name, table.cells[name]) for name in names}
     tests = [_test_file(problem, file, table, label, names) for file in files[1:]]
     for test in tests:
@@ -75,14 +75,14 @@ def has_quantities(cells: np.ndarray) -> bool:
 
 
 def _numbers(table: Columns, names: list[str], decimal: str) -> tuple[dict[str, np.ndarray], set[str], dict[str, str]]:
-    """Return the columns of numbers, the decimal separators that they show, and the units that were taken off."""
+    """Return the columns of numbers, the decimal separators that they show, and the units that were stripped."""
     units = {name: unit for name in names if (unit := _unit(table.cells[name])) is not None}
     numbers, styles = numeric_columns(_bare(table, units), names, decimal, required=False)
     return numbers, styles, {name: unit for name, unit in units.items() if name in numbers}
 
 
 def _unit(cells: np.ndarray) -> str | None:
-    """Return the unit of a column that cannot be read as numbers with it. A few repeated values stay categories."""
+    """Return a column's unit if it keeps the column from parsing as numbers. A few repeated values stay categories."""
     first = islice(filter(None, cells), 100)
     if all(_NUMERALS.issuperset(cell) for cell in first) or len(set(cells.tolist())) <= min(FEW, len(cells) // 2):
         return None

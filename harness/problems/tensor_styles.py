@@ -17,7 +17,8 @@ _GPT2 = {"h.*.attn.c_attn": COLUMN_QKV, "h.*.attn.c_proj": ROW, "h.*.mlp.c_fc": 
 _GATE_UP = {"layers.*.mlp.gate_up_proj": COLUMN_GATE_UP, "layers.*.mlp.down_proj": ROW}
 _PHI3 = {"layers.*.self_attn.qkv_proj": COLUMN_QKV, "layers.*.self_attn.o_proj": ROW} | _GATE_UP
 _MLA = {"kv_a_proj_with_mqa": LATENT, "kv_a_layernorm": PARTIAL, "kv_b_proj": COLUMN_OF_LATENT}  # DeepSeek's attention
-_FUSED = {"gpt2": _GPT2, "phi3": _PHI3, "glm": _GATE_UP, "glm4": _GATE_UP}  # whose own plans gather fused matrices
+# Transformers' own plans for these models gather the fused matrices.
+_FUSED = {"gpt2": _GPT2, "phi3": _PHI3, "glm": _GATE_UP, "glm4": _GATE_UP}
 
 
 def matching(names: Mapping[str, Any], pattern: str) -> list[str]:
@@ -47,7 +48,7 @@ def transformers_plan(model: nn.Module) -> dict[str, str]:
 
 
 def decoder_plan(model: nn.Module) -> dict[str, str]:
-    """Return `transformers_plan`, with the vocabulary split and, where the blocks allow it, the sequence."""
+    """Return `transformers_plan`, plus a split vocabulary and, where the blocks allow it, sequence parallelism."""
     plan, names = transformers_plan(model), decoder_names(model)
     if not plan or names is None:
         return plan
@@ -57,8 +58,9 @@ def decoder_plan(model: nn.Module) -> dict[str, str]:
     if splits_vocabulary:
         plan |= {names.embedding: ROW, names.head: COLUMN}
     if all(_takes_any_positions(name, modules[name], styles) for name in names.blocks):
-        is_reshaped = names.norm.endswith("ln_f")  # GPT-2 gives its result the shape of the tokens
-        mixtures = tuple(f"{name.rpartition('.')[0]}." for name in experts_in(model))  # shared experts stay whole
+        # GPT-2 reshapes the final norm's output to the shape of the input ids.
+        is_reshaped = names.norm.endswith("ln_f")
+        mixtures = tuple(f"{name.rpartition('.')[0]}." for name in experts_in(model))  # shared experts are not split
         plan = {
             key: style
             for key, style in plan.items()
@@ -69,7 +71,7 @@ def decoder_plan(model: nn.Module) -> dict[str, str]:
 
 
 def is_embedding(module: Any) -> bool:
-    """Return whether a module looks each token up by itself: an `nn.Embedding`, or Gemma's, which also scales."""
+    """Return whether a module is a per-token lookup: an `nn.Embedding`, or Gemma's embedding, which also scales."""
     is_scaled = type(module).__name__.endswith("ScaledWordEmbedding") and "embed_scale" in module._buffers
     return (
         (is_scaled and _is_of_transformers(module)) or type(module).forward is nn.Embedding.forward
@@ -82,11 +84,11 @@ def is_attention(module: nn.Module) -> bool:
 
 
 def _takes_any_positions(name: str, block: nn.Module, styles: Mapping[str, str]) -> bool:
-    """Return whether a block is known to combine positions only between a column and its row."""
+    """Return whether a block is known to mix positions only between a column-parallel and a row-parallel layer."""
 
     def is_known(path: str, child: nn.Module) -> bool:
         owners = [f"{path}.{key}" for key, each in child.named_children() if _has_weights(each)]
-        if any(map(are_experts, child.children())):  # the router, and any shared expert, take each token by itself
+        if any(map(are_experts, child.children())):  # the router and any shared expert treat each token independently
             return _is_of_transformers(child)
         before_column = (".q_a_proj", ".q_a_layernorm")  # these compress each position's query
         is_split = ROW in map(styles.get, owners) and all(

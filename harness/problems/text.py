@@ -27,12 +27,12 @@ class CharacterTransformer(LanguageModel):
 
     Args:
         path: a text file in UTF-8, or with a byte-order mark, plain or compressed; None for a synthetic text.
-        download: download the text if `path` is an address.
+        download: whether to download the text if `path` is an address.
         test_fraction: the fraction of the text, at its end, that is held out.
         evaluated_samples: the most windows of each set, evenly spaced, on which losses are measured.
         synthetic_characters: without a `path`, the length of the text.
         synthetic_words: without a `path`, the number of distinct words.
-        synthetic_successors: without a `path`, the words that may follow a word.
+        synthetic_successors: without a `path`, the number of words that may follow a word.
         seed: decides the synthetic text.
     """
 
@@ -63,11 +63,11 @@ class CharacterTransformer(LanguageModel):
         return self._windows(self._held_out_from)
 
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
-        """Return the characters, and those that follow each of them; int64, shape (batch, context) each."""
+        """Return the input characters, and the character after each; int64, shape (batch, context) each."""
         return self._rows(samples, begin=0)
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
-        """Return the mean loss of the next character in both sets, and for the held-out one also in bits."""
+        """Return the mean next-character loss on both sets, and the held-out loss in bits too."""
         begins, ends = (0, self._held_out_from), (self._held_out_from, len(self._text[0]))
         train, test = (measure(model, self._evaluated(*part))[0] for part in zip(begins, ends, strict=True))
         return {"train/loss": train, "eval/loss": test, "eval/bits_per_character": test / math.log(2)}
@@ -88,13 +88,13 @@ class CharacterTransformer(LanguageModel):
         return (self._rows(part, begin) for part in samples.split(AT_ONCE))
 
     def _rows(self, windows: torch.Tensor, begin: int) -> tuple[torch.Tensor, ...]:
-        """Return the rows of windows that are counted from the character `begin`."""
+        """Return the inputs and targets of these windows, where window 0 starts at character `begin`."""
         place = begin + torch.arange(self.context + 1, device=windows.device)
         characters = self._text[0][self.context * windows.long()[:, None] + place].long()  # (batch, context + 1)
         return characters[:, :-1], characters[:, 1:]
 
     def _windows(self, characters: int) -> int:
-        """Return the number of windows in a text of this length, whose last character is only predicted."""
+        """Return the number of windows in a text of this length. The last character is only a target."""
         return (characters - 1) // self.context
 
     @property
@@ -110,7 +110,7 @@ class CharacterTransformer(LanguageModel):
 
     @cached_property
     def _text(self) -> tuple[torch.Tensor, int]:
-        """The numbers of all characters of the text, and how many distinct ones there are."""
+        """The id of each character of the text, and the number of distinct characters."""
         text = characters.numbered([self._generate()]) if self.path is None else characters.read(self._file)
         held_out = round(self.test_fraction * len(text))
         if min(held_out, len(text) - held_out) <= self.context:

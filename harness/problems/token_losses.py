@@ -26,7 +26,7 @@ class Chunks(NamedTuple):
     """How a loss is computed in chunks.
 
     Args:
-        tokens: the tokens of a chunk.
+        tokens: the number of tokens per chunk.
         in_float32: whether logits of 16 bits are exponentiated in float32.
     """
 
@@ -54,16 +54,16 @@ def of_hidden(
     if split is not None:
         own, top = top.to(sums.dtype), split.largest(top.clone())
         sums = torch.stack([sums[0] * (own - top).exp(), sums[1]])
-    return _losses(sums, top, split).view_as(targets).clone()  # FSDP and pipelines want no view
+    return _losses(sums, top, split).view_as(targets).clone()  # FSDP and pipelines need an output that is not a view
 
 
 def mean_of(losses: Tensor, targets: Tensor) -> Tensor:
-    """Return the mean loss of the tokens that count, by a loss of torch, whose labels the harness can count."""
+    """Return the mean loss of the tokens that are not ignored, by a torch loss whose labels the harness can count."""
     return nll_loss(-losses.reshape(-1, 1), targets.flatten().clamp(max=0), ignore_index=_IGNORED)
 
 
 def _own(targets: Tensor, split: FeatureSplit | None) -> Tensor:
-    """Return the targets as columns of this rank's logits, shape (N,). Those of other ranks are out of range."""
+    """Return the targets as column indices into this rank's logits, shape (N,). Other ranks' are out of range."""
     return targets.flatten() if split is None else targets.flatten() - split.first
 
 
@@ -89,7 +89,7 @@ def _sums(logits: Tensor, own: Tensor, top: Tensor) -> Tensor:
 
 
 def _gradient(logits: Tensor, own: Tensor, top: Tensor, of_sums: Tensor) -> Tensor:
-    """Return the gradient of the logits, given that of `_sums`."""
+    """Return the gradient of the logits, given the gradient of `_sums`."""
     elsewhere, (of_rest, of_found) = (own < 0) | (own >= logits.shape[1]), of_sums.to(top.dtype)
     gradient = (logits - top[:, None]).exp_().mul_(of_rest[:, None])
     gradient.scatter_add_(1, own.masked_fill(elsewhere, 0)[:, None], of_found.masked_fill(elsewhere, 0)[:, None])
@@ -111,7 +111,7 @@ class _OfLogits(torch.autograd.Function):
 
 
 class _OfHidden(torch.autograd.Function):
-    """Returns `_sums` and `_top` from hidden states of shape (N, W), in whose dtype it multiplies."""
+    """Computes `_sums` and `_top` from hidden states of shape (N, W). The matmul is in the hidden states' dtype."""
 
     @staticmethod
     @override
@@ -123,7 +123,7 @@ class _OfHidden(torch.autograd.Function):
             logits = chunks.rescaling.rescaled(linear(rows, *weights))
             tops.append(_top(logits, chunks.in_float32))
             sums.append(_sums(logits, targets, tops[-1]))
-            del logits  # before the next chunk's are computed
+            del logits  # free the logits before the next chunk's are computed
         ctx.chunks, top = chunks, torch.cat(tops)
         ctx.save_for_backward(hidden, weight, bias, own, top)
         ctx.mark_non_differentiable(top)

@@ -13,7 +13,7 @@ Each linear layer is a module of its own, and shapes are taken from its output, 
 heads, or some of the hidden units, can use these layers too.
 """
 
-# B: batch, T: positions, W: width, H: heads here, K: key-value heads here, S: head size
+# B: batch, T: positions, W: width, H: this rank's heads, K: this rank's key-value heads, S: head size
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -30,15 +30,15 @@ class Sizes:
     """The sizes of a transformer.
 
     Args:
-        vocabulary: distinct tokens.
-        layers: blocks.
-        width: size of the vectors between layers.
-        hidden: units of a feed-forward layer.
-        heads: heads of attention; width / heads is even.
-        key_value_heads: heads of keys and values, a divisor of heads.
-        context: tokens of a sample.
-        rotary_base: wavelengths of rotary positions go from 2 pi up to nearly 2 pi times this.
-        norm_epsilon: added to mean squares.
+        vocabulary: the number of distinct tokens.
+        layers: the number of transformer blocks.
+        width: the size of the hidden states between blocks.
+        hidden: the number of hidden units of a feed-forward layer.
+        heads: the number of attention heads; width / heads must be even.
+        key_value_heads: the number of key and value heads, a divisor of `heads`.
+        context: the number of tokens per sample.
+        rotary_base: the base of rotary embeddings, whose wavelengths go from 2 pi up to nearly 2 pi times this.
+        norm_epsilon: the epsilon of RMSNorm.
     """
 
     vocabulary: int
@@ -65,9 +65,9 @@ class Sizes:
     def flops_per_sample(self) -> float:
         """Floating-point operations of a forward and backward pass, without recomputation.
 
-        Per token there are 6 for each weight in matmuls (which excludes norms and the embedding), and 12 layers
-        x width x context for attention (Chowdhery et al., arXiv:2204.02311, appendix B). By convention this counts all
-        of attention, although causal attention needs only half of it.
+        Per token there are 6 flops for each weight in matmuls (which excludes norms and the embedding), and 12 layers x
+        width x context for attention (Chowdhery et al., arXiv:2204.02311, appendix B). By convention this counts all of
+        attention, although causal attention needs only half of it.
         """
         attention = 12 * self.layers * self.width * self.context
         return self.context * (6.0 * self._in_products + attention)
@@ -81,7 +81,7 @@ class Sizes:
 
 
 class Attention(nn.Module):
-    """Causal self-attention, with those heads whose weights this worker has.
+    """Causal self-attention over the heads whose weights this worker holds.
 
     Attributes:
         positions_of: under context parallelism, returns where this worker's positions lie in the sequence.
@@ -101,7 +101,7 @@ class Attention(nn.Module):
         self.register_buffer("rotation", rotation, persistent=False)
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
-        """Map shape (B, T, W) to (B, T, W); with some of the heads, the result is one term of a sum over workers."""
+        """Map shape (B, T, W) to (B, T, W). Under tensor parallelism the result is this worker's partial sum."""
         query, key, value = (
             project(x).unflatten(-1, (-1, self.head_size)).transpose(1, 2)
             for project in (self.query, self.key, self.value)
@@ -129,7 +129,7 @@ class FeedForward(nn.Module):
         self.down = _linear(sizes.hidden, sizes.width, dtype)
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
-        """Map shape (B, T, W) to (B, T, W); with some of the hidden units, it is one term of a sum over workers."""
+        """Map shape (B, T, W) to (B, T, W). Under tensor parallelism the result is this worker's partial sum."""
         return self.down(silu(self.gate(x)) * self.up(x))
 
 
@@ -165,11 +165,11 @@ class Head(nn.Module):
 def transformer(sizes: Sizes, dtype: torch.dtype, device: torch.device, seed: int) -> nn.Sequential:
     """Return embedding, blocks and head, with normal weights from the seed, drawn on the CPU.
 
-    The outputs of linear layers have variance 1 if their inputs have (LeCun et al., 1998, section 4.6). Those that are
-    added to the sum of all layers are smaller by sqrt(2 layers) (Radford et al., 2019, section 2.3).
+    The outputs of linear layers have variance 1 if their inputs have (LeCun et al., 1998, section 4.6). Outputs that
+    are added to the residual stream are smaller by sqrt(2 layers) (Radford et al., 2019, section 2.3).
     """
     rotation = _rotation(sizes, dtype, device)  # all blocks share this table
-    with torch.device("meta"):  # so that modules do not draw weights, which are drawn below
+    with torch.device("meta"):  # keep the modules from drawing weights, which are drawn below
         embedding = nn.Embedding(sizes.vocabulary, sizes.width, dtype=dtype)
         blocks = [Block(sizes, rotation, dtype) for _ in range(sizes.layers)]
         model = nn.Sequential(embedding, *blocks, Head(sizes, dtype))
@@ -215,7 +215,7 @@ def _norm(sizes: Sizes, dtype: torch.dtype) -> nn.RMSNorm:
 def _rotation(sizes: Sizes, dtype: torch.dtype, device: torch.device) -> torch.Tensor:
     """Return cosine and sine of every position's angles, in float32 at least, shape (2, context, head size / 2)."""
     half, dtype = sizes.head_size // 2, torch.promote_types(dtype, torch.float32)
-    if device.type == "meta":  # the values of a million positions take seconds
+    if device.type == "meta":  # skip the values, which take seconds for a million positions
         return torch.empty(2, sizes.context, half, dtype=dtype, device=device)
     speeds = sizes.rotary_base ** -(torch.arange(half, dtype=torch.float64) / half)
     angles = torch.arange(sizes.context, dtype=torch.float64)[:, None] * speeds

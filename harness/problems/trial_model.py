@@ -44,7 +44,7 @@ class TrialWay(NamedTuple):
 
     Args:
         is_fake: whether a large model has fake tensors.
-        shares_activations: whether it has the memory of one layer's activations; see `sharing_activations`.
+        shares_activations: whether the model keeps only one layer's activations; see `sharing_activations`.
     """
 
     device: str = "cpu"
@@ -72,12 +72,12 @@ def cached_on_problem(function: Function) -> Function:
 
 @contextmanager
 def trial_model(problem: "Problem", needs_values: bool = False, seed: int = 0) -> Iterator[nn.Module]:
-    """Yield a model that is not trained. It has fake tensors if the problem has.
+    """Yield a throwaway model for a trial pass. It has fake tensors if the problem is fake.
 
     In the block, `first_samples` and the data of `Problem.loss_reads` are on the model's device.
 
     Args:
-        needs_values: whether the trial compares values. Otherwise those of a large model may be absent or wrong.
+        needs_values: whether the trial compares values. Otherwise a large model's values may be absent or wrong.
     """
     way = TrialWay(problem._run_device) if needs_values and problem.is_large else trial_way(problem)
     with _model(problem, way, seed) as model:
@@ -86,7 +86,7 @@ def trial_model(problem: "Problem", needs_values: bool = False, seed: int = 0) -
 
 @cached_on_problem
 def trial_way(problem: "Problem") -> TrialWay:
-    """Return the cheapest way in which the model makes a pass. If it makes none, the error shows in a later trial."""
+    """Return the cheapest way in which the model completes a pass. If none works, a later trial raises the error."""
     devices = [*dict.fromkeys(["cpu", problem._run_device])]
     fake = [TrialWay(each, is_fake=True) for each in devices]
     sharing = [TrialWay(each, shares_activations=True) for each in devices[1:]]
@@ -102,7 +102,7 @@ def throw_away_model(problem: "Problem", device: torch.device, seed: int) -> nn.
 
 
 def first_samples(problem: "Problem", count: int = 2) -> torch.Tensor:
-    """Return the indices of a trial batch, whose samples have labels. BatchNorm needs two."""
+    """Return the indices of a trial batch of samples with labels. BatchNorm needs at least two samples."""
     if labelled := problem.loss_terms.labelled:
         return on_trial_device(torch.tensor((labelled * count)[:count], dtype=torch.int32))
     return on_trial_device(torch.arange(count, dtype=torch.int32) % problem.num_samples)
@@ -115,11 +115,11 @@ def on_trial_device(tensor: torch.Tensor) -> torch.Tensor:
 
 @contextmanager
 def trial_on(problem: "Problem", device: torch.device) -> Iterator[None]:
-    """Run a trial, during which a problem's data are on a device."""
+    """Return a context for a trial pass, in which the problem's data are on `device`."""
     with ExitStack() as undo:
         undo.callback(_device.reset, _device.set(device))
         if device.type != "cpu":
-            torch.cuda.init()  # before its generator is forked
+            torch.cuda.init()  # initialise CUDA before its generator is forked
             undo.callback(torch.cuda.empty_cache)  # a worker is going to need the memory
             there = problem._data_on(device)
             undo.callback(vars(problem).update, {name: getattr(problem, name) for name in there})

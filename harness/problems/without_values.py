@@ -1,4 +1,4 @@
-"""Turns any problem into one of fake tensors, whose steps are predicted: `+problem.fake=true`."""
+"""Gives any problem fake tensors, so that its steps are predicted: `+problem.fake=true`."""
 
 from dataclasses import fields
 from functools import cache, cached_property
@@ -79,7 +79,7 @@ def empty_rows(layout: Layout, device: torch.device) -> tuple[torch.Tensor, ...]
 
 @cached_on_problem
 def check_trial_step(problem: Problem) -> float:
-    """Return the flops of a sample, forward and backward, by torch's counter.
+    """Return the flops per sample of a forward and backward pass, by torch's flop counter.
 
     Raises:
         UserError: if the problem's code needs the values of tensors.
@@ -96,7 +96,7 @@ def check_trial_step(problem: Problem) -> float:
 
 
 def needs_values(error: Exception) -> UserError:
-    """Return the refusal of a problem whose pass over fake tensors has failed."""
+    """Return the error for a problem whose pass over fake tensors has failed."""
     operator = getattr(error, "func", None)
     cause = f"{operator} needs them" if operator else f"{type(error).__name__}: {' '.join(str(error).split())[:200]}"
     return UserError(

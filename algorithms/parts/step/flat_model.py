@@ -88,7 +88,7 @@ class FlatModel:
 
     @inner_work
     def backward(self, batch: Samples, first_forward: Block | None = None) -> None:
-        """Add the gradient of a batch's loss, weighted so that the mean of data parallel workers is that of all."""
+        """Accumulate the gradient of a batch's loss, weighted so that the workers' mean is the global gradient."""
         passes = self._algorithm.micro_batches_of(self._problem, batch)
         backward(self._loss, batch, passes, nullcontext, first_forward or self.first_forward, self._weighing)
         if self._is_data_parallel:  # marks must not overwrite what the algorithm has put into the gradient

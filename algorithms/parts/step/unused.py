@@ -82,7 +82,7 @@ class NeverUsed(Stateful):
         self._names, self._device = list(candidates), device
 
     def after_step(self, unused: Collection[str]) -> list[str]:
-        """Return the parameters never used so far, given this worker's unused ones in this step. It is a collective."""
+        """Return the parameters that no worker has used yet, given this worker's unused ones. It is a collective."""
         if self._names:
             uses = torch.tensor([name not in unused for name in self._names], dtype=torch.int32, device=self._device)
             dist.all_reduce(uses)

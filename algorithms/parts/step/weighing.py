@@ -156,7 +156,7 @@ class Weighing:
             raise UserError(f"the loss in {_at(site)} divides by {count:g}, where {expected:g} was counted: {fix}")
 
     def _refuse_ignored_labels(self, loss: torch.Tensor) -> None:
-        """Look at the scalars of the autograd graph, which costs less than to watch the loss."""
+        """Refuse a mean that ignores labels. Inspecting the autograd graph is cheaper than watching the loss."""
         nodes: list[Any] = [loss.grad_fn]
         for node in nodes:
             if hasattr(node, "_saved_total_weight") and node._saved_reduction == 1:  # the reduction is a mean

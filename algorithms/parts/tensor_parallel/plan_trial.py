@@ -166,7 +166,7 @@ def _hooked(problem: Layered, model: nn.Module, shard: Hook, unshard: Hook) -> I
 
 
 def _without_draws(problem: Layered, model: nn.Module) -> nn.Module:
-    """Return the model in its training mode, with modules that draw dropout masks turned off: mask shapes differ."""
+    """Put the modules that draw dropout masks into eval mode, since the masks' shapes differ between passes."""
     for name in trace_of(problem).draws:
         model.get_submodule(name).training = False
     return model

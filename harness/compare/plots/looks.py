@@ -122,7 +122,7 @@ def colours(table: ranking.Table) -> dict[int, str]:
 
 
 def _pairs(rows: Sequence[ranking.Row]) -> list[tuple[str, str]]:
-    """Return algorithm and machine of each row. A real machine counts as its simulated twin, also where it has none."""
+    """Return each row's algorithm and machine. A real machine takes the name of its simulated twin from any row."""
     twin = {row.real.cell.hardware: row.simulated.cell.hardware for row in rows[::-1] if row.real and row.simulated}
     machines = (row.lines[-1].cell.hardware for row in rows)
     return [(row.alias or row.name, twin.get(each, each)) for row, each in zip(rows, machines, strict=True)]

@@ -18,10 +18,10 @@ COLUMNS = re.compile(
 
 
 def upload(runs: Sequence[Run]) -> str:
-    """Upload the comparison of these runs to the project of the first one; return how to look at it, in one line.
+    """Upload a comparison to the first run's W&B project, and return one line on how to view it.
 
     Raises:
-        UserError: if W&B refuses it.
+        UserError: if W&B refuses the upload.
     """
     figures = {
         f"{as_key(table.problem)}/{plot.name}": figure for table in tables(runs) for plot, figure in drawn(table)
@@ -33,7 +33,7 @@ def upload(runs: Sequence[Run]) -> str:
 
 
 def _columns(record: Record) -> Mapping[str, Any]:
-    """Return the columns that W&B's table shows of a row, such as "digits_mlp/ddp_w2_cpu_sim_cpu/time_error_low"."""
+    """Return a row's columns for W&B's table, with keys such as "digits_mlp/ddp_w2_cpu_sim_cpu/time_error_low"."""
     hardware = [record[f"{kind}_hardware"] for kind in ("real", "simulated") if f"{kind}_hardware" in record]
     row = as_key(f"{record['algorithm']} w{record['num_workers']} {' '.join(hardware)}")
     return {
@@ -42,7 +42,7 @@ def _columns(record: Record) -> Mapping[str, Any]:
 
 
 def as_key(text: str) -> str:
-    """Return text as a part of a key. W&B's charts do not find keys with spaces and other special characters.
+    """Sanitise text for use in a key. W&B's charts do not find keys with spaces or other special characters.
 
     >>> as_key("hogwild(locking=atomic) w2")
     'hogwild_locking_atomic_w2'

@@ -19,8 +19,8 @@ from harness.problems.streams.stream import Stream
 from harness.state.random_streams import forked_generators
 
 _TARGETS = ("label", "labels", "target", "targets", "y")  # usual keys of the target
-_LISTED = 8  # samples that an error names at most
-_PROBED = 32  # samples that show whether the dataset draws from a generator of its own
+_LISTED = 8  # the most samples that an error message lists
+_PROBED = 32  # the number of samples that are read to see whether the dataset has its own random generator
 
 
 @dataclass(frozen=True)
@@ -31,10 +31,11 @@ class Batches:
         dataset: a map-style dataset, or the `Stream` of an iterable one.
         field: the setting that names the dataset.
         collate_fn: makes a batch of a list of samples; None to stack them.
-        inputs: the keys or positions of the model's arguments in a batch; empty for all but the target and text.
+        inputs: the keys or positions of the model's arguments in a batch; empty to pass everything except the target
+            and strings.
         target: the key or position of the target; None for the last position or a usual key.
-        dtype: floating-point data are converted to it.
-        has_own_loss: whether the model takes the target too. Samples then need none.
+        dtype: the dtype to which floating-point data are converted.
+        has_own_loss: whether the model takes the target too, and returns the loss. Samples then need no target.
     """
 
     dataset: Any
@@ -59,7 +60,7 @@ class Batches:
 
     @cached_property
     def _generators(self) -> list[Any]:
-        if isinstance(self.dataset, Stream):  # its generators decide the order, which is the same on all ranks
+        if isinstance(self.dataset, Stream):  # a stream's generators decide its order, which is the same on all ranks
             owners, probed = [self.collate_fn], [[0]] * _PROBED
         else:
             owners = [self.dataset, self.collate_fn]
@@ -68,7 +69,7 @@ class Batches:
             return generators_in_use(owners, lambda: [*map(self._read, probed)])
 
     def collate(self, samples: list[Any], indices: list[int]) -> tuple[tuple, dict[str, Any], Any]:
-        """Return what `read` does, of samples that have been read. An error names the one that does not fit."""
+        """Collate samples that were already read, as `read` does. An error names the sample that does not fit."""
         try:
             return self._collated(samples)
         except UserError as error:
@@ -95,9 +96,10 @@ class Batches:
                 raise
 
     def _blamed(self, indices: list[int]) -> UserError | None:
-        """Return the error of the smallest part of a batch that fails too: one sample, two, or all of them."""
+        """Narrow a failing batch down to one sample, two samples or all of them, and return that part's error."""
         alone, pairs = [[each] for each in indices], [[indices[0], each] for each in indices[1:]]
-        if len(indices) > 1 and all(map(self._error_of, alone)):  # no sample is special, or `collate_fn` needs several
+        # Every sample fails alone: all are bad, or `collate_fn` needs several.
+        if len(indices) > 1 and all(map(self._error_of, alone)):
             alone = []
         for part in (*alone, *pairs, indices):
             if error := self._error_of(part):
@@ -105,7 +107,7 @@ class Batches:
         return None
 
     def _error_of(self, indices: list[int]) -> UserError | None:
-        samples = self._samples(indices)  # again, since `collate_fn` may have changed them
+        samples = self._samples(indices)  # read the samples again, since `collate_fn` may have changed them
         try:
             self._collated(samples)
         except UserError as error:
@@ -153,7 +155,7 @@ class Batches:
 
 
 def _named(indices: list[int]) -> str:
-    """Return samples in words.
+    """Describe the samples with these indices in words, for an error message.
 
     >>> _named([37]), _named([3, 37]), _named([*range(20)])
     ('sample 37', 'samples 3 and 37', 'samples 0, 1, 2, 3, 4, 5, 6, 7 and 12 more')
@@ -163,7 +165,7 @@ def _named(indices: list[int]) -> str:
 
 
 def _copies(samples: list[Any]) -> list[Any]:
-    with _disable_current_modes():  # a simulated device is not charged for them
+    with _disable_current_modes():  # a simulated device is not charged for these operators
         return [*map(copied, samples)]
 
 
@@ -172,7 +174,7 @@ def _is_text(part: Any) -> bool:
 
 
 def _with_arrays(value: Any) -> Any:
-    """Turn lists of numbers into arrays, which torch would transpose, and copy arrays, which may be flipped views."""
+    """Turn lists of numbers into arrays, since torch would transpose lists. Copy arrays, which may be flipped views."""
     if isinstance(value, np.ndarray) or _is_numbers(value):
         return np.array(value)
     if isinstance(value, Mapping):

@@ -31,10 +31,10 @@ class _Buffer(NamedTuple):
 
 
 class Caster:
-    """Casts new models of one problem, and remembers which of their buffers stay as they are.
+    """Casts new models of one problem, and remembers which of their buffers keep their dtype.
 
     Args:
-        results: where it remembers that.
+        results: the dict in which these decisions are stored.
     """
 
     def __init__(self, dtype: str, results: dict[tuple, Any] | None = None) -> None:
@@ -45,7 +45,7 @@ class Caster:
         return self._results.get(_KEPT)
 
     def cast_(self, model: nn.Module) -> nn.Module:
-        """Return the model in the dtype. Before `decide`, all of its floating-point buffers are cast."""
+        """Cast the model to the dtype. Before `decide`, all of its floating-point buffers are cast too."""
         buffers = self._keepable(model)
         getattr(model, CASTS[self._dtype])()
         for each in buffers:
@@ -63,13 +63,13 @@ class Caster:
         loss: Callable[[nn.Module], torch.Tensor],
         prepare_: Callable[[nn.Module], object] = lambda model: None,
     ) -> bool:
-        """Find the buffers that can stay as they are, by trial passes of a new model that is of no use afterwards.
+        """Find the buffers that can keep their dtype, by trial passes of a new model. The model is unusable afterwards.
 
         Args:
             prepare_: makes the model ready for passes, once it is cast.
 
         Returns:
-            whether the model has made a pass with that choice.
+            whether the model has completed a pass with the chosen dtypes.
         """
         buffers = self._keepable(model)
         prepare_(getattr(model, CASTS[self._dtype])())
@@ -90,7 +90,7 @@ class Caster:
         return bool(kept) or works(kept)
 
     def _keepable(self, model: nn.Module) -> list[_Buffer]:
-        """Return the buffers that a cast would round, or all that it would change if the parameters need none."""
+        """Return the buffers that a cast would round; if the parameters need no cast, all that a cast would change."""
         dtype = getattr(torch, self._dtype)
         is_cast = all(each.dtype == dtype for each in model.parameters() if each.is_floating_point())
         return [
@@ -107,6 +107,6 @@ def _trains(model: nn.Module, loss: Callable[[nn.Module], torch.Tensor]) -> bool
         with forked_generators(0), torch.enable_grad(), eager(), warnings.catch_warnings(action="ignore"):
             loss(model.eval())
             backward_without_memory(model, [loss(model.train())])
-    except Exception:  # the user's code may raise anything; a fault that no cast mends is reported by a later check
+    except Exception:  # the user's code may raise anything; an error that no cast fixes is reported by a later check
         return False
     return True

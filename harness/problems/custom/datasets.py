@@ -16,17 +16,17 @@ from harness.problems.named.targets import make
 from harness.problems.streams.alone import OneRank, alone
 from harness.problems.streams.stream import Stream, is_stream
 
-_AT_ONCE = 256  # samples that are read at a time to count their tokens
+_AT_ONCE = 256  # the number of samples that are read at a time to count their tokens
 
 
 def open_dataset(node: dict[str, Any], field: str, seed: int, head_samples: int, epoch_samples: int | None) -> Any:
-    """Return a map-style dataset as it is, and an iterable one as a `Stream`, which has the other arguments."""
+    """Return a map-style dataset unchanged, or wrap an iterable one in a `Stream` with the remaining arguments."""
     try:
         dataset = make(node, field)
     except UserError as error:
         if "process group" not in str(error):
             raise
-        with alone(OneRank()):  # it asks torch.distributed for its rank
+        with alone(OneRank()):  # the dataset may ask torch.distributed for its rank
             dataset = make(node, field)
     if is_stream(dataset):
         return Stream(partial(make, node, field), field, seed, head_samples, epoch_samples)
@@ -35,11 +35,11 @@ def open_dataset(node: dict[str, Any], field: str, seed: int, head_samples: int,
 
 
 def extreme_targets(dataset: Any) -> torch.Tensor:
-    """Return the samples with the least and the largest target, if the dataset lists its targets; else none.
+    """Return the samples with the smallest and the largest target; none unless the dataset lists its targets.
 
     Labels that a loss ignores, such as -100 or 255, are among these however rare they are.
     """
-    with suppress(TypeError, ValueError, RuntimeError, IndexError):  # they are no numbers, or differ in length
+    with suppress(TypeError, ValueError, RuntimeError, IndexError):  # the targets are not numbers, or differ in length
         targets = _listed_targets(dataset)
         targets = targets.reshape(len(dataset), -1)
         return torch.stack([targets.amin(1).argmin(), targets.amax(1).argmax()])
@@ -56,13 +56,13 @@ def _listed_targets(dataset: Any) -> torch.Tensor:
 
 
 def tokens_in(batch: tuple) -> int:
-    """Return the size of the first input of a batch that has a sequence of integers for each sample; 0 if none has."""
+    """Return the number of tokens in a batch's first input of integer sequences; 0 if there is no such input."""
     inputs = tree_leaves(batch[:2])
     return next((each.numel() for each in inputs if each.dim() == 2 and each.dtype == torch.int64), 0)
 
 
 def samples_with(tokens: float, batches: Batches, has_one_shape: Callable[[], bool]) -> int | None:
-    """Return how many samples have this many tokens. A stream whose samples differ in length is read that far.
+    """Return the number of samples that hold `tokens` tokens. A stream of varying lengths is read that far.
 
     Returns:
         None if samples have no tokens, or if their number depends on the order of a map-style dataset.

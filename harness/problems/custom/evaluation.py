@@ -47,7 +47,8 @@ def measure(
 def _classified(outputs: Any, targets: Any, losses: list[Labelled]) -> tuple[Tensor, Tensor] | None:
     """Return the scores, shape (labels, classes), and the labels that are not ignored; None if there are no classes.
 
-    The scores of tokens or pixels are taken as the loss got them, since it may have shifted them against the targets.
+    The scores of tokens or pixels are taken from the loss function's arguments, since the model may have shifted them
+    against the targets.
     """
     if not (isinstance(outputs, Tensor) and isinstance(targets, Tensor)) or targets.is_floating_point():
         return None
@@ -64,7 +65,7 @@ def _classified(outputs: Any, targets: Any, losses: list[Labelled]) -> tuple[Ten
 
 
 def _has_all_labels(loss: Labelled, targets: Tensor) -> bool:
-    """Return whether a loss has got the targets that count and no others, perhaps without the first position."""
+    """Return whether a loss got exactly the targets that are not ignored, perhaps without the first position."""
     if loss.scores is None or loss.scores.dim() < 2 or targets.dim() < 2:
         return False
     given, classes = loss.labels.long(), loss.scores.shape[1]

@@ -35,9 +35,9 @@ def build_on_cpu(
     """Return a new model.
 
     Args:
-        forward: passes a batch through it, if lazy layers need that to get their shapes.
-        caster, loss: with both, buffers keep their dtype if the loss of a batch can be computed with them.
-        problem: says whether the model is large, and on which device else that loss can be tried.
+        forward: passes a batch through the model, if lazy layers need that to get their shapes.
+        caster, loss: if both are given, buffers keep their dtype as long as a batch's loss can still be computed.
+        problem: decides whether the model is large, and on which other device the loss can be tried.
     """
     model, caster = _made(node), caster or Caster(dtype)
     if loss and caster.is_undecided(model):
@@ -70,7 +70,7 @@ def build_on_meta(
 
 
 def build_loss(node: dict[str, Any], dtype: str, device: torch.device) -> Callable:
-    """Return the loss function, with its tensors, such as the weights of classes, on a device and in a dtype."""
+    """Return the loss function, with its tensors, such as class weights, moved to a device and a dtype."""
     loss = make_function(node, "problem.loss")
     keywords = getattr(loss, "keywords", {})
     for key, value in keywords.items():

@@ -1,4 +1,4 @@
-"""`problem.loss=model`: the model gets the targets too, and returns its own loss, as those of transformers do."""
+"""`problem.loss=model`: the model gets the targets too, and returns its own loss, as Hugging Face models do."""
 
 import inspect
 from collections.abc import Mapping
@@ -14,7 +14,8 @@ OWN = "model"
 
 def own_loss(model: nn.Module, args: tuple, kwargs: dict[str, Any]) -> tuple[torch.Tensor, Any]:
     """Return the loss that a model computes, and its other outputs."""
-    if "label" in kwargs and "label" not in inspect.signature(model.forward).parameters:  # as transformers renames it
+    # Rename `label` to `labels`, as transformers does.
+    if "label" in kwargs and "label" not in inspect.signature(model.forward).parameters:
         kwargs = {"labels" if key == "label" else key: value for key, value in kwargs.items()}
     outputs = model(*args, **kwargs)
     if isinstance(outputs, tuple | list) and not hasattr(outputs, "loss"):

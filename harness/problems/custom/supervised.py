@@ -1,4 +1,4 @@
-"""A problem without a class: a YAML file names a model, a dataset and a loss."""
+"""A problem that needs no subclass: a YAML file names a model, a dataset and a loss."""
 
 import copy
 import warnings
@@ -41,11 +41,11 @@ from harness.rules import Count, Natural, optional
 from harness.state.building import unwatched
 from harness.state.random_streams import forked_generators
 
-_PROBED = 64  # samples whose shapes are compared
+_PROBED = 64  # the number of samples whose shapes are compared
 
 
 class _PerProcess(dict):
-    """Objects that each process makes for itself. Pickling fails on open files and would copy mapped ones whole."""
+    """Objects that each process builds itself. Pickling fails on open files, and would copy memory-mapped ones."""
 
     def __reduce__(self) -> tuple:
         return type(self), ()
@@ -109,7 +109,7 @@ class Supervised(Layered):
             return self.loss(model, on_trial_device(torch.zeros(2, dtype=torch.int32)))
 
         given = imported(self.model, "problem.model"), self.dtype, self._shape_lazy_layers_, self._caster, loss
-        with forked_generators(seed):  # again, since the first import may have drawn random numbers
+        with forked_generators(seed):  # seed again, since the first import may have drawn random numbers
             model = build_on_meta(*given) if device.type == "meta" else build_on_cpu(*given, self)
             return model.to(device).train()
 
@@ -155,7 +155,7 @@ class Supervised(Layered):
     @property
     @override
     def shares_evaluation(self) -> bool:
-        return False  # the terms of its loss and its metrics are pooled in one process
+        return False  # the loss terms and the metrics are pooled in one process
 
     def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
         """Evaluate the mean probabilities if the loss is torch's cross entropy or NLL, otherwise the mean outputs."""
@@ -172,7 +172,7 @@ class Supervised(Layered):
 
     @override
     def notices(self) -> list[str]:
-        assert self._metrics is not None  # a mistake in them is reported before the run
+        assert self._metrics is not None  # build the metrics now, so that a mistake is reported before the run
         size = len(self._batches("test_dataset").dataset) if self.test_dataset and not self.is_fake else 0
         some = f"eval/* are measured on {self.evaluated_samples:,} of the {size:,} samples of problem.test_dataset"
         return (
@@ -196,7 +196,7 @@ class Supervised(Layered):
     def labels(self) -> torch.Tensor | None:
         if self._first_row[-1].shape != (1,):
             return None
-        listed: Any = getattr(self._batches().dataset, "targets", ())  # torchvision's datasets have it
+        listed: Any = getattr(self._batches().dataset, "targets", ())  # torchvision's datasets have this attribute
         if len(listed) == self.num_samples and not isinstance(listed[0], str):
             return torch.as_tensor(listed)
         with forked_generators(self.seed):
@@ -260,7 +260,7 @@ class Supervised(Layered):
             with forked_generators(self.seed):
                 collate_fn = make_function(collating, "problem.collate_fn") if collating else None
                 dataset = vars(self).get("training_stream") if name == "dataset" else None
-                if dataset is None:  # otherwise it is the parent's stream, which knows the samples that must come first
+                if dataset is None:  # otherwise reuse the parent process's stream, which knows the first samples
                     epoch = self.epoch_samples if name == "dataset" else None
                     dataset = open_dataset(node, field, self.seed, self.evaluated_samples, epoch)
                 self._made[name] = Batches(

@@ -1,7 +1,7 @@
 """Computes the experts that a module holds as two grouped matmuls (MegaBlocks: Gale et al., MLSys 2023).
 
 No token is dropped. As in Megatron-LM, the router's weights multiply the activations before the second matmul, so that
-the backward pass does not need the experts' outputs. Tensors without values give all experts equally many rows.
+the backward pass does not need the experts' outputs. With fake tensors, all experts get equally many rows.
 """
 
 from functools import partial
@@ -25,7 +25,7 @@ def _grouped_flops(left: torch.Size, right: torch.Size, *_: Any, **__: Any) -> i
     return 2 * prod(left) * right[-1]
 
 
-GROUPED_FLOPS = {torch.ops.aten._grouped_mm: _grouped_flops}  # which torch's flop counter lacks
+GROUPED_FLOPS = {torch.ops.aten._grouped_mm: _grouped_flops}  # a flop formula that torch's flop counter lacks
 
 
 def has_values(tensor: torch.Tensor) -> bool:
@@ -34,7 +34,7 @@ def has_values(tensor: torch.Tensor) -> bool:
 
 
 def load_evenly_(model: nn.Module) -> nn.Module:
-    """Load the routed experts of a fake model evenly, so that no routing decides their shapes."""
+    """Give the routed experts of a fake model an even load, so that their shapes do not depend on routing."""
     for module in filter(are_experts, model.modules()):
         module.forward = partial(_of_all_choices, module)
     return model
@@ -47,10 +47,11 @@ def _of_all_choices(module: Any, tokens: torch.Tensor, chosen: torch.Tensor, wei
 def through_experts(
     module: Any, tokens: torch.Tensor, chosen: torch.Tensor, weights: torch.Tensor, expected_rows: float
 ) -> torch.Tensor:
-    """Return the weighted sum of those of each token's experts that a module holds, shape (tokens, width).
+    """Return each token's weighted sum over its experts that this module holds, shape (tokens, width).
 
     Args:
-        chosen: the experts, counted from the first one here, shape (tokens, choices). Other numbers are left out.
+        chosen: the indices of the chosen experts, relative to this module's first one, shape (tokens, choices). Indices
+            outside the module are skipped.
         expected_rows: with fake tensors, the number of choices that fall on this worker's experts.
     """
     held = len(module.down_proj)
@@ -76,7 +77,7 @@ def first_of(order: torch.Tensor, count: int) -> torch.Tensor:
 
 
 def has_grouped_matmul(weight: torch.Tensor) -> bool:
-    """Return whether torch's grouped matmul takes these stacked matrices, which have values."""
+    """Return whether torch's grouped matmul supports these stacked matrices, which must not be fake."""
     is_aligned = not any(size * weight.itemsize % _ALIGNED_BYTES for size in weight.shape[1:])
     return is_aligned and weight.dtype != torch.float64
 
@@ -114,7 +115,7 @@ def _linear(module: Any, ends: torch.Tensor, name: str, rows: torch.Tensor) -> t
         return module.grouped_matmuls[name](rows, ends)
     weight, kind = getattr(module, name), rows.device.type
     if kind != "meta" and torch.is_autocast_enabled(kind) and weight.dtype != torch.float64:
-        weight = weight.to(torch.get_autocast_dtype(kind))  # autocast does not know the grouped matmul
+        weight = weight.to(torch.get_autocast_dtype(kind))  # autocast does not cover the grouped matmul
     rows, matrices = rows.to(weight.dtype), weight if module.is_transposed else weight.mT
     if has_values(rows):
         is_grouped = has_grouped_matmul(weight) and len(rows) and not weight.data_ptr() % _ALIGNED_BYTES
@@ -122,7 +123,7 @@ def _linear(module: Any, ends: torch.Tensor, name: str, rows: torch.Tensor) -> t
         return grouped_mm(rows, matrices, offs=ends) if is_grouped else _OneByOne.apply(rows, matrices, ends)
     if weight.dtype == torch.bfloat16 and has_grouped_matmul(weight) and kind != "meta":
         return grouped_mm(rows, matrices, offs=ends)
-    # torch's flop counter knows a batched matmul
+    # use a batched matmul, which torch's flop counter supports
     return (rows.unflatten(0, (len(matrices), -1)) @ matrices).flatten(0, 1)
 
 

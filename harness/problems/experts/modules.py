@@ -1,7 +1,7 @@
-"""The routed experts of a model, which are modules with the interface that transformers gives its own.
+"""Finds and defines routed experts: modules with the interface that transformers uses for its own experts.
 
 Such a module stacks the weights of its experts along their first dimension. Its `forward` takes tokens of shape
-(tokens, width), and the numbers and the weights of the experts that a router has chosen, (tokens, choices) each.
+(tokens, width), and the indices and the weights of the experts that a router has chosen, (tokens, choices) each.
 """
 
 from math import gcd
@@ -15,9 +15,10 @@ _INTERFACE = ("num_experts", "has_gate", "has_bias", "is_transposed")
 
 
 class RoutedExperts(nn.Module):
-    """Feed-forward layers with SwiGLU, of which each token passes a few (Shazeer et al., ICLR 2017, equation 1).
+    """Feed-forward experts with SwiGLU; each token goes through a few (Shazeer et al., ICLR 2017, equation 1).
 
-    A model of your own that has this module can be predicted, and trained with `algorithm.mesh.expert`.
+    A model of your own that has this module can be simulated with fake tensors, and trained with
+    `algorithm.mesh.expert`.
 
     >>> weights, chosen = torch.randn(5, 4).softmax(1).topk(2)
     >>> RoutedExperts(num_experts=4, width=8, hidden=16)(torch.randn(5, 8), chosen, weights).shape
@@ -33,7 +34,7 @@ class RoutedExperts(nn.Module):
         self.down_proj = nn.Parameter(torch.randn(num_experts, width, hidden) * hidden**-0.5)
 
     def forward(self, tokens: torch.Tensor, chosen: torch.Tensor, weights: torch.Tensor) -> torch.Tensor:
-        """Return the weighted sum of each token's experts, shape (tokens, width)."""
+        """Return the weighted sum of each token's expert outputs, shape (tokens, width)."""
         total = torch.zeros_like(tokens)
         for expert, (first, second) in enumerate(zip(self.gate_up_proj, self.down_proj, strict=True)):
             rows, choices = torch.where(chosen == expert)
@@ -44,12 +45,12 @@ class RoutedExperts(nn.Module):
 
 
 class ExpertSizes(NamedTuple):
-    """The routed experts of a model; zeros if it has none.
+    """The sizes of a model's routed experts; zeros if it has none.
 
     Args:
-        experts: the experts of a layer; if layers differ, their greatest common divisor.
-        layers: the layers that have experts.
-        parameters: the parameters of all experts of all layers.
+        experts: the number of experts per layer; if layers differ, the greatest common divisor.
+        layers: the number of layers that have experts.
+        parameters: the number of parameters of all experts of all layers.
     """
 
     experts: int
@@ -78,7 +79,7 @@ def is_divided(module: Any) -> bool:
 
 
 def notes_of_even_load(model: nn.Module) -> list[str]:
-    """Return what a prediction assumes of a model's experts."""
+    """Return a note that a prediction assumes an even load on the model's experts."""
     unless = "unless algorithm.expert_skew gives the busiest worker more tokens"
     return [f"fake tensors are not routed, so experts are evenly loaded, {unless}"] if experts_in(model) else []
 

@@ -1,4 +1,4 @@
-"""Copies tokens into rows that are sorted by destination, and adds rows up again. Each is the other's backward pass."""
+"""Copies tokens into rows sorted by destination, and sums the rows per token. Each is the other's backward pass."""
 
 from typing import Any
 
@@ -7,10 +7,11 @@ from typing_extensions import override
 
 
 def sorted_choices(destinations: torch.Tensor, num_destinations: int) -> tuple[torch.Tensor, torch.Tensor]:
-    """Return the flat indices of choices in the order of their destinations, and how many each destination has.
+    """Return the flat indices of the choices, sorted by destination, and the number of choices per destination.
 
     Args:
-        destinations: shape (tokens, choices); `num_destinations` for a choice that goes nowhere, and so comes last.
+        destinations: each choice's destination, shape (tokens, choices); `num_destinations` for a choice that goes
+            nowhere, and so comes last.
 
     >>> sorted_choices(torch.tensor([[1, 2], [0, 1]]), 2)
     (tensor([2, 0, 3, 1]), tensor([1, 2]))
@@ -21,13 +22,13 @@ def sorted_choices(destinations: torch.Tensor, num_destinations: int) -> tuple[t
 
 
 def copied(tokens: torch.Tensor, sources: torch.Tensor) -> torch.Tensor:
-    """Return a row for each index of a token in `sources`."""
+    """Return a copy of the token at each index in `sources`."""
     rows: torch.Tensor = _Moved.apply(tokens, sources, len(tokens), False)
     return rows
 
 
 def added_up(rows: torch.Tensor, sources: torch.Tensor, num_tokens: int) -> torch.Tensor:
-    """Return the sum of each token's rows. Unlike `index_add`, this does not save them for the backward pass."""
+    """Return the sum of each token's rows. Unlike `index_add`, this does not save the rows for the backward pass."""
     tokens: torch.Tensor = _Moved.apply(rows, sources, num_tokens, True)
     return tokens
 

@@ -17,7 +17,7 @@ _OPENERS: dict[str, Callable[..., Any]] = {".gz": gzip.open, ".bz2": bz2.open, "
 
 @contextmanager
 def naming_bad_lines(pattern: str, column: str) -> Iterator[None]:
-    """Replace an error of the block by one that names a bad line, if a .jsonl file of this name or pattern has one."""
+    """Replace an error in this context by one that names a bad line, if a matching .jsonl file has one."""
     try:
         yield
     except Exception as error:

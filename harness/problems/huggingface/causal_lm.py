@@ -135,7 +135,7 @@ class CausalLM(NextToken):
             check_dense(model, self.model)
             if "attn_implementation" not in self.config:
                 fuse_attention_(model, self.context)
-            model.config.pad_token_id = None  # type: ignore[union-attr]  # GPT-2 would look for it among the tokens
+            model.config.pad_token_id = None  # type: ignore[union-attr]  # GPT-2 would search the tokens for it
         return model
 
     @override
@@ -194,7 +194,7 @@ class CausalLM(NextToken):
         return [((len(samples), self.context), torch.int64)] * 2
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
-        """Return the mean loss of a token in at most `evaluated_samples` evenly spaced samples of each set."""
+        """Return the mean loss per token, over at most `evaluated_samples` evenly spaced samples of each set."""
         own, has_test = Measurement(build_metrics(self.metrics)), bool(self._corpus.test.num_samples)
         found = {"train/loss": self._measure(model, self._corpus.train, None if has_test else own.add)[0]}
         if has_test:
@@ -226,7 +226,7 @@ class CausalLM(NextToken):
         if self.fake:
             assumed = [*notes_of_even_load(model := shapes_of(self)), *notes_of_attention(model)]
             return [*super().notices(), *assumed, *self._source.notes_of_config()]
-        # This refuses another tokenizer's ids before the run.
+        # Reading the samples now refuses ids from a different tokenizer before the run.
         self.gather(evenly(self._corpus.train.num_samples, self.evaluated_samples))
         found = [*super().notices(), *self._corpus.notices, *self._source.notes_of_config()]
         if missing := self._source.missing_weights:
@@ -262,5 +262,6 @@ class CausalLM(NextToken):
 
     @cached_property
     def _corpus(self) -> Corpus:
-        assert self._vocabulary  # a mistake in the model is reported before a long text is tokenized
+        # Load the model's config first, so that a mistake shows before a long text is tokenized.
+        assert self._vocabulary
         return load_corpus(self) if self.training_stream is None else streamed_corpus(self, self.training_stream)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from harness.problems.huggingface.causal_lm import CausalLM
     from harness.problems.huggingface.streaming import StreamedTokens
 
-_ALWAYS_TOKENIZED = 2**16  # a text of at most this many tokens has one test set, whatever problem.max_samples is
+_ALWAYS_TOKENIZED = 2**16  # a text this short is tokenized whole, so its test set ignores problem.max_samples
 _UP_TO_LAST_WORD = re.compile(r".*\w(?= \w)", re.DOTALL)
 _BUILDERS = {".jsonl": "json", ".json": "json", ".parquet": "parquet", ".arrow": "arrow", ".csv": "csv"}
 
@@ -40,7 +40,7 @@ class Windows(NamedTuple):
 
 
 class Corpus(NamedTuple):
-    """The training set, the test set, a stamp that changes with their tokens, and what to tell the user."""
+    """The training set, the test set, a stamp that changes with their tokens, and notices for the user."""
 
     train: Windows
     test: Windows
@@ -52,7 +52,7 @@ def load_corpus(problem: "CausalLM") -> Corpus:
     """Return the samples that a problem's settings name.
 
     Raises:
-        UserError: if they cannot be read, or a set is shorter than one sample.
+        UserError: if the data cannot be read, or a set is shorter than one sample.
     """
     reader, most = Reader(problem), _needed_tokens(problem)
     train = reader.files(problem.path, "problem.path", most) if problem.path else reader.dataset(problem.split, most)
@@ -68,7 +68,8 @@ def load_corpus(problem: "CausalLM") -> Corpus:
             f"problem.context={problem.context} is too long for {end:,} training tokens and {len(test) - start:,} test "
             "tokens: lower it, or take a longer text"
         )
-    if test is train and most is not None and len(train) >= most:  # the held-out tokens are not the text's last
+    # Only a prefix was tokenized, so the held-out tokens are not the text's last.
+    if test is train and most is not None and len(train) >= most:
         reader.stamps.append(f"held out from {start}")
     used = min(counts[0], problem.max_samples or counts[0])
     notices = tuple(
@@ -88,7 +89,7 @@ def _needed_tokens(problem: "CausalLM") -> int | None:
 
 
 def between_words(parts: Iterable[str]) -> Iterator[str]:
-    """Yield the same text, cut before a blank between two words where there is one, since tokens end there anyway.
+    """Yield the same text, cut again at spaces between words where possible, since tokens end there anyway.
 
     >>> list(between_words(["to be o", "r not"]))
     ['to be', ' or not']
@@ -109,7 +110,7 @@ class Reader:
     def __init__(self, problem: "CausalLM") -> None:
         self._problem = problem
         self.stamps: list[str] = []
-        self.guessed: dict[int, Path] = {}  # the first file without a header that was found to have these bits
+        self.guessed: dict[int, Path] = {}  # for each guessed token size in bits, the first headerless file with it
 
     def files(self, pattern: str, field: str, most: int | None = None) -> Tokens:
         """Return the tokens of some files. Tokenizing ends after `most` tokens."""
@@ -189,7 +190,7 @@ class Reader:
 
     @cached_property
     def _beginning(self) -> list[int]:
-        """The tokens before each document and each text file."""
+        """The tokens that are inserted before each document and each text file."""
         return beginning_of(self._tokenizer) if self._problem.add_bos else []
 
     @cached_property
@@ -203,7 +204,7 @@ class Reader:
 
 
 def load_split(name: str, config: str | None, split: str, revision: str | None, streaming: bool = False) -> Any:
-    """Return a split of a set on the Hub, in a folder, in files of records, or saved by `save_to_disk`."""
+    """Load a split of a dataset from the Hub, a folder, files of records, or a `save_to_disk` folder."""
     datasets, path = library("datasets"), Path(name)
     if (path / "dataset_dict.json").is_file():
         return datasets.load_from_disk(name)[split]

@@ -1,4 +1,4 @@
-"""What a prediction needs to know of a Hugging Face decoder: that its cost follows from shapes, and its flops."""
+"""Checks that a Hugging Face decoder's cost follows from its shapes, as a prediction needs, and counts its flops."""
 
 import re
 from typing import Any
@@ -9,7 +9,7 @@ from harness.errors import UserError
 from harness.problems.experts.modules import experts_in
 from harness.problems.huggingface.fused_attention import FUSED
 
-_RECURRENT = "Mamba|DeltaNet|(Linear|Lightning)Attention|Rwkv|Rglru|LSTM"  # in the names of modules' classes
+_RECURRENT = "Mamba|DeltaNet|(Linear|Lightning)Attention|Rwkv|Rglru|LSTM"  # matched against modules' class names
 _ROUTED = "Experts|MoE$|Moe$|Mo[eE]Block|Router"
 _CHOICES = ("num_experts_per_tok", "top_k_experts", "moe_topk", "moe_k", "num_experts_per_token", "top_k")
 
@@ -29,8 +29,8 @@ def check_dense(model: nn.Module, name: str) -> None:
 def flops_per_token(model: nn.Module, config: Any, context: int) -> float:
     """Return the flops of a forward and a backward pass (Chowdhery et al., arXiv:2204.02311, appendix B).
 
-    A weight in a matmul has 6, or 4 if it is frozen. Of routed experts only the chosen ones count. Attention counts
-    whole, although half of it is masked, unless a fused kernel skips all but a window.
+    A weight in a matmul costs 6 flops per token, or 4 if it is frozen. Of routed experts only the chosen ones count.
+    Attention counts in full, although half of it is masked, unless a fused kernel skips all but a window.
     """
     matrices: list[tuple[Any, float]] = [
         (each.weight, 1.0)
@@ -49,20 +49,20 @@ def _is_router(module: Any) -> bool:
 
 
 def _choices(layer: nn.Module, config: Any) -> int:
-    """Return how many experts a token passes in a layer."""
+    """Return the number of experts that a token goes through in a layer."""
     given = [getattr(each, "top_k", None) for each in layer.modules()]
     return next(each for each in given + [getattr(config, key, None) for key in _CHOICES] if isinstance(each, int))
 
 
 def _head_sizes(config: Any) -> int:
-    """Return the size of a key plus that of a value. They differ in DeepSeek's latent attention."""
+    """Return the head size of a key plus the head size of a value. They differ in DeepSeek's latent attention."""
     if getattr(config, "qk_nope_head_dim", None):
         return config.qk_nope_head_dim + config.qk_rope_head_dim + config.v_head_dim
     return 2 * (getattr(config, "head_dim", None) or config.hidden_size // config.num_attention_heads)
 
 
 def _keys(config: Any, context: int) -> int:
-    """Return the keys that count for a query, in all layers together."""
+    """Return the number of keys that count for one query, summed over all layers."""
     window = getattr(config, "sliding_window", None) if config._attn_implementation == FUSED else None
     kinds = getattr(config, "layer_types", None) or ["sliding_attention"] * config.num_hidden_layers
     sliding = kinds.count("sliding_attention")

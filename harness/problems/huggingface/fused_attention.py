@@ -25,7 +25,7 @@ def fuse_attention_(model: Any, context: int) -> None:
 
 
 def notes_of_attention(model: Any) -> list[str]:
-    """Return a warning if a prediction has a kernel that a real run would lack."""
+    """Return a warning if a prediction uses a fused kernel that a real run would lack."""
     kernel = "attention with a window, a cap or sinks is predicted as one fused kernel, as in optimized frameworks"
     other = "a real run here keeps masks or scores, which +problem.config.attn_implementation=sdpa or eager predicts"
     return [f"{kernel}; {other}"] if model.config.get_text_config()._attn_implementation == FUSED else []
@@ -51,6 +51,6 @@ def _attention(
     else:
         options: dict[str, Any] = {"is_causal": mask is None, "enable_gqa": query.shape[1] != key.shape[1]}
         output = scaled_dot_product_attention(query, key, value, mask, dropout, **options).transpose(1, 2)
-    if s_aux is not None:  # a sink scales a head's output by the sigmoid of the scores' log-sum-exp less the sink
+    if s_aux is not None:  # a sink scales a head's output by the sigmoid of the scores' log-sum-exp minus the sink
         output = output * torch.sigmoid(-s_aux)[:, None].to(output.dtype)
     return output.contiguous(), None

@@ -13,7 +13,7 @@ def library(name: str) -> Any:
     """Import transformers, datasets or peft.
 
     Raises:
-        UserError: if it is not installed.
+        UserError: if the library is not installed.
     """
     try:
         return import_module(name)
@@ -25,7 +25,7 @@ def library(name: str) -> Any:
 
 @contextmanager
 def loading(field: str, value: object, fix: str) -> Iterator[None]:
-    """Report an error of a library as a mistake in the setting that names what it loads."""
+    """Report a library's error as a mistake in the setting that names what was being loaded."""
     try:
         yield
     except UserError:

@@ -44,10 +44,11 @@ class ModelSource:
 
     @cached_property
     def config(self) -> Any:
-        """The configuration for training: the model's own with the changes of `problem.config`, and without a cache."""
+        """The model's configuration with the changes of `problem.config`, and with the KV cache turned off."""
         config = copy.deepcopy(self._given_config)
         config.use_cache = config.get_text_config().use_cache = False
-        if self._problem.fake or not self._problem.pretrained:  # the entry describes only the files of the weights
+        # This entry of the config describes only the weight files.
+        if self._problem.fake or not self._problem.pretrained:
             for each in (config, config.get_text_config()):
                 vars(each).pop("quantization_config", None)
         _check(config, self._problem)
@@ -74,14 +75,14 @@ class ModelSource:
 
     def version(self) -> str:
         """Return the stamp of the files in the model's folder, or its commit on the Hub."""
-        assert self.config  # is in the cache now, in a folder that is named after the commit
+        assert self.config  # loading the config puts it into the cache, in a folder named after the commit
         if self.adapted is None:
             return _version(self._name, self._problem.revision, "config.json")
         return f"{_version(self._name, self._problem.revision, CONFIG)} {_version(self.adapted, None, 'config.json')}"
 
     def build(self, on_meta: bool) -> nn.Module:
         """Return a new model on the CPU or the meta device. Random weights come from torch's global generator."""
-        problem, config = self._problem, copy.deepcopy(self.config)  # is loaded outside of the meta device
+        problem, config = self._problem, copy.deepcopy(self.config)  # load the config before entering the meta device
         if on_meta:
             if problem.pretrained and not problem.fake and self._adapter_file and not self._first_load[1]:
                 config.tie_word_embeddings = config.get_text_config().tie_word_embeddings = False
@@ -91,12 +92,12 @@ class ModelSource:
             return self._with_lora(self._fresh(config))
         assert self._first_load
         model = self._pretrained(local_files_only=True)[0]
-        for parameter in model.parameters():  # weights that are mapped from a file would be read on the clock
+        for parameter in model.parameters():  # otherwise memory-mapped weights would be read during the timed run
             parameter.data = parameter.data.clone()
         return self._with_lora(model)
 
     def restore_cache_(self, model: Any) -> None:
-        """Give a model the `use_cache` of its own configuration again."""
+        """Restore `use_cache` to the value in the model's own configuration."""
         use_cache = getattr(self._given_config.get_text_config(), "use_cache", True)
         model.config.use_cache = model.config.get_text_config().use_cache = use_cache
         if model.can_generate() and model.generation_config._from_model_config:
@@ -108,7 +109,7 @@ class ModelSource:
         problem, auto = self._problem, library("transformers").AutoConfig
         name, options = self.adapted or self._name, self._options | ({"revision": "main"} if self.adapted else {})
         with loading("the base of problem.model" if self.adapted else "problem.model", name, _NAME_A_MODEL), quiet():
-            # Without the first two, a config.json could name a kernel on the Hub, which is code too.
+            # Without the first two entries, a config.json could name a kernel on the Hub, which is remote code too.
             changes = {"attn_implementation": None, "experts_implementation": None, **problem.config}
             config, unused = auto.from_pretrained(name, return_unused_kwargs=True, **options, **changes)
         for key in problem.config.keys() & unused.keys():
@@ -117,7 +118,7 @@ class ModelSource:
         return config
 
     def _check_sizes(self) -> None:
-        """Refuse too many layers before transformers, which is slow to import, makes lists with an entry for each."""
+        """Refuse too many layers, before transformers is slowly imported and builds lists with an entry per layer."""
         path = Path(self._name)
         stored: Any = {}
         with suppress(OSError, ValueError, RecursionError):  # transformers reports a file that it cannot read
@@ -128,7 +129,7 @@ class ModelSource:
 
     @cached_property
     def _adapter_file(self) -> str | None:
-        """The adapter_config.json that the model comes with."""
+        """The path of the model's adapter_config.json; None if it has none."""
         find = library("transformers").utils.find_adapter_config_file
         with loading("problem.model", self._problem.model, _NAME_A_MODEL), quiet():
             return None if Path(self._name).is_file() else find(self._name, revision=self._problem.revision)
@@ -144,7 +145,7 @@ class ModelSource:
 
         with suppress(UserError, NotRecorded), without_large_values(self._problem):
             return load()
-        return load()  # such as files of torch that cannot be mapped; a mistake shows again
+        return load()  # some torch files cannot be memory-mapped; a real mistake will raise again
 
     def _fresh(self, config: Any) -> nn.Module:
         problem, auto = self._problem, library("transformers").AutoModelForCausalLM
@@ -153,18 +154,18 @@ class ModelSource:
             return auto.from_config(config, dtype=dtype, trust_remote_code=problem.trust_remote_code)
 
     def _pretrained(self, **options: Any) -> tuple[Any, dict[str, Any]]:
-        """Return the model, with the adapters that it comes with merged, and the report of transformers."""
+        """Return the pretrained model with its adapters merged, and transformers' loading report."""
         problem, auto = self._problem, library("transformers").AutoModelForCausalLM
         fix = "name a model with weights that fit its configuration, or set problem.pretrained=false"
         if Path(self._name).is_file():
             fix = "name the model's folder, or set problem.pretrained=false"
             raise UserError(f"problem.model={problem.model} is a configuration without weights: {fix}")
         if self._adapter_file:
-            library("peft")  # without it, transformers would leave the adapters out
+            library("peft")  # without peft, transformers would leave the adapters out
         with loading("problem.model", problem.model, fix), quiet(), _without_idle_warnings():
             config, dtype = copy.deepcopy(self.config), getattr(torch, problem.dtype)
             options |= self._options | {"config": config, "dtype": dtype, "output_loading_info": True}
-            # kernels would come from the Hub
+            # with `use_kernels`, code would be downloaded from the Hub
             model, report = auto.from_pretrained(self._name, use_kernels=False, **options)
             # these keys belong to DoRA
             if skipped := {key for key in report["missing_keys"] if "lora_magnitude_vector" in key}:
@@ -196,12 +197,13 @@ class ModelSource:
         config.base_model_name_or_path = self._name if is_as_named and not self.missing_weights else None
         config.revision = problem.revision
         for adapter in (each for each in model.parameters() if each.requires_grad):
-            adapter.data = adapter.data.to(getattr(torch, problem.dtype))  # peft leaves float32 on the meta device
+            # On the meta device peft leaves the adapters in float32.
+            adapter.data = adapter.data.to(getattr(torch, problem.dtype))
         return model
 
 
 def _make_trainable_(model: Any, dtype: torch.dtype) -> None:
-    """Give a mixture of experts one dtype, and a loop over its experts if torch's grouped matmul refuses them."""
+    """Give a mixture of experts one dtype, and loop over its experts if torch's grouped matmul cannot run them."""
     if not (found := experts_in(model).values()):
         return
     for parameter in model.parameters():
@@ -212,7 +214,7 @@ def _make_trainable_(model: Any, dtype: torch.dtype) -> None:
 
 
 def _merged(model: Any) -> Any:
-    """Return a model without adapters that computes the same, and whose weights are all trained."""
+    """Merge a model's adapters into its weights, and make all weights trainable."""
     merge_adapters_(model)
     model = base_of(model).requires_grad_()
     if model.get_input_embeddings().weight is not getattr(model.get_output_embeddings(), "weight", None):
@@ -235,7 +237,7 @@ def _version(name: str, revision: str | None, file: str) -> str:
 
 
 def _check(config: Any, problem: "CausalLM") -> None:
-    """Refuse a model whose training would not be the prediction of the next token from `problem.context` others."""
+    """Refuse a model that cannot be trained to predict the next token from `problem.context` earlier ones."""
     named, text = f"problem.model={problem.model}", config.get_text_config()
     encoders = library("transformers.models.auto.modeling_auto").MODEL_FOR_MASKED_LM_MAPPING_NAMES
     if config.is_encoder_decoder or (config.model_type in encoders and not getattr(config, "is_decoder", False)):

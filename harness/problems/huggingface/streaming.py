@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class StreamedTokens:
-    """Offers what `Windows` needs of `Tokens`, for a stream of windows."""
+    """Gives a stream of windows the interface of `Tokens` that `Windows` uses."""
 
     stream: Stream
     context: int
@@ -58,7 +58,7 @@ def streamed_corpus(problem: "CausalLM", train: Stream) -> Corpus:
 
 
 def packed(documents: Iterable[list[int]], context: int) -> Iterator[np.ndarray]:
-    """Yield windows of `context` tokens and the one that follows. Tokens that fill no window at the end are left out.
+    """Yield windows of `context` + 1 tokens. Tokens at the end that do not fill a window are dropped.
 
     >>> [each.tolist() for each in packed([[0, 1, 2], [3], [4, 5]], 2)]
     [[0, 1, 2], [2, 3, 4]]
@@ -94,7 +94,7 @@ class _Packed:
             )
 
     def _check_column(self, first: dict[str, Any]) -> None:
-        """Refuse a column that has no text in the first row. A stream need not know its columns before that."""
+        """Refuse a column that has no text in the first row. A stream may not know its columns earlier."""
         texts = [name for name, value in first.items() if isinstance(value, str | None)]
         rule = f"must be a column of text in {self._problem.dataset} ({', '.join(texts) or 'it has none'})"
         require(self._problem.text_column in texts, "problem.text_column", rule, self._problem.text_column)

@@ -16,7 +16,7 @@ def load_tokenizer(problem: "CausalLM") -> Any:
     """Return the tokenizer; None if the tokens are the bytes of UTF-8.
 
     Raises:
-        UserError: if it cannot be loaded.
+        UserError: if the tokenizer cannot be loaded.
     """
     if problem.tokenizer == "bytes":
         return None

@@ -1,1 +1,1 @@
-"""What a problem's YAML file names by `_target_`: `targets` imports and makes it, and `metrics` measures with it."""
+"""Objects that a problem's YAML file names by `_target_`: `targets` builds them, and `metrics` evaluates with them."""

@@ -1,4 +1,4 @@
-"""Metrics of one's own, such as F1: functions, objects of torchmetrics, and functions of scikit-learn."""
+"""Users' own metrics, such as F1: plain functions, torchmetrics objects, and scikit-learn functions."""
 
 import copy
 import inspect
@@ -13,11 +13,11 @@ from harness.environment.torch_private import tree_map
 from harness.errors import UserError, require
 from harness.problems.named.targets import imported, make, make_function, reported
 
-KEPT_BYTES = 2**31  # the most outputs that are kept for functions, which get those of all samples at once
+KEPT_BYTES = 2**31  # the most bytes of outputs kept for metric functions, which get all samples at once
 
 
 def build_metrics(setting: Mapping[str, Any]) -> dict[str, Any]:
-    """Make the metrics of `problem.metrics`, which names a `_target_` for each, or one that makes all of them."""
+    """Build the metrics of `problem.metrics`, which has a `_target_` for each metric, or one that builds them all."""
     if "_target_" in setting:
         made = make(imported(dict(setting), "problem.metrics"), "problem.metrics")
     else:
@@ -48,7 +48,7 @@ class Measurement:
         self._bytes = 0
 
     def add(self, outputs: Any, targets: Any) -> None:
-        """Add a batch. For classes these are scores, shape (labels, classes), and the labels that are not ignored."""
+        """Add a batch. For a classifier, pass scores of shape (labels, classes) and the labels that are not ignored."""
         if not self._metrics or (isinstance(targets, Tensor) and not targets.numel()):
             return
         self._batches.append(tree_map(self._kept, (outputs, targets)))
@@ -59,7 +59,7 @@ class Measurement:
             raise UserError(f"problem.metrics would need more than {KEPT_BYTES / 1e9:.1f} GB of outputs: {fix}")
 
     def values(self, prefix: str = "") -> dict[str, float]:
-        """Return the metrics by name. A mapping or a vector gives several, and one that is undefined (nan) none."""
+        """Return the metrics by name. A mapping or a vector gives several entries, and NaN gives none."""
         found: dict[str, float] = {}
         whole = self._update()
         for name, metric in self._metrics.items():
@@ -76,7 +76,7 @@ class Measurement:
         return value.detach().to("cpu", torch.float32 if value.is_floating_point() and value.itemsize == 2 else None)
 
     def _update(self) -> tuple[Any, Any]:
-        """Hand the batches so far to torchmetrics as one, since it guesses from each whether it has logits."""
+        """Pass the batches so far to torchmetrics as one, since it guesses per call whether the inputs are logits."""
         if not self._batches:
             return None, None
         with reported("problem.metrics cannot join the outputs of batches", "give all samples one shape"):
@@ -94,7 +94,7 @@ def _accumulates(metric: Any) -> bool:
 
 
 def _fresh(metric: Any) -> Any:
-    """Return an empty copy. It must not look for other ranks, since one process evaluates."""
+    """Return a reset copy of a metric that does not sync across ranks, since one process evaluates."""
     (own := copy.deepcopy(metric)).reset()
     for each in own.modules() if isinstance(own, torch.nn.Module) else ():
         vars(each)["distributed_available_fn"] = lambda: False
@@ -102,7 +102,7 @@ def _fresh(metric: Any) -> Any:
 
 
 def _as_wanted(kind: str, outputs: Any, targets: Any) -> tuple[Any, Any]:
-    """Return the arguments for a class of torchmetrics. Those for two classes take one probability."""
+    """Return the arguments for a torchmetrics class. Binary metrics take one probability per sample."""
     if kind == "Perplexity":
         return outputs[None], targets[None]
     if kind.startswith("Binary") and _has_classes(outputs, targets):
@@ -113,7 +113,7 @@ def _as_wanted(kind: str, outputs: Any, targets: Any) -> tuple[Any, Any]:
 
 
 def _called(metric: Callable, outputs: Any, targets: Any) -> Any:
-    """Call a function. One of scikit-learn takes the labels first, and then classes or probabilities."""
+    """Call a metric function. A scikit-learn function takes the labels first, and then classes or probabilities."""
     function = getattr(metric, "func", metric)
     module = getattr(function, "__module__", None) or ""
     if not module.startswith("sklearn."):

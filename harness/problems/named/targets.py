@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from hydra._internal.utils import _locate  # get_object also logs its errors
+from hydra._internal.utils import _locate  # unlike `get_object`, `_locate` does not log its errors
 from hydra.errors import InstantiationException
 from hydra.utils import instantiate
 
@@ -20,7 +20,7 @@ _LIBRARIES = (*reads.LIBRARIES, f"{Path(__file__).parents[2]}/")
 
 
 def imported(target: Target, field: str) -> dict[str, Any]:
-    """Import all that a setting names, and return the setting as a mapping.
+    """Import every class and function that a setting names, and return the setting as a mapping.
 
     Modules are imported before anything is made, since they may seed generators and create tensors of their own.
     """
@@ -37,7 +37,7 @@ def make(node: dict[str, Any], field: str) -> Any:
 
 
 def make_function(node: dict[str, Any], field: str) -> Callable:
-    """Return an instance of a class, what a factory returns, or a function with the given keyword arguments."""
+    """Return a callable: an instance of a class, a factory's result, or a function with keyword arguments bound."""
     named = _locate(node["_target_"])
     made = make({"_partial_": not (inspect.isclass(named) or _is_complete(named, node)), **node}, field)
     require(callable(made), field, "must name a function, or a class whose objects can be called", node["_target_"])
@@ -46,7 +46,7 @@ def make_function(node: dict[str, Any], field: str) -> Callable:
 
 @contextmanager
 def reported(what: str, fix: str) -> Iterator[None]:
-    """Report an error as one sentence, with the last line of the user's own code that it passed."""
+    """Report an error as one sentence, with the last line of the user's own code in its traceback."""
     try:
         yield
     except TwinclockError:

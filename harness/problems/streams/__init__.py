@@ -1,5 +1,5 @@
-"""Datasets that can only be iterated, read by the position of a sample, so that algorithms need no code for them.
+"""Iterable datasets, read by sample position, so that algorithms need no special code for them.
 
-`stream` is the view that problems use, `cursor` one reading from the start, `alone` the surroundings in which the
-dataset's code runs, and `samples` copies and compares what it yields.
+`stream` is the view that problems use. `cursor` is one reading from the start. `alone` runs the dataset's code as in a
+single process. `samples` copies and compares the samples.
 """

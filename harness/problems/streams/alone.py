@@ -18,7 +18,7 @@ LOCK = threading.RLock()  # the environment and the global generators belong to 
 
 
 class OneRank(dist.ProcessGroup):
-    """A group in which a rank has nobody to wait for, and nothing to receive. It notes what it is asked."""
+    """A process group of one rank, whose collectives do nothing. It records which queries it gets."""
 
     def __init__(self) -> None:
         super().__init__(0, 1)  # type: ignore[call-arg]
@@ -57,7 +57,7 @@ def alone(group: OneRank) -> Iterator[None]:
 
 @contextmanager
 def _default_group(group: OneRank) -> Iterator[None]:
-    """Replace the default group for this thread only: another one of the rank may be communicating."""
+    """Replace the default group for this thread only, since another thread of the rank may be communicating."""
     owner: Any = type(dist.GroupMember)
     usual, thread = vars(owner)["WORLD"], threading.get_ident()
     owner.WORLD = property(lambda cls: group if threading.get_ident() == thread else usual.fget(cls), usual.fset)

@@ -14,15 +14,15 @@ from harness.problems.streams.samples import Fingerprint
 from harness.state.random_streams import GeneratorStates, forked_generators
 
 _END = object()
-_AHEAD_S = 0.005  # the longest that a cursor reads beyond the samples that it is asked for
+_AHEAD_S = 0.005  # the longest time that a cursor reads ahead of the requested samples
 
 
 class Cursor:
-    """Reads a new copy of a dataset, pass after pass. It has states of the global generators of its own.
+    """Reads a new copy of a dataset, pass after pass, with its own states of the global random generators.
 
     Args:
         make: returns the dataset.
-        field: the setting that names it.
+        field: the setting that names the dataset.
         seed: the seed of the global generators.
         first: the fingerprints that the first samples must have.
 
@@ -62,7 +62,7 @@ class Cursor:
         return found
 
     def first_pass(self, most: int) -> list[Any]:
-        """Return the first samples of a new cursor, without reading the dataset again if it has fewer."""
+        """Return up to `most` first samples of a new cursor. A shorter dataset is not read a second time."""
         with self._active():
             samples = [self._next()]
             while len(samples) < most and (sample := self._of_this_pass()) is not _END:
@@ -77,7 +77,7 @@ class Cursor:
             self._window.popleft()
 
     def _read_ahead(self, kept: int) -> None:
-        """Read on for a moment, since entering `_active` takes longer than a batch of small samples."""
+        """Read ahead for a moment, since entering `_active` takes longer than reading a batch of small samples."""
         stop, stop_s = self.position + kept // 4, time.perf_counter() + _AHEAD_S
         try:
             while self.position < stop and time.perf_counter() < stop_s:
@@ -89,7 +89,7 @@ class Cursor:
         if (sample := self._of_this_pass()) is not _END:
             return sample
         number = next(self._passes)
-        if (sample := self._begin(number)) is _END and number > 0:  # it wraps an iterator that is used up
+        if (sample := self._begin(number)) is _END and number > 0:  # the dataset wraps an exhausted iterator
             self.dataset = self._make()
             sample = self._begin(number)
         if sample is _END:

@@ -1,4 +1,4 @@
-"""Copies, compares and weighs samples, which are any nesting of tensors, arrays, numbers and text."""
+"""Copies, compares and sizes samples, which may be any nesting of tensors, arrays, numbers and text."""
 
 import copy
 import hashlib
@@ -10,18 +10,18 @@ from typing import Any
 import numpy as np
 import torch
 
-_KEPT = 16  # values of each array that a fingerprint has
+_KEPT = 16  # the number of values that a fingerprint keeps of each array
 _ROUNDING = 1e-4  # relative difference of float32 values that another processor or number of threads may cause
 
 
 @dataclass(frozen=True)
 class Fingerprint:
-    """A summary of a sample that tells it from others.
+    """A summary of a sample that distinguishes it from other samples.
 
     Args:
-        digest: a hash of its shapes, integers and text.
-        floats: some of its floating-point values, whose last bits may differ between processes.
-        num_bytes: about how much memory it takes.
+        digest: a hash of the sample's shapes, integers and text.
+        floats: some of the sample's floating-point values, whose last bits may differ between processes.
+        num_bytes: the approximate memory of the sample.
 
     >>> first = Fingerprint.of(([1, 2], 0.5))
     >>> [first.matches(Fingerprint.of(each)) for each in [([1, 2], 0.5000001), ([1, 2], 0.6), ([2, 1], 0.5)]]
@@ -51,7 +51,7 @@ class Fingerprint:
 
 
 def copied(sample: Any) -> Any:
-    """Return a sample that may be changed in place. `copy.deepcopy` would copy all that a tensor is a view of."""
+    """Return a copy that may be changed in place. `copy.deepcopy` would copy the whole storage behind a view."""
     if isinstance(sample, torch.Tensor):
         return sample.clone()
     if type(sample) in (list, tuple):

@@ -1,4 +1,4 @@
-"""A stream as a sequence: sample i is the i-th that it yields, counted over all passes.
+"""Presents a stream as a sequence: sample i is the i-th sample that the stream yields, counted over all passes.
 
 Every process reads the whole stream and takes its own positions, so that ranks need no messages to divide it.
 """
@@ -17,8 +17,8 @@ from harness.problems.streams.alone import LOCK, alone
 from harness.problems.streams.cursor import Cursor
 from harness.problems.streams.samples import Fingerprint
 
-USUAL_EPOCH = 10_000  # the samples that count as an epoch of a stream without a length
-_COMPARED = 32  # the first samples, which every reading must repeat
+USUAL_EPOCH = 10_000  # the number of samples in an epoch of a stream without a length
+_COMPARED = 32  # the number of first samples that every reading must reproduce
 _WINDOW_BYTES, _WINDOW_SAMPLES = 2**24, 2048  # the most that a cursor keeps, unless a batch is larger
 
 
@@ -31,20 +31,20 @@ def is_stream(dataset: Any) -> bool:
 
 
 class Stream:
-    """The samples of an iterable dataset by their positions, in bounded memory. Pickles have none of them.
+    """Reads an iterable dataset's samples by position, in bounded memory. A pickled `Stream` holds no samples.
 
     `len` counts the *head*: the first samples, which are kept, so that evaluations may read them in any order.
 
     Args:
-        make: returns a new copy of the dataset; it must be possible to pickle it.
+        make: a picklable function that returns a new copy of the dataset.
         field: the setting that names the dataset.
         seed: the seed of the global generators that the dataset draws from.
-        head_samples: the most samples of the head.
-        epoch_samples: the samples of an epoch; None for the dataset's `len`, if it has one.
+        head_samples: the largest number of samples in the head.
+        epoch_samples: the number of samples in an epoch; None for the dataset's `len`, if it has one.
 
     Attributes:
-        length: the samples of an epoch; None if neither the dataset nor the user has stated them.
-        pass_samples: the samples of the first pass; None until this process has read to its end.
+        length: the number of samples in an epoch; None if neither the dataset nor the user has stated it.
+        pass_samples: the number of samples in the first pass; None until this process has read to its end.
         may_be_a_shard: whether the dataset asks for its rank but not for the number of ranks, as `files[rank]` does.
 
     Raises:
@@ -82,13 +82,13 @@ class Stream:
                 self._kept = max(self._kept, 2 * len(rest))  # a batch may be read again, whole or in parts
                 cursor = self._cursor_for(rest[0])
                 found.update(zip(rest, cursor.read(rest, self._kept), strict=True))
-                self._cursors.append(cursor)  # not if it has failed: its iterator would seem to have ended
+                self._cursors.append(cursor)  # a failed cursor is not kept: its iterator would seem to have ended
                 self.pass_samples = self.pass_samples or cursor.pass_samples
         return [found[each] for each in positions]
 
     @property
     def num_samples(self) -> int:
-        """The samples that count as an epoch."""
+        """The number of samples that count as an epoch."""
         return self.length or USUAL_EPOCH
 
     @property
@@ -97,11 +97,11 @@ class Stream:
         return joined(each.digest.hex() for each in self._first)
 
     def begin_anew(self) -> None:
-        """Leave the open readings to the process from which this one was forked. Their threads are not here."""
+        """Drop the cursors that this process has inherited by a fork, since their threads exist only in the parent."""
         self._inherited, self._cursors = self._cursors, []  # keep the old cursors, or their finalizers would run
 
     def skip_to(self, position: int) -> None:
-        """Read up to a position now, so that a run which resumes there does not do it in its first step."""
+        """Read up to a position now, so that a run that resumes there does not read that far in its first step."""
         self.__getitems__([max(0, position - 1)])
 
     def batches(self, size: int) -> Iterator[list[Any]]:
