@@ -152,7 +152,7 @@ class KnownStage(PipelineStage):
         if not self.splits_backward and backward_type == "weight":
             return (), None
         kind = backward_type if self.splits_backward else "full"
-        # A full backward pass would skip the loss in the tuple meant for a split pass.
+        # For a split pass torch wraps the loss in a tuple, where a full backward pass would skip it.
         if kind != backward_type and self.is_last:
             bwd_kwargs = bwd_kwargs | {"stage_output": bwd_kwargs["stage_output"][0]}
         compute = partial(super().backward_maybe_with_nosync, kind, bwd_kwargs, last_backward)
