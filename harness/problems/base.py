@@ -143,7 +143,7 @@ class Problem(Component, ABC):
         return bare
 
     def to(self, device: torch.device) -> Self:
-        """Return the same problem with the data that `loss` reads on a device. Its models must live there too."""
+        """Return the problem with the data that `loss` reads on a device. Its models must be on that device too."""
         self.traits, self.loss_terms  # noqa: B018 - found while the data are on the CPU
         there, moved = self._data_on(device), copy.copy(self)
         moved.__dict__.update(there)

@@ -115,7 +115,7 @@ class Layered(Problem):
         return self.evaluates_on_device
 
     def deepened(self, layers: int) -> str:
-        """Return the setting, as typed, that gives the model this many layers with parameters; "" if there is none."""
+        """Return the command-line override that gives the model this many layers with parameters; "" if none does."""
         return ""
 
     def tensor_plan(self) -> Mapping[str, str]:

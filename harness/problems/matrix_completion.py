@@ -126,7 +126,7 @@ class MatrixCompletion(Problem):
 
     @cached_property
     def rarity(self) -> torch.Tensor:
-        """For each row of [L; R], the number of all ratings divided by the row's own. It scales the regulariser."""
+        """The regulariser's scale for each row of [L; R]: all ratings / the row's ratings, shape (users + items,)."""
         return self.kernel.rarity
 
     @cached_property

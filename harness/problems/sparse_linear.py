@@ -137,7 +137,7 @@ class SparseLinear(Problem):
         return *self.rows.gather(samples), self.labels[samples]
 
     def layout(self, samples: torch.Tensor) -> Layout:
-        """Return shapes from the lengths of rows, by numpy, since the simulator charges torch's operators."""
+        """Compute the shapes from the row lengths with NumPy, since the simulator charges for torch's operators."""
         indptr, numbers = self.rows.indptr.numpy(force=True), samples.numpy(force=True)
         nonzeros = int((indptr[numbers + 1] - indptr[numbers]).sum())
         indices, values, offsets, labels = (row.dtype for row in self._first_row)

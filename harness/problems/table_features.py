@@ -93,7 +93,7 @@ def _split(problem: "Table", rows: np.ndarray, first_rows: int) -> tuple[np.ndar
 
 
 def _targets(problem: "Table", labels: np.ndarray, count: int) -> tuple[torch.Tensor, int, float]:
-    """Return classes or standardised labels, the number of outputs, and the scale. The first `count` rows train."""
+    """Return classes or standardised labels, the number of outputs, and the scale. `count` rows are for training."""
     named, is_numeric = f"problem.label={problem.label}", _is_numeric(labels)
     if len(set(labels[:count].tolist())) < 2:
         raise UserError(f"{named} has no two different values in {count:,} training rows: name another column")

@@ -82,7 +82,7 @@ def _numbers(table: Columns, names: list[str], decimal: str) -> tuple[dict[str, 
 
 
 def _unit(cells: np.ndarray) -> str | None:
-    """Return a column's unit if it keeps the column from parsing as numbers. A few repeated values stay categories."""
+    """Return the unit that keeps a column from parsing as numbers. A few repeated values stay categories."""
     first = islice(filter(None, cells), 100)
     if all(_NUMERALS.issuperset(cell) for cell in first) or len(set(cells.tolist())) <= min(FEW, len(cells) // 2):
         return None

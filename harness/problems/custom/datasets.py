@@ -26,7 +26,7 @@ def open_dataset(node: dict[str, Any], field: str, seed: int, head_samples: int,
     except UserError as error:
         if "process group" not in str(error):
             raise
-        with alone(OneRank()):  # the dataset may ask torch.distributed for its rank
+        with alone(OneRank()):  # the dataset has asked torch.distributed for its rank
             dataset = make(node, field)
     if is_stream(dataset):
         return Stream(partial(make, node, field), field, seed, head_samples, epoch_samples)

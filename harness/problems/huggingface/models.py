@@ -145,7 +145,7 @@ class ModelSource:
 
         with suppress(UserError, NotRecorded), without_large_values(self._problem):
             return load()
-        return load()  # some torch files cannot be memory-mapped; a real mistake will raise again
+        return load()  # e.g. torch files that cannot be memory-mapped; a real mistake will raise again
 
     def _fresh(self, config: Any) -> nn.Module:
         problem, auto = self._problem, library("transformers").AutoModelForCausalLM

@@ -18,7 +18,7 @@ LOCK = threading.RLock()  # the environment and the global generators belong to 
 
 
 class OneRank(dist.ProcessGroup):
-    """A process group of one rank, whose collectives do nothing. It records which queries it gets."""
+    """A process group of one rank, whose collectives do nothing. It records whether its rank and size were read."""
 
     def __init__(self) -> None:
         super().__init__(0, 1)  # type: ignore[call-arg]

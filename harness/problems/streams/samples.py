@@ -69,6 +69,6 @@ def _arrays(value: Any) -> Iterator[np.ndarray]:
     elif isinstance(value, Mapping | list | tuple):
         for item in value.values() if isinstance(value, Mapping) else value:
             yield from _arrays(item)
-    elif isinstance(value, Number | str | bytes) or hasattr(value, "__array_interface__"):  # images have it too
+    elif isinstance(value, Number | str | bytes) or hasattr(value, "__array_interface__"):  # as PIL images have
         array = np.asarray(value)
         yield array if array.dtype.kind != "O" else np.zeros(array.shape, bool)
