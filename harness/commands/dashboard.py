@@ -1,7 +1,6 @@
 """Save a workspace on Weights & Biases that compares simulated runs with their real twin.
 
-The real run is the workspace's baseline, so that W&B's table shows how far the simulated runs differ from it (see
-docs/guides/compare.md).
+The real run is its baseline, so that W&B's table shows how far the others are from it (see docs/guides/compare.md).
 """
 
 import shlex
