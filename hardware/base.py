@@ -98,7 +98,7 @@ class Execution:
         return max((report.finish_s for report in self.workers), default=0.0)
 
     def add_measures(self, measures: Sequence[Measures]) -> None:
-        """Add the statistics of what all ranks have measured; contradictory measures make the run fail."""
+        """Add the statistics of all ranks' measurements; contradictory measurements make the run fail."""
         self.measures = [*measures]
         try:
             self.metrics |= distributions(measures)
@@ -153,7 +153,7 @@ class Hardware(Component, ABC):
     @property
     @abstractmethod
     def shares_memory(self) -> bool:
-        """Whether all workers can access one tensor."""
+        """Whether all workers can access the same tensors in shared memory."""
 
     @property
     @abstractmethod

@@ -17,10 +17,11 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-FILE = "timeline.pt.trace.json.gz"  # in the folder of a run
+FILE = "timeline.pt.trace.json.gz"  # the timeline's name in the folder of a run
 MAX_EVENTS = 50_000  # the limit per run, including the events that name workers and lanes
-STEP, COMPUTE, COMMUNICATION, WAIT = "step", "compute", "communication", "wait"  # categories, and names of lanes
-LANES = (STEP, COMPUTE, COMMUNICATION, WAIT)  # from top to bottom
+# the categories of slices, and lane names
+STEP, COMPUTE, COMMUNICATION, WAIT = "step", "compute", "communication", "wait"
+LANES = (STEP, COMPUTE, COMMUNICATION, WAIT)  # the lanes from top to bottom
 MEETING, LOCK, IDLE, PAUSE = "wait for a meeting", "wait for a lock", "idle", "pause"  # names of waits
 DATA = "wait for data"
 
@@ -107,7 +108,8 @@ def write(path: Path, clock: str, workers: Mapping[int, WorkerTimeline]) -> Writ
     """
     until_s = min([_full_s([*workers.values()]), *(worker.known_until_s for worker in workers.values())])
     slices = [each for rank, worker in workers.items() for each in _slices(rank, worker, until_s)]
-    slices.sort(key=lambda each: (each["ts"], each["name"] != "send", -each["dur"]))  # a parent before its children
+    # sort a parent slice before its children
+    slices.sort(key=lambda each: (each["ts"], each["name"] != "send", -each["dur"]))
     names = [*_names({rank: worker.name for rank, worker in workers.items()}), *_name_lanes(slices)]
     until, room = until_s * 1e9, max(0, MAX_EVENTS - len(names) - 1)
     if len(slices) > room:

@@ -24,7 +24,8 @@ from harness.errors import UserError
 from harness.rules import Component, NonNegative, Positive
 
 CLONE_NEWNET = 0x40000000  # flag of unshare(2) and setns(2)
-FRAME_BYTES, WIRE_BYTES = 1514, 1538  # a full Ethernet frame, as tc counts it and with preamble, checksum and gap
+# a full Ethernet frame: the size that tc counts, and the size with preamble, checksum and gap
+FRAME_BYTES, WIRE_BYTES = 1514, 1538
 LARGEST_BYTES = 2**16  # the largest packet that a host can send
 QUEUE_BYTES = 2**26  # the queue of a link, long enough never to drop packets
 BURST_S = 3e-4  # an idle link may send this many seconds of traffic in one burst, to catch up when the kernel is late
@@ -61,13 +62,13 @@ class Links(Component):
         return min(self.burst_bytes // 2, LARGEST_BYTES)
 
     def limit(self, device: str) -> str:
-        """Return the command of `tc` that limits what a device sends."""
+        """Return the `tc` command that limits the sending rate of a network interface."""
         rate = self.bandwidth_bytes_per_s * FRAME_BYTES / WIRE_BYTES
         return f"qdisc add dev {device} root tbf rate {rate:.0f}bps burst {self.burst_bytes} limit {QUEUE_BYTES}"
 
 
 def address(host: int) -> str:
-    """Return the address at which other hosts reach this one.
+    """Return the IP address of a host.
 
     >>> address(0), address(300)
     ('10.0.0.2', '10.1.44.2')

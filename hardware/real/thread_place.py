@@ -147,7 +147,7 @@ class ThreadPlace(Place):
             self._run.meet(self.rank, Arrived("checkpoint"))
 
     def spend(self, seconds: float, idle: bool) -> None:
-        """Sleep for these seconds."""
+        """Sleep for `seconds`."""
         begin_s = time.perf_counter()
         with self.waits.recorded(IDLE) if idle else nullcontext():
             spend(seconds, self._leave_if_stopping)
@@ -155,7 +155,7 @@ class ThreadPlace(Place):
             self._computed_since(begin_s)
 
     def lock(self, name: str) -> AbstractContextManager[None]:
-        """Return a context that one thread at a time may enter."""
+        """Return a lock that only one thread may hold at a time."""
         self._leave_if_stopping()
         return held(self._run.locks, name, f"worker {self.rank}", self.waits)
 

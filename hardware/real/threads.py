@@ -146,7 +146,7 @@ class _Run:
                 raise disagreement(together[0], f"worker {other}", place)
 
     def holds(self, model: Model) -> bool:
-        """Return whether other workers share the model, or the part of it that is not replicated."""
+        """Return whether other workers share the model; for a split model, its part that is not replicated."""
         return self._shares(model.cold if isinstance(model, SplitModel) else model)
 
     def note(self, rank: int, kernel: Kernel, model: Model) -> None:
@@ -158,7 +158,7 @@ class _Run:
             self.loaded_rows = kernel.arrays | self.loaded_rows
 
     def publish(self, rank: int, measures: Measures) -> None:
-        """Keep a copy of what a worker has measured so far."""
+        """Keep a copy of a worker's measurements so far."""
         self._measures[rank] = copied(measures)
 
     def execution(self) -> Execution:

@@ -86,7 +86,8 @@ class Torchrun(Hardware):
     @property
     def ranks_on_this_host(self) -> int:
         """The launcher's number of ranks on this host, else the number of GPUs, else all ranks. It does not block."""
-        names = ("LOCAL_WORLD_SIZE", "SLURM_STEP_TASKS_PER_NODE", "SLURM_TASKS_PER_NODE")  # such as "8(x4),2"
+        # Slurm's values look like "8(x4),2"
+        names = ("LOCAL_WORLD_SIZE", "SLURM_STEP_TASKS_PER_NODE", "SLURM_TASKS_PER_NODE")
         given = re.match(r"\d+", next(filter(None, map(os.environ.get, names)), ""))
         if given:
             return int(given[0])

@@ -106,7 +106,8 @@ class Intervals:
 
     def __init__(self) -> None:
         self._begin_s, self._end_s = array("d"), array("d")
-        self._last_begin_s, self._last_end_s = inf, -inf  # faster to read than the arrays
+        # the last interval, which is faster to read here than in the arrays
+        self._last_begin_s, self._last_end_s = inf, -inf
 
     def add(self, begin_s: float, end_s: float) -> None:
         """Add an interval."""

@@ -268,7 +268,8 @@ class Simulated(Hardware):
             execution.metrics |= death_metrics(machine, program.budget_samples)
             if program.algorithm.needs_shared_memory:
                 look_at_the_end(execution, machine, workers)
-        measures = [getattr(place, "measures", {}) for place in simulation.places]  # absent after an early failure
+        # a rank that failed early has no measures
+        measures = [getattr(place, "measures", {}) for place in simulation.places]
         execution.add_measures(measures if execution.failure is None else so_far(measures))
         if execution.failure is None:
             execution.interleavings = [place.interleaving for place in simulation.places]

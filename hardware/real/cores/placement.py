@@ -74,7 +74,7 @@ def apply_policy(tensor: torch.Tensor, policy: str, nodes: Sequence[int]) -> str
         mask[node // 64] |= np.uint64(1 << node % 64)
     mode = MPOL_INTERLEAVE if policy == "interleave" else MPOL_BIND
     length = -(-tensor.nbytes // mmap.PAGESIZE) * mmap.PAGESIZE
-    # The kernel uses one bit less than the given number (mbind(2), BUGS).
+    # The kernel reads one bit less of the node mask than the given length (mbind(2), BUGS).
     arguments = (tensor.data_ptr(), length, mode, mask.ctypes.data, MASK_BITS + 1, 0)
     return _call(number, *arguments) or policy
 

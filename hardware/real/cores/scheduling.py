@@ -7,7 +7,7 @@ import platform
 import struct
 from contextlib import suppress
 
-SCHED_SETATTR = {"x86_64": 314, "aarch64": 274}  # numbers of the system call
+SCHED_SETATTR = {"x86_64": 314, "aarch64": 274}  # the system call's number, by architecture
 # the shortest time slice that Linux 6.12 and later grant; earlier kernels ignore the request
 SHORTEST_SLICE_NS = 100_000
 _ATTRIBUTES = struct.Struct("IIQiIQQQ")  # size, policy, flags, niceness, priority, slice, deadline, period

@@ -267,7 +267,7 @@ def init_metered_group(
     """Make a metered group the default process group, and meter later groups too; see `MeteredGroup`."""
     meter = Meter(stopwatch_of(device, name))
     routes.hand_batches_to_groups()
-    # `barrier` names its device itself
+    # `MeteredGroup.barrier` chooses its device itself
     warnings.filterwarnings("ignore", r"barrier\(\): using the device under current context")
     dist.Backend.register_backend(
         "metered",
@@ -281,7 +281,7 @@ def init_metered_group(
 
 
 def _is_on_cpu(value: Any) -> bool:
-    """Return whether a tensor, or one in nested lists, is on the CPU."""
+    """Return whether a tensor, or any tensor in nested lists, is on the CPU."""
     if isinstance(value, list | tuple):
         return any(map(_is_on_cpu, value))
     return isinstance(value, Tensor) and value.is_cpu

@@ -92,7 +92,7 @@ class StreamStopwatch(Stopwatch):
     ) -> None:
         self._record, self._settle, self._record_aside = record, settle, record_aside or record
         self._seconds = array("d")  # the times of readings 0, 1, 2, ... on the device's clock
-        self._pending: deque[Event] = deque()  # the events of later readings
+        self._pending: deque[Event] = deque()  # the events of later readings, whose times are not known yet
         self._noting = Lock()
         self._base, self._base_s = self._on_idle_device()
         # at each comparison: the device's time, and the offset of the host's clock
@@ -139,7 +139,7 @@ class StreamStopwatch(Stopwatch):
         has_happened = event is not None and any(event.query() for _ in range(POLLS))
         width_s, self._due_s = time.perf_counter() - before_s, before_s + ALIGN_S
         if event is not None and has_happened and width_s <= WIDEST_S:
-            self._collect()  # so that the base is a recent event
+            self._collect()  # so that later times are measured from a recent event
             self._compare(event, before_s + width_s / 2)
 
     def _compare(self, event: Event, host_s: float) -> None:

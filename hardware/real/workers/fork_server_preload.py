@@ -13,7 +13,7 @@ for number in (signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2):
 
 from hardware.real.workers.worker_process import import_optimizers  # noqa: E402 - slow: ignore signals first
 
-import_optimizers()  # once for all workers
+import_optimizers()  # import once here, for all workers
 del os.environ[SAFE_VARIABLE]  # programs that workers start find modules as usual
 
 # Workers end by os._exit, which skips this handler. The server runs the handler once its parent and all workers have

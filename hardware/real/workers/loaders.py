@@ -233,7 +233,8 @@ def _serve(
     with suppress(Exception):  # the first request hits the same error, and reports it
         if stream is not None:
             stream.begin_anew()
-        problem.read(torch.zeros(1, dtype=torch.int32), RandomStream(0))  # datasets open their files now
+        # a first read makes datasets open their files now
+        problem.read(torch.zeros(1, dtype=torch.int32), RandomStream(0))
         if stream is not None and program.attempt.start is not None:
             stream.skip_to(program.attempt.start.samples)
     while True:

@@ -71,7 +71,7 @@ class ProcessPlace(RankPlace):
         self._packer, self._packing = Packer(), Lock()
 
     def shared(self, name: str, tensor: torch.Tensor, node: int | None) -> torch.Tensor:
-        """Return one tensor in shared memory, placed on the node or by the policy, and initialised by rank 0."""
+        """Return a tensor in shared memory, placed on `node` or by the policy, and initialised by rank 0."""
         offset = self.ask(Arrived.to_share(name, tensor, node))
         common = tensor_over(self._launch.shared.map(max(tensor.nbytes, 1), offset), tensor.shape, tensor.dtype)
         policy = self.crew.policy(node)

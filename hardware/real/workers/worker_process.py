@@ -91,7 +91,7 @@ def keep_freed_memory(top_bytes: int = 256 << 20) -> None:
     Args:
         top_bytes: the most free memory that is kept at the end of the heap.
     """
-    if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):  # only glibc has it
+    if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):  # only glibc has mallopt
         mallopt(M_MMAP_THRESHOLD, 32 << 20)
         mallopt(M_TRIM_THRESHOLD, top_bytes)
 

@@ -80,7 +80,7 @@ def address_towards(host: str) -> str:
     try:
         family, kind, _, _, to = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)[0]
         with closing(socket.socket(family, kind)) as probe:
-            probe.connect(to)  # sends nothing
+            probe.connect(to)  # connecting a UDP socket sends nothing
             return str(probe.getsockname()[0])
     except OSError as error:
         raise UserError(f"MASTER_ADDR={host} is no host that this one can reach ({error.strerror})") from error

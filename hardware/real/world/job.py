@@ -141,5 +141,5 @@ def _trials(problem: Problem) -> Iterator[bytes]:
     findings = problem.findings()
     trials = findings.pop("_trials", {})
     for entry in [*findings.items(), *trials.items()]:
-        with suppress(NoData):  # such as a model
+        with suppress(NoData):  # skip values that are not plain data, such as a model
             yield encode(entry)

@@ -76,7 +76,7 @@ class _Leader:
         self._store, self._cards, self._num_ranks = store, cards, crew.num_workers
         self._job = Job.of(crew, program, [card.clock for card in cards])
         self._monitor, self._counters, flag = monitor, StoreCounters(store), LeadingFlag(store)
-        self._observations: list[list[Observation]] = [[] for _ in cards]  # by rank
+        self._observations: list[list[Observation]] = [[] for _ in cards]  # the snapshots of each rank
         self._line = StoreLine(store, 0, self._job, lambda seen: self._keep(0, spooled(seen, monitor.folder)), flag)
         self._pauses = Pauses(flag, self._counters, monitor, program.workers(crew.num_workers), crew.timeout_s)
         self._program = program

@@ -86,7 +86,7 @@ class WorldStore:
             raise NoData(f"{key!r} in the store of the ranks cannot be read, since {error}: {fix}") from error
 
     def take(self, key: str) -> Any:
-        """Return the value of a key, after waiting until there is one, and delete it."""
+        """Wait until a key has a value, then return the value and delete the key."""
         value, number = self.get(key), 1
         self._mine.delete_key(key)
         while self._mine.delete_key(f"{key}/{number}"):

@@ -19,7 +19,7 @@ from hardware.simulated.engine.activity import Signal
 if TYPE_CHECKING:
     from hardware.simulated.communication.gloo_threads import GlooThreads
 
-_EVER_S = sys.float_info.max  # later than every finite time
+_EVER_S = sys.float_info.max  # a time that is later than every real event, but finite
 
 Route = Literal["plain", "host", "pair", "group"]
 """How a message travels. "plain": independently of other messages, as over gloo between CPUs. "host": the same between

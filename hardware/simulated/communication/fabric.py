@@ -262,7 +262,7 @@ class Channel:
         self._simulated = [ranks[index] for index in simulated]
         self._places = {
             rank: place for place, rank in enumerate(simulated.tolist())
-        }  # each rank's index among the simulated ones
+        }  # each rank's index among the simulated ranks
         self._words, self._group = listed(ranks), frozenset(ranks)
         self._meetings: dict[int, _Meeting] = {}
         self._mailbox = Mailbox(fabric, ranks)

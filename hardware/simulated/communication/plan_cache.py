@@ -8,7 +8,7 @@ from hardware.simulated.network.base import Network
 from hardware.simulated.network.plans import Plan
 from hardware.simulated.network.protocol import Protocol
 
-_KEPT_BYTES = 32 * 2**20  # size of the cache
+_KEPT_BYTES = 32 * 2**20  # the size limit of the cache of plans
 Targets = tuple[int, ...]  # for each rank of an all-to-all, the one rank that gets its whole payload
 
 

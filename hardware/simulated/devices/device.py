@@ -208,7 +208,7 @@ class HostDevice(Processor[Part], Device):
             self._get_core(began_s + core.slice_s, offers=1 + part.is_from_anyone)
         share = core.message_share if part.is_message else core.core_share
         if lost_s := share * self.account.computing.within(part.began_s, min(began_s, part.ended.at_s)):
-            self._occupy(lost_s)  # the core makes up the computing time that the exchange has taken from it
+            self._occupy(lost_s)  # the core catches up on the compute time that the exchange took
 
     def _get_core(self, until_s: float, offers: int) -> None:
         """Block a background activity until its worker waits, yields the core, or uses up its time slice.

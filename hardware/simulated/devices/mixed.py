@@ -17,7 +17,7 @@ def device_of(rank: int, first: Compute, from_rank: Mapping[int, Compute]) -> Co
 
 
 def check_kinds(first: Compute, from_rank: Mapping[int, Compute]) -> None:
-    """Refuse devices that one protocol cannot connect, and an entry that hides `hardware.compute`."""
+    """Refuse kinds of devices that one protocol cannot connect, and an entry that hides `hardware.compute`."""
     for rank, each in from_rank.items():
         rule = "must name ranks above 0, which has hardware.compute"
         require(rank > 0, "hardware.compute_from_rank", rule, rank)

@@ -9,7 +9,7 @@ import numpy as np
 
 from harness.errors import UserError, require
 
-_BLOCK = 1024  # random factors drawn together
+_BLOCK = 1024  # the number of random factors that are drawn at once
 
 
 class Pace:

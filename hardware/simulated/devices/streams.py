@@ -187,7 +187,7 @@ class Event:
         self.signal = (stream or self.device.current_stream()).mark()
 
     def wait(self, stream: StreamCalls | None = None) -> None:
-        """Make a stream, or the current one, wait for the event."""
+        """Make `stream`, or the current stream, wait for the event."""
         (stream or self.device.current_stream()).wait_event(self)
 
     def synchronize(self) -> None:
@@ -251,7 +251,7 @@ class StreamDevice(Device):
         self.current_stream().put(partial(self._copying[to_host].run, run_s, self.host_s()))
 
     def read(self) -> None:
-        """Let the host wait for the current stream, whose values it reads."""
+        """Make the host wait for the current stream, so that the host can read a tensor's values."""
         if not self._engine.current.uncharged:
             self.current_stream().synchronize()
 

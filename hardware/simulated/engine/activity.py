@@ -69,8 +69,8 @@ class Activity:
         self.waits_for: Reason = "its start"
         self.finished = False
         self.dies_s = self.alarm_s = float("inf")
-        self.pay: Callable[[float], None] = self.charge  # spends the deferred seconds
-        self.measure: Callable[[], float] | None = None  # returns the seconds that it has computed since the last call
+        self.pay: Callable[[float], None] = self.charge  # the function that charges the deferred seconds
+        self.measure: Callable[[], float] | None = None  # returns the compute seconds since its last call
         self.where: Callable[[], object] | None = None
         self.beside: Activity | None = None
         self.wake = lambda: None

@@ -40,7 +40,7 @@ from harness.tracebacks import shortened
 USUAL_S = (600.0, 1800.0)  # torch's default timeouts for NCCL and for gloo
 POLL_S = 1e-6  # virtual seconds of an unsuccessful poll, so that a polling loop advances time; assumed
 LOOK_S = 0.25  # host seconds between two calls of `look` in the main thread
-INTERRUPT_S = 0.5  # host seconds that activities have to end after Ctrl-C, before the running one is interrupted
+INTERRUPT_S = 0.5  # host seconds that activities get to end after Ctrl-C, before the running one is interrupted
 END_S = 5.0  # host seconds to wait for the next activity to end after the run; then the rest are abandoned
 
 
@@ -254,10 +254,10 @@ class Engine:
         self._suspend(activity, "its turn")
 
     def _put(self, time_s: float, rank: int, entry: Activity | Callable[[], None]) -> float:
-        """Put an entry on the agenda; return its time as SimPy's clock will show it, which may differ by a rounding."""
+        """Put an entry on the agenda, and return its time, rounded as SimPy's clock will round it."""
         now_s = self.env.now
         if time_s > now_s:
-            time_s = now_s + (time_s - now_s)  # as SimPy will round it
+            time_s = now_s + (time_s - now_s)  # round as SimPy will
             self.env.timeout(time_s - now_s)  # so that SimPy's clock stops at that time
         else:
             time_s = now_s

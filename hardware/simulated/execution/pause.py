@@ -1,4 +1,4 @@
-"""Stops the simulated ranks while the runner evaluates: they share its process, and so its random generators."""
+"""Pauses the simulated ranks while the runner evaluates, since they share the runner's random generators."""
 
 import threading
 import time

@@ -51,7 +51,7 @@ class RealValues:
         glibc gives each thread its own heap, in which every rank would fault in pages for its own activations. It fixes
         the number of heaps once a process has more than eight, so call this early.
         """
-        if self._setting != 1 and (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)):  # only glibc has it
+        if self._setting != 1 and (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)):  # only glibc has mallopt
             for option, value in {M_ARENA_MAX: 1, M_MMAP_THRESHOLD: 32 << 20, M_TRIM_THRESHOLD: 1 << 30}.items():
                 mallopt(option, value)
 

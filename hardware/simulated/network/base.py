@@ -1,4 +1,4 @@
-"""The interface of networks: what a topology declares, and the links that result from it."""
+"""The interface of network topologies, and the links that a topology consists of."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable

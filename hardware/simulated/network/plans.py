@@ -298,7 +298,7 @@ def reverse(plan: Plan) -> Plan:
 
 
 def one_by_one(num_ranks: int, *parts: Plan) -> Plan:
-    """Return the plan that carries out several plans of the same ranks one after the other."""
+    """Return the plan that runs several plans of the same ranks one after the other."""
     return Plan(num_ranks, tuple(row for plan in parts for row in plan.rounds))
 
 

@@ -329,7 +329,7 @@ class Edges(Network):
         return np.arange(num_devices) // self.devices_per_host
 
     def wires(self, num_devices: int) -> Wires:
-        """Return the links `<a>-<b>` and `<b>-<a>` for every edge, and those inside hosts.
+        """Return the links `<a>-<b>` and `<b>-<a>` for every edge, and the links inside hosts.
 
         These are `device<i>.out` and `device<i>.in`, or one `host<i>` that the workers of a host share.
         """

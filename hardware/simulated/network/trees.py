@@ -10,7 +10,7 @@ from hardware.simulated.network.plans import Plan, Step, step
 
 
 def binomial_broadcast(num_ranks: int, payload_bytes: float, root: int = 0) -> Plan:
-    """Return the plan in which every rank that has the payload passes it on: 1, 2, 4, ... ranks have it."""
+    """Return the plan in which every rank that has the payload forwards it, which doubles the holders each step."""
     rounds = []
     for reach in _reaches(num_ranks):
         pairs = [(i, i + reach) for i in range(min(reach, num_ranks - reach))]

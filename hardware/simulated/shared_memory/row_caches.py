@@ -39,7 +39,7 @@ class RowCache:
 
 
 class RowCaches:
-    """The caches that each core has for itself, and those that the cores of a socket share."""
+    """The private cache of each core, and the shared cache of each socket."""
 
     def __init__(self, memory: SharedMemory, num_ranks: int) -> None:
         self._cores, self._sockets = ([at(rank) for rank in range(num_ranks)] for at in (memory.core, memory.socket))

@@ -189,7 +189,7 @@ class SharedModels:
 
         Both are relative to randomly ordered rows in the memory of the rank's own socket.
         """
-        assert self._kernel_cost is not None  # checked by the caller
+        assert self._kernel_cost is not None  # the caller has checked this
         row_s, nonzero_s = self.remote_row_s(rank, kernel)
         own_s, saved = self._kernel_cost.of(kernel).nonzero_s, 1.0 - self._memory.sequential_rows
         if self._sequential[rank] or kernel.row_data is None or len(samples) == 0:
@@ -252,7 +252,7 @@ class SharedModels:
 
     def _compose(self, setup: _Setup, model: Model) -> tuple:
         kernel, access, memory = setup.kernel, setup.access, self._memory
-        assert self._kernel_cost is not None  # checked by the caller
+        assert self._kernel_cost is not None  # the caller has checked this
         cost = self._kernel_cost.of(kernel)
         like = native_model(model)
         slots = model.slots.numpy() if isinstance(model, SplitModel) else np.empty(0, np.int32)

@@ -49,7 +49,7 @@ More help:
   {run} all --help             every option of every group
 --config-dir DIR adds options of your own, to these pages too."""
 WIDTH = 100  # the width of a help page, in columns
-WIDEST = 46  # the widest setting whose comment stands beside it; a wider one has its comment below
+WIDEST = 46  # the widest setting whose comment fits on its line; a wider setting has its comment below
 Rows = dict[str, tuple[str | None, str]]  # by key: the setting's value, if it takes one, and its description
 
 

@@ -12,7 +12,7 @@ from hardware.real.workers.output import LOG_VARIABLE
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError, unwritable
 
-LOG = "log.txt"  # in the folder of a job
+LOG = "log.txt"  # the log's name in the folder of a job
 
 
 @contextmanager

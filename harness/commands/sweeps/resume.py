@@ -19,7 +19,7 @@ from harness.settings.folders import CONF, CONFIG_DIR, folders, shown
 from harness.settings.saved_command import SavedCommand
 from harness.terminal.commands import typed
 
-FILE = "sweep.json"  # the arguments that started the sweep
+FILE = "sweep.json"  # the file with the arguments that started the sweep
 KEY = "resume="
 
 
@@ -86,7 +86,8 @@ def sweep_continued(name: str, rest: Sequence[str]) -> list[str]:
         )
     saved, rest = command.entered(rest)
     pairs = zip(["", *rest], rest, strict=False)
-    others = [each for before, each in pairs if of_hydra(each) or {before, each} & {*CONFIG_DIR}]  # such as a launcher
+    # Hydra's own overrides, such as a launcher
+    others = [each for before, each in pairs if of_hydra(each) or {before, each} & {*CONFIG_DIR}]
     return [*saved, *others, *_going_on(command.places.now)]
 
 

@@ -61,7 +61,7 @@ def _launched(config: DictConfig, launcher: Launcher, jobs: Sequence[Job], at_on
         if folder.is_dir():  # a job on a cluster may outlive the command that has started it
             with alone_in(folder, "job"):
                 pass
-    OmegaConf.save(config, directory / "multirun.yaml")  # as Hydra's own sweeper does
+    OmegaConf.save(config, directory / "multirun.yaml")  # Hydra's own sweeper writes this file too
     for job in jobs:
         if job.number in finished:
             Terminal().say(finished[job.number].again().line(config.hydra.callbacks.report.width))

@@ -69,7 +69,7 @@ class Measured:
         return geometric_mean(self.samples(key))
 
     def over(self, other: "Measured", key: str = "target/time_s") -> Interval:
-        """Return the ratio of two means. Runs with the same seeds begin with the same model, so they are paired."""
+        """Return the ratio of this row's mean to `other`'s. Runs with equal seeds start alike, so they are paired."""
         is_paired = self.summaries.keys() == other.summaries.keys()
         return (ratio if is_paired else unpaired_ratio)(self.samples(key), other.samples(key))
 
@@ -99,7 +99,7 @@ class Contest:
         return one.is_whole and other.is_whole and (found := one.over(other)).low <= 1 <= found.high
 
     def entry(self, row: Measured) -> Entry:
-        """Return a row as --json writes it. A value that does not exist is None."""
+        """Return a row as the dictionary that --json writes. Missing values are None."""
         winner, setup, baseline = row.winner, row.winner.row.setup, self.baseline
         found: Entry = {"algorithm": setup.choices["algorithm"], "num_workers": row.num_workers}
         found |= {"hardware": setup.choices["hardware"], "problem": setup.choices["problem"]}

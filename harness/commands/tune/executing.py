@@ -24,7 +24,7 @@ from harness.tuning.trials import Result, Settings, Trial
 
 
 def as_overrides(settings: Settings) -> list[str]:
-    """Return tuned settings as a user types them.
+    """Format tuned settings as command-line overrides.
 
     >>> as_overrides((("algorithm.period", 8), ("algorithm.learning_rate", 6.1e-05)))
     ['algorithm.period=8', 'algorithm.learning_rate=6.1e-05']

@@ -84,7 +84,7 @@ class Check:
                 part(common)
             except _Failed as failure:
                 self.result.failures.append(failure.args)
-            except Exception as error:  # such as a file that a run has not written
+            except Exception as error:  # for example, a run has not written an expected file
                 self.result.failures.append((f"its results cannot be read: {type(error).__name__}: {error}", None))
 
     @property
