@@ -31,7 +31,7 @@ class UserError(TwinclockError, ValueError):
     """A setting that cannot work. The message names the field, the value, the rule and the fix.
 
     Args:
-        field: the setting that the message begins with, if it does.
+        field: the name of the setting, if the message begins with it.
     """
 
     def __init__(self, message: str = "", field: str = "") -> None:
@@ -40,7 +40,7 @@ class UserError(TwinclockError, ValueError):
 
 
 class Unfit(UserError):
-    """An algorithm cannot train this problem. The message gives the reason; the command line adds both names."""
+    """An algorithm cannot train this problem. The message says why; the command line adds the names of both."""
 
 
 class Diverged(TwinclockError):

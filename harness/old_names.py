@@ -45,7 +45,7 @@ class Table:
                 self.names.setdefault(self.current(module), {})[name] = (old, new)
 
     def current(self, module: str) -> str:
-        """Return today's name of a module, by its own row or that of the nearest package around it."""
+        """Return the current name of a module, from its own row or the row of its nearest parent package."""
         package = module
         while package and package not in self.modules:
             package = package.rpartition(".")[0]
@@ -91,7 +91,7 @@ class OldNameFinder:
 
 
 class _Alias:
-    """Loads an old module as the new module itself, so that classes and state exist once."""
+    """Loads an old module name as an alias of the new module, so that classes and state exist only once."""
 
     def __init__(self, new: Any, table: Table) -> None:
         self._new, self._table = new, table

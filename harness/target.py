@@ -18,7 +18,8 @@ from harness.errors import require
 from harness.rules import Component
 
 LOSS = "train/loss"
-ROUGH = 0.05  # a crossing is rough if the evaluations around it are further apart than this fraction of its samples
+# A crossing is rough if the evaluations around it are further apart than this fraction of the samples so far.
+ROUGH = 0.05
 KEYS: tuple[str, ...] = ("target/value", "target/metric", "target/mode", "target/reached", "target/time_s")
 KEYS += ("target/samples_per_s",)
 KEYS += ("target/advice", "target/uncertainty_frac", "stat/epochs_to_target", "stat/steps_to_target")

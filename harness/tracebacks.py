@@ -1,4 +1,4 @@
-"""Finds the user's own lines in a traceback: a mistake in their component is rarely one in the code that calls it."""
+"""Finds the user's own lines in a traceback, since an error in their component is rarely the fault of ours."""
 
 import os
 import sysconfig

@@ -57,7 +57,7 @@ def compare(*runs: Folder | Iterable[Folder], metrics: Sequence[str] = (), targe
 
 
 class Comparison:
-    """Runs side by side. A notebook shows the answer, the tables, and the losses over time."""
+    """A comparison of runs. A notebook shows the conclusions, the tables, and the losses over time."""
 
     def __init__(
         self, runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str], keeps_alive: object = None

@@ -1,4 +1,4 @@
-"""A model and datasets that are Python objects, as settings of `problem=custom`.
+"""Turns a model and datasets that are Python objects into settings of `problem=custom`.
 
 Each object is pickled into a file that is named by its content. Workers load it from there, and a run with the same
 objects finds its baseline and its twin. cloudpickle also stores the classes that a notebook or a script defines.

@@ -38,7 +38,7 @@ def load(folder: str | Path, config_dir: str | Path | None = None) -> Result:
 
 
 class Result:
-    """A run. A notebook shows it as its summary and its loss curve.
+    """A recorded run. A notebook displays its summary and its loss curve.
 
     Attributes:
         folder: the run's folder.

@@ -115,7 +115,7 @@ def in_own_process(task: str, arguments: Sequence[str], quiet: bool) -> dict[str
 
 @contextmanager
 def _started(request: str, stamp: str) -> Iterator[Process]:
-    """Yield a run's process. It has its own session, so that it gets exactly one interrupt, also from a notebook."""
+    """Yield a run's process. It has its own session, so that it gets exactly one interrupt, even from a notebook."""
     environment = os.environ | {"PYTHONIOENCODING": "utf-8"}
     with forking.forked(stamp, request, environment) as forked:
         if forked:

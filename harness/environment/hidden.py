@@ -8,7 +8,7 @@ import re
 
 SHORTEST = 4  # the shortest value to hide; a shorter one would match unrelated words and numbers
 _REFERENCE = re.compile(r"\$\{oc\.env:(\w+)\}")
-_variables: dict[str, str] = {}  # the name of each hidden value's variable
+_variables: dict[str, str] = {}  # maps each hidden value to the name of its variable
 
 
 def hide(value: str, variable: str) -> None:

@@ -58,7 +58,8 @@ def find_driver(library: str = "libcuda.so.1") -> Driver | None:
     version, count = ctypes.c_int(), ctypes.c_int()
     try:
         cuda = ctypes.CDLL(library)
-        if cuda.cuDriverGetVersion(ctypes.byref(version)) or not version.value:  # the toolkit's stub fails here
+        # The CUDA toolkit's stub library fails here.
+        if cuda.cuDriverGetVersion(ctypes.byref(version)) or not version.value:
             return None
         has_failed = cuda.cuInit(0) or cuda.cuDeviceGetCount(ctypes.byref(count))
         gpus = [] if has_failed else [_gpu(cuda, number) for number in range(count.value)]

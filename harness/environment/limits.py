@@ -39,7 +39,7 @@ def free_bytes() -> int:
 
 
 def allow_files_for(num_processes: int) -> None:
-    """Raise this process's limit of open files for its child processes, as far as the hard limit allows."""
+    """Raise the limit on open files to make room for this many child processes, up to the hard limit."""
     count = 256 + 9 * num_processes  # each process needs pipes, sockets and shared memory
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if 0 <= soft < count:

@@ -42,8 +42,8 @@ class Limit(NamedTuple):
 RANKS = Limit(2**19, "ranks")
 SIMULATED_RANKS = Limit(2**14, "ranks that are simulated one by one")  # each rank is a thread
 MIXED_WORKERS = Limit(2**12, "workers in a mixing matrix")  # finding its eigenvalues takes cubic time
-PROCESSES = Limit(256, "processes")  # the limit for each core
-THREADS = Limit(1024, "threads")  # the limit for each core
+PROCESSES = Limit(256, "processes")  # per core
+THREADS = Limit(1024, "threads")  # per core
 SOCKETS = Limit(1024, "sockets")
 LAYERS = Limit(10_000, "layers")
 EXPERTS = Limit(2**16, "experts")

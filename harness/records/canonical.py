@@ -54,7 +54,7 @@ def first_difference(then: Mapping[str, Any], now: Mapping[str, Any]) -> str:
 def differences(then: Mapping[str, Any], now: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, Any, Any]]:
     """Yield (key, old value, new value) for each setting that differs. A missing value is None.
 
-    Classes of components are compared only if both configurations name them, and by the names that they have today.
+    Components' classes are compared only if both configurations name them, and under their current names.
     """
     for key in {**now, **then}:
         old, new = then.get(key), now.get(key)

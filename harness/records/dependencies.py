@@ -145,7 +145,7 @@ def _module_files() -> Iterator[tuple[str, str]]:
 
 
 def _loaded_code() -> Iterator[tuple[str, str]]:
-    """Yield the entries and stamps of the modules that are not installed, or whose package a setting names."""
+    """Yield (entry, stamp) for each loaded module that is not installed, or whose package a setting names."""
     for name, file in _module_files():
         package = name.partition(".")[0]
         if package in reads.packages or (_is_loose(file) and not name.startswith("__")):

@@ -15,7 +15,7 @@ from typing import Any
 from harness.errors import UserError, unwritable
 from harness.records.canonical import digest
 
-AUTO = "auto"  # the value of `resume=` that starts a run or continues it
+AUTO = "auto"  # the value of `resume=` that continues the command's run, or starts one if there is none
 
 
 @dataclass(frozen=True)
@@ -25,7 +25,7 @@ class Job:
     Args:
         name: an identifier that stays the same when the job restarts.
         restarts: how often the job has restarted; infinite if any second start under this name is a restart.
-        is_script: whether one start may run the same command several times, for several runs.
+        is_script: whether the job is a script, which may run the same command several times to get several runs.
     """
 
     name: str
@@ -37,7 +37,8 @@ def jobs_of(environment: Mapping[str, str]) -> list[Job]:
     """Return the jobs that a process belongs to, the innermost first."""
     jobs, under_torchrun = [], "TORCHELASTIC_RESTART_COUNT" in environment
     if under_torchrun:
-        # The run id is "none" by default. The folder of an agent's logs is new for each command that a user types.
+        # torchrun's run id is "none" by default, so also use the agent's log folder, which is new for each typed
+        # command.
         logs, attempt, _ = environment.get("TORCHELASTIC_ERROR_FILE", "").rpartition("/attempt_")
         name, count = f"torchrun {environment.get('TORCHELASTIC_RUN_ID')}", environment["TORCHELASTIC_RESTART_COUNT"]
         jobs.append(Job(f"{name} {platform.node()} {logs}") if attempt else Job(name, int(count)))

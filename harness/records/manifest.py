@@ -109,7 +109,7 @@ def _with(option: str, settings: Mapping[str, Any] | None) -> str:
 
 
 def pair_id(algorithm: Any, problem: Any, data: Any, num_workers: int, seed: int) -> str:
-    """Return the id that a simulated run shares with its real twin. It depends on everything but the hardware.
+    """Return the id that a simulated run shares with its real twin. It ignores the hardware.
 
     Args:
         algorithm, problem, data: the resolved configurations of these components, in plain types.
@@ -183,7 +183,7 @@ def host() -> dict[str, Any]:
 
 def git_state(file: Path) -> dict[str, Any]:
     """Return commit and dirty flag of the repository that tracks `file`, under the key "git"; empty if none does."""
-    # A package installed into an environment lies inside somebody else's repository, which does not track it.
+    # An installed package may lie inside another project's repository, which does not track it.
     if _git(file, "ls-files", "--error-unmatch", file.name) is None:
         return {}
     commit, changes = _git(file, "rev-parse", "HEAD"), _git(file, "status", "--porcelain")

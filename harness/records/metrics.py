@@ -79,7 +79,7 @@ class SteadyRates:
         self._marks = [*marks]
 
     def until(self, seen: Observation) -> Row:
-        """Return the rates of the next row."""
+        """Return the rates for the row of the next observation."""
         least_s = seen.time_s / max(1, len(self._marks)) / 2
         earlier = (mark for mark in reversed(self._marks) if seen.time_s - mark[0] > least_s and mark[1] < seen.samples)
         found = next(earlier, None)

@@ -25,7 +25,7 @@ class Outcome:
         timeline: writes a file of every worker's activities; None if there is no timeline.
         interleavings: the timing-dependent decisions, by rank; empty if the run cannot be replayed from them.
         unevaluated: the number of final rows without losses, because the run was stopped during their evaluation.
-        weights: writes the final model into a folder; None if it is not to be kept, or only the workers had it.
+        weights: writes the final model into a folder; None if the model is not saved, or the workers have saved it.
         was_told_to_stop: whether SIGTERM came during a run with checkpoints. The run may still have finished.
         notices: notes that arose during the run on how it differs from what was asked for, for the manifest.
         probes: the evaluations that located the target, with the keys of `rows`.
@@ -56,7 +56,7 @@ class Outcome:
         return "diverged" if isinstance(self.failure, Diverged) else "failed"
 
     def keep(self, record: Record) -> None:
-        """Write rows, weights, summary, facts, tags, notices and timeline to a record that was started."""
+        """Write the rows, weights, summary, facts, tags, notices and timeline to a started record."""
         if self.rows:
             try:
                 record.rewrite(self.rows)
@@ -78,5 +78,5 @@ class Outcome:
             record.attach(TIMELINE, self.timeline)
 
     def report(self, tracker: Tracker) -> None:
-        """Report the summary and the tags to a tracker that has all rows, and finish it."""
+        """Report the summary and the tags to a tracker that already has all rows, and finish the tracker."""
         tracker.finish(self.summary, exit_code=int(self.failure is not None), tags=self.tags)

@@ -24,7 +24,7 @@ from harness.errors import UserError
 from harness.terminal.commands import typed
 
 VARIABLE = "TWINCLOCK_CALIBRATION"
-FORMAT = 6  # increase it when earlier files lack a constant, or when workers have become faster
+FORMAT = 6  # the file format; increase it when a constant is added, or when workers have become faster
 REFERENCE = "${calibrated:"  # the prefix with which settings refer to the constants
 
 

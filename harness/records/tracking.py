@@ -43,7 +43,7 @@ class Tracking(ABC):
                 return Printed()
     """
 
-    writes_files: ClassVar[bool] = True  # whether the run keeps a record of its own
+    writes_files: ClassVar[bool] = True  # whether the run writes its own record files
 
     @abstractmethod
     def open(self, info: RunInfo) -> Tracker:
@@ -95,7 +95,7 @@ class WandB(Tracking):
         entity: user or team; None for the default one.
         mode: "offline", "online", "disabled", or one of W&B's aliases for these.
         directory: W&B's own files go to `<directory>/wandb`, the same for all runs.
-        name, notes, group, id: these fields of the run on W&B; None for the defaults.
+        name, notes, group, id: the fields of the same names on W&B; None for the defaults.
         tags: further tags, as a list or separated by commas.
     """
 

@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 MAX_ROWS = 2000  # the most rows per call of `log`: W&B draws no more points, and each takes 0.1 ms
 INIT_TIMEOUT_S = 10.0
 FINISH_TIMEOUT_S = 15.0  # rows are sent during the run, so that little is left at its end
-UPLOAD_TIMEOUT_S = 60.0  # for the figures of a comparison
+UPLOAD_TIMEOUT_S = 60.0  # the timeout for uploading the figures of a comparison
 OVER_EPOCHS = ("train/*", "eval/*", "ensemble/*", "perf/*", "async/*", "stat/*")
-CURVES = ("train/", "eval/")  # keys that are drawn over run time too
-BY_TIME = "by_time/"  # prefix of these copies, since W&B draws a key over one axis only
+CURVES = ("train/", "eval/")  # prefixes of the keys that are also plotted over run time
+BY_TIME = "by_time/"  # the prefix of their copies, since W&B plots a key over only one axis
 
 
 @contextmanager
@@ -62,7 +62,7 @@ def _wandb_environment() -> dict[str, str]:
 with contained("offline"):
     import wandb
 
-if hasattr(wandb.util, "working_set"):  # every run would list the installed packages anew, which takes 0.2 s
+if hasattr(wandb.util, "working_set"):  # cached, or every run would list the installed packages again, in 0.2 s
     _packages = wandb.util.working_set
     wandb.util.working_set = cache(lambda: list(_packages()))
 
@@ -170,7 +170,7 @@ def _require_key() -> None:
     host = wandb.setup().settings.base_url
     online = "tracking.mode=online (WANDB_MODE) needs a"
     try:
-        # not the public login(), which would ask for a missing key
+        # The public login() would prompt for a missing key.
         found = authenticate_session(host=host, source="twinclock", prompt=False)
     except wandb.errors.AuthenticationError as error:
         raise UserError(f"{online} valid W&B key ({error}): run `wandb login`") from error
@@ -216,7 +216,7 @@ def sync_command(settings: WandB, run: wandb.Run) -> str:
 
 
 def folders(settings: WandB, run_id: str) -> list[Path]:
-    """Return the folders in which W&B has written a run: one, and one more each time that it was resumed."""
+    """Return the folders in which W&B has written a run: one for its start, and one for each resume."""
     name = glob.escape(run_id)
     return sorted(file.parent for file in Path(settings.directory, "wandb").glob(f"*run-*-{name}*/run-{name}.wandb"))
 

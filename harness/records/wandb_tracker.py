@@ -47,7 +47,7 @@ def begin_run(settings: "WandB", info: RunInfo, resumes: bool) -> Any:
         tags=list(dict.fromkeys([*info.tags, *settings.tags])),
         config=config,
     )
-    # The parameters of an agent's sweep replace ours, so that `algorithm: ddp` would hide the algorithm's settings.
+    # A W&B sweep agent's parameters replace ours, so `algorithm: ddp` would hide the algorithm's settings.
     groups = {key: value for key, value in config.items() if isinstance(value, Mapping)}
     if hidden := {f"{key}_settings": value for key, value in groups.items() if isinstance(run.config.get(key), str)}:
         run.config.update(hidden, allow_val_change=True)

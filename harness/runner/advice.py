@@ -106,7 +106,7 @@ def search_advice(rows: Sequence[Row], target_loss: float, trials: int) -> str:
     first, last, epochs = rows[0]["train/loss"], rows[-1]["train/loss"], rows[-1]["progress/epoch"]
     if not 0 < target_loss < last < first:
         return ""
-    # twice the reserve, since short trials vary more
+    # Use twice the safety factor, since short trials vary more.
     needed = 2 * RESERVE * epochs * math.log(first / target_loss) / math.log(first / last)
     shared = f"{trials} trials shared {epochs:.3g} epochs, too few for the best of them"
     if needed > epochs * FURTHEST:
@@ -128,14 +128,14 @@ def batch_size_for(times: float, batch: float, algorithm: Algorithm, num_workers
         None if no such size exists, or if the algorithm picks its own samples.
     """
     own = algorithm.batch_size
-    batches = min(batch / own, num_workers) if own else 1.0  # the batches that one update averages
+    batches = min(batch / own, num_workers) if own else 1.0  # the number of batches that one update averages
     size = math.floor(own / min(times, batches))
     enough = times <= batches or times == math.inf
     return size if enough and smallest_batch(algorithm) <= size < own and algorithm.takes != "own" else None
 
 
 def rounded_up(epochs: float) -> str:
-    """Return a number of epochs, rounded up to two digits.
+    """Format a number of epochs, rounded up to two significant digits.
 
     >>> rounded_up(30.02), rounded_up(101.0), rounded_up(0.123)
     ('31', '110', '0.13')
@@ -148,7 +148,7 @@ def epochs_to(curve: Sequence[tuple[float, float]], target_loss: float) -> float
     """Return the epochs needed to reach the target if the loss keeps its trend, including a safety factor.
 
     Args:
-        curve: at least two pairs of epochs and loss, both above 0.
+        curve: at least two (epochs, loss) pairs, with both values above 0.
 
     Returns:
         infinity if the loss falls too slowly to extrapolate; None if it does not fall steadily.

@@ -27,7 +27,7 @@ class Attempts:
 
     Attributes:
         attempt: the latest attempt that has begun.
-        spent: the run's time so far.
+        spent: the run time so far.
         was_told_to_stop: whether the process has received SIGTERM.
     """
 

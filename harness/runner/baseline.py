@@ -100,7 +100,7 @@ def find_references(
 
     Raises:
         UserError: if there is no such run id, or that run is not comparable.
-        WorkerFailed: if a baseline does not finish, for another reason than a lack of memory.
+        WorkerFailed: if a baseline fails for any reason other than a lack of memory.
     """
     asked, kept = setup.settings.baseline, kept or KeptBaselines(setup)
     if asked == "none" or setup.algorithm.compared_with == "nothing" or setup.problem.is_fake:
@@ -147,7 +147,8 @@ class _Search:
     def _new(self, role: str, wanted: Setup) -> Reference | None:
         """Find or run the baseline for one of `ROLES`; None if the run is its own baseline."""
         kept, needs_all_ranks = self.kept, wanted.hardware.joins_world and self.setup.num_workers == 1
-        if run_key(wanted) == run_key(self.setup) or needs_all_ranks:  # the ranks of a world can run only one program
+        # The ranks that torchrun has started can run only one program.
+        if run_key(wanted) == run_key(self.setup) or needs_all_ranks:
             return None
         if kept.predates and (found := _of_earlier_version(wanted, self.index)):
             return found

@@ -11,7 +11,7 @@ from harness.runner.faults import Faults
 from harness.runner.schedule_check import scheduled_by_samples
 from harness.runner.setup import Setup
 
-CONSTANT = Constant(warmup_epochs=0.0, warmup_start=0.1)  # as in its YAML file
+CONSTANT = Constant(warmup_epochs=0.0, warmup_start=0.1)  # the constant schedule, with the values of its YAML file
 
 
 def sequential(setup: Setup) -> Setup:
@@ -24,7 +24,7 @@ def sequential(setup: Setup) -> Setup:
     own, problem = alone(setup).algorithm, setup.problem
     if problem.kernel is not None and setup.hardware.runs_kernels and (own.batch_size != 1 or not own.is_sgd):
         best = SGD(problem.learning_rate, batch_size=1, accumulate=1, optimizer=PlainSGD(0.0), schedule=CONSTANT)
-        # workers that run a kernel cannot evaluate
+        # Workers that run a native kernel cannot evaluate the model.
         setup = replace(setup, settings=replace(setup.settings, evaluate_on="auto"))
     else:
         optimizer, schedule = own.known_settings.optimizer or PlainSGD(0.0), own.known_settings.schedule or CONSTANT
@@ -49,7 +49,7 @@ def in_sequence(setup: Setup) -> Setup:
 
 def alone(setup: Setup) -> Setup:
     """Return the setup of the same algorithm with one worker, without checkpoints and faults."""
-    # the same number of samples as the run
+    # The baseline gets the same number of samples as the run.
     budget = replace(setup.settings.budget, epochs=setup.epochs, steps=None, tokens=None)
     settings = replace(setup.settings, budget=budget, replay=None, weights=replace(setup.settings.weights, save=False))
     settings = replace(settings, checkpoint=Checkpointing(), faults=Faults())

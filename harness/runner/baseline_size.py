@@ -76,7 +76,7 @@ def may_be_shortened(setup: Setup) -> bool:
 
 
 def shortened(wanted: Setup, samples: float = 0.0) -> Setup | None:
-    """Return the same run with about this many samples, and `FEW_STEPS` at least; None if that is not shorter."""
+    """Return the setup cut to about `samples` samples, but at least `FEW_STEPS` steps; None if that is no shorter."""
     steps = max(FEW_STEPS, math.ceil(samples / wanted.stride))
     if (epochs := steps * wanted.stride / wanted.problem.num_samples) >= wanted.epochs:
         return None
@@ -85,7 +85,7 @@ def shortened(wanted: Setup, samples: float = 0.0) -> Setup | None:
 
 
 class TooLong(KeyboardInterrupt):
-    """Ends a baseline whose pace shows that it would take too long. Hardware stops its workers as for Ctrl-C."""
+    """Ends a baseline that would take too long. The hardware stops its workers as it does for Ctrl-C."""
 
     def __init__(self, total_s: float, samples_per_s: float) -> None:
         super().__init__()

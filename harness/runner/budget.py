@@ -48,7 +48,7 @@ class Budget(Component):
         return self.seconds is not None or self.until_target
 
     def most_epochs(self, num_samples: int, step_samples: int, tokens_per_sample: int | None) -> float:
-        """Return the epochs after which the run ends at the latest.
+        """Return the most epochs that the run can take.
 
         Args:
             num_samples: the size of the training set.

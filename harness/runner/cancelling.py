@@ -11,7 +11,7 @@ WAKE = signal.SIGURG  # ignored by default, so a late signal does no harm
 
 
 class Cancelled(BaseException):
-    """Ends an evaluation. It is no `Exception`, so that users' code does not catch it."""
+    """Ends an evaluation. It is a BaseException, so that users' code does not catch it."""
 
 
 class Cancelling:

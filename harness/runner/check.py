@@ -1,4 +1,4 @@
-"""Refuses runs that cannot work before anything starts, each in one sentence that names what would work."""
+"""Refuses, before anything starts, runs that cannot work. Each error is one sentence that names a fix."""
 
 import os
 from dataclasses import asdict, replace
@@ -67,7 +67,7 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
     setup, of_scheduler = with_scheduler_tried(setup)
     if _needs_autograd(setup):
         setup = replace(setup, problem=setup.problem.without_kernel())
-        _ask_algorithm(setup)  # some settings need the kernel
+        _ask_algorithm(setup)  # ask again, since some settings need the kernel
     _check_compute(setup)
     setup.evaluates_on_workers  # noqa: B018 - this refuses `evaluate_on=workers` where it cannot be
     notices += [*of_scheduler, *check_lasting(setup)]
@@ -75,7 +75,7 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
     setup.data.parts(setup.problem, setup.num_workers, setup.settings.seed)
     notices += [*setup.problem.notices(), *check_model(setup), *check_float8(setup)]
     if setup.problem.is_fake:
-        # replicas and servers are all simulated if their ranks differ
+        # With replicas or servers, ranks need not be symmetric: those that differ are all simulated.
         if not (setup.program().has_replicas or setup.num_servers):
             setup.machine.check_alike(setup.preflight.axes)
         notices += _notices_of_memory(setup)
@@ -284,7 +284,7 @@ def _check_rows(setup: Setup) -> None:
 
 
 def _check_dealer(setup: Setup) -> None:
-    """Refuse `data=...` that gives workers samples of their own, if the algorithm picks samples itself."""
+    """Refuse a data policy that assigns samples to workers, if the algorithm picks its samples itself."""
     local = isinstance(setup.data, LocalData) or setup.data.servers() > 0
     if setup.algorithm.takes == "own" and local:
         algorithm, data = setup.choices["algorithm"], setup.choices["data"]

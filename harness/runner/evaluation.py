@@ -24,7 +24,7 @@ Point = list[Observation]  # the snapshots of one evaluation point: the run's mo
 
 
 class Evaluator:
-    """Loads snapshots into models of a problem, which it builds once, and evaluates them.
+    """Loads snapshots into a problem's models, which are built once, and evaluates them.
 
     Args:
         seed: the run's seed.
@@ -44,7 +44,7 @@ class Evaluator:
         self._built: dict[tuple[int, int], tuple[nn.Module, dict[str, torch.Tensor]]] = {}
 
     def models(self, seen: Observation) -> list[nn.Module]:
-        """Return the model of a snapshot in eval mode, or the members of its ensemble. The next call reuses them."""
+        """Return a snapshot's model, or the members of its ensemble, in eval mode. The next call reuses the modules."""
         rows = torch.atleast_2d(seen.parameters)  # (models, parameters)
         seeds, models = [*seen.buffers] if len(seen.buffers) == len(rows) else [self._seed] * len(rows), []
         for row, seed in enumerate(seeds):
@@ -62,7 +62,7 @@ class Evaluator:
         return self._metrics(self.models(seen)) if seen.metrics is None else dict(seen.metrics)
 
     def initial_metrics(self, seeds: Sequence[int]) -> dict[str, float]:
-        """Return the metrics of the model before the first step. Several seeds make an ensemble."""
+        """Return the metrics of the initial model. With several seeds, the models form an ensemble."""
         self._built.clear()
         values = self._metrics([self._model(seed, seeds[:row].count(seed))[0] for row, seed in enumerate(seeds)])
         return_freed_memory()  # free the memory of the initial parameters
@@ -93,7 +93,7 @@ class Evaluator:
 
 
 def restored_models(problem: Problem, seed: int, observations: Sequence[Observation]) -> Iterator[list[nn.Module]]:
-    """Yield `Evaluator.models` of each snapshot."""
+    """Yield the result of `Evaluator.models` for each snapshot."""
     return map(Evaluator(problem, seed).models, observations)
 
 

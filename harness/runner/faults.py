@@ -9,7 +9,7 @@ import numpy as np
 from harness.core.checkpoints.attempt import Fault
 from harness.rules import Component, Natural, NonNegative, Positive
 
-_FAULTS = 7_368_787  # separates these random numbers from others of the same seed
+_FAULTS = 7_368_787  # a salt that separates the faults' random numbers from others with the same seed
 
 
 @dataclass(frozen=True)

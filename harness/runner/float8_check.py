@@ -6,7 +6,7 @@ from harness.runner.setup import Setup
 
 
 def check_float8(setup: Setup) -> list[str]:
-    """Refuse simulated GPUs that have no kernels for the run's recipe, and return a warning if it is emulated."""
+    """Refuse simulated GPUs that lack kernels for the run's float8 recipe, and warn if float8 is emulated."""
     if (name := setup.preflight.float8) is None:
         return []
     given = setup.hardware.known_settings

@@ -1,4 +1,4 @@
-"""Keeps the baselines of a run with checkpoints in its own folder, so that a resume never trains one again.
+"""Stores the baselines of a run with checkpoints in the run's folder, so that a resume never trains them again.
 
 `baselines.json` has their summaries and rows, which of them were begun, and the settings for which they were measured.
 """

@@ -88,7 +88,7 @@ class Live(Monitor):
         return self._initial_metrics is not None
 
     def initial_metrics(self) -> dict[str, float]:
-        """Return the metrics of the model before the first step; none if the workers have yet to report them."""
+        """Return the metrics of the initial model; {} if the workers have yet to report them."""
         if self._initial_metrics is None and not self._setup.evaluates_on_workers:
             seeds = self._setup.algorithm.seeds(self._setup.settings.seed)
             self._initial_metrics = self.evaluator.initial_metrics(seeds)

@@ -1,4 +1,4 @@
-"""Keeps two processes from working in the folder of one run, sweep or tuning.
+"""Prevents two processes from working in the folder of the same run, sweep or tuning.
 
 On one host, locking the folder is enough. Network file systems may have no locks, locks that other hosts do not see, or
 locks that outlive a dead host. So the holder also writes its host and pid into a file, and touches that file as a
@@ -21,7 +21,7 @@ from harness.settings.folders import shown
 FILE = ".running"
 BEAT_S = 5.0  # the interval between heartbeats
 SILENCE_S = 45.0  # a holder without a heartbeat for this long is dead
-SKEW_S = 120.0  # the most by which the clocks of two hosts are assumed to differ
+SKEW_S = 120.0  # the largest assumed difference between the clocks of two hosts
 
 
 class _Holder(NamedTuple):

@@ -86,7 +86,7 @@ def _check_sync_batch_norm(setup: Setup) -> None:
 
 
 def _notes_of_generators(problem: Problem) -> list[str]:
-    """Return a warning if a user's problem class keeps a generator, which simulated ranks share and real ones copy."""
+    """Warn if a user's problem has its own random generator, which simulated ranks share and real ones copy."""
 
     def forward() -> None:
         with trial_model(problem) as model:

@@ -1,4 +1,4 @@
-"""How many steps a run with fake tensors takes, and what its summary must not claim."""
+"""Decides how many steps a run with fake tensors takes, and removes misleading rates from its summary."""
 
 import math
 from typing import TYPE_CHECKING
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 FAKE_STEPS = 3  # steps to simulate with fake tensors; the first is not measured, and DDP rebuilds buckets in the second
 FAKE_STEPS_IF_SPLIT = 2  # the steps to simulate for a sharded or split model, whose later steps all equal the second
-ASYNCHRONOUS_STEPS = 4  # the fewest steps of an asynchronous worker to measure, since they differ by their waits
+ASYNCHRONOUS_STEPS = 4  # the fewest steps of an asynchronous worker to measure, since their waiting times differ
 FEDERATED_PERIODS = 6  # periods of a server's rounds to simulate; the first and the last are not measured
 
 
@@ -39,7 +39,7 @@ def first_samples(setup: "Setup") -> int:
 
 
 def with_predicted_rates(summary: Summary, num_samples: int) -> Summary:
-    """Return the summary of a prediction with the rates of whole periods, or without any if there is no prediction.
+    """Return a prediction's summary with rates over whole periods, or with no rates if the prediction failed.
 
     Args:
         num_samples: the number of samples in an epoch.

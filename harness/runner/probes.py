@@ -72,7 +72,7 @@ class Probes:
             self._waiting[number] = self._open.pop(number)
 
     def evaluate(self) -> None:
-        """Evaluate the complete probes that are needed, and free all of them."""
+        """Evaluate the complete probes that are still needed, and free all complete probes."""
         for number in sorted(self._waiting):
             point = self._waiting[number]
             if self._grid[number] >= self.wanted_from:

@@ -34,5 +34,5 @@ def with_kernel_probes(program: Program, num_workers: int, resolution: float) ->
     early = [num_workers * each for each in cuts]
     later = [each for each in growing(chunk, resolution, program.budget_samples) if each > max(early, default=0)]
     while chunk > max(1, min(program.milestones[0], program.budget_samples // num_workers // 8)):
-        chunk = -(-chunk // 2)  # halved chunks end at about the same samples as whole ones
+        chunk = -(-chunk // 2)  # halving keeps the chunk boundaries at about the same sample counts
     return replace(program, probes=[*early, *later], chunk=chunk, cuts=cuts)

@@ -9,7 +9,8 @@ from harness.records.outcome import Outcome
 from harness.runner.advice import baseline_advice
 from harness.target import Target
 
-ROLES = {"baseline": "the sequential baseline", "alone": "the run with one worker"}  # the fields of `References`
+# Keyed by the fields of `References`.
+ROLES = {"baseline": "the sequential baseline", "alone": "the run with one worker"}
 _UNKNOWN = {  # what cannot be computed, by the baseline's role and extent
     ("baseline", "none"): "no speedup and no statistical efficiency are known",
     ("baseline", "partial"): "the statistical efficiency and the speedup to the target are not known",

@@ -66,7 +66,7 @@ def command(setup: Setup, settings: Sequence[str]) -> str:
 
 
 def _sequentially(setup: Setup, is_faster_alone: bool) -> list[str]:
-    """Return the overrides that repeat the baseline or else, if it was faster, the run with one worker."""
+    """Return the overrides that repeat the baseline, or else the run with one worker if that was faster."""
     one_worker = _one_worker(setup)
     is_usual = setup.settings.baseline in FOUND and setup.algorithm.compared_with == "sgd"
     if one_worker and is_usual and (sgd := _switched(sequential(setup), "sgd")):

@@ -139,7 +139,7 @@ def what_to_do(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["s
 
     Args:
         is_asked: whether `resume=` names the folder.
-        is_restart: whether the command is to continue whichever run the folder has.
+        is_restart: whether the command should continue whichever run is in the folder.
     """
     setup, directory = earlier.setup, earlier.directory
     is_job, saves = setup.invocation.is_job, setup.settings.checkpoint.is_on
@@ -161,7 +161,7 @@ def what_to_do(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["s
         earlier.clear()
         return "start"
     if not (is_asked or is_restart or (saves and is_same)):
-        return "start"  # the record then refuses to be overwritten
+        return "start"  # `Record.start` then refuses to overwrite the run
     is_repeated = not is_asked or bool(jobs_of(os.environ))
     return "done" if status in ("finished", "diverged") and is_same and is_repeated else "resume"
 

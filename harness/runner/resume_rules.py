@@ -19,7 +19,8 @@ from harness.sampling.policies import Partitioned
 from harness.settings.folders import shown
 from twinclock_imports.users_modules import is_ours
 
-STEERING = ("learning_rate", "schedule", "max_grad_norm")  # an algorithm's settings that no saved state depends on
+# The algorithm's settings that a resume may change, since no saved state depends on them.
+STEERING = ("learning_rate", "schedule", "max_grad_norm")
 MOVING = ("num_workers", "hardware", "kind", "algorithm._target_")
 Change = tuple[str, Any, Any]  # a setting, its earlier value and its present one
 
@@ -40,7 +41,7 @@ class Resume:
 
     @property
     def field(self) -> str:
-        """The setting that names the run, for errors."""
+        """The override `resume=...` that names the run, for error messages."""
         return f"resume={shown(self.folder.run)}"
 
     @cached_property
@@ -220,7 +221,7 @@ def how_to_go_back(setup: Setup, folder: CheckpointFolder, diverged_at: float = 
 
 
 def said(changes: Sequence[Change]) -> str:
-    """Return changed settings in words, for a message."""
+    """Format changed settings for a message."""
     return ", ".join(dict.fromkeys(f"{key} from {old!r} to {new!r}" for key, old, new in changes))
 
 

@@ -131,7 +131,7 @@ def _identity(resume: Resume) -> RunInfo:
 
 
 def identity_entries(info: RunInfo, setup: Setup, manifest: dict[str, Any]) -> dict[str, Any]:
-    """Return the entries of a resumed run's manifest that follow from the identity that `resumed` has returned."""
+    """Return the manifest entries that describe a resumed run's identity, given the result of `resumed`."""
     found = {"name": info.name, "kind": info.kind, "clock": info.clock_kind, "pair_id": info.pair_id}
     tags = [*dict.fromkeys([*info.tags, *(each for each in manifest["tags"][3:] if each != CHANGED)])]
     changed: dict[str, Any] = {}

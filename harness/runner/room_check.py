@@ -16,7 +16,7 @@ def check_room(setup: Setup, free_bytes: float) -> list[str]:
         return []
     else:
         size, what = known
-        models = _EVALUATED + _copies(setup) * (1 if _is_on_gpus(setup) else 2)  # the model and its gradient
+        models = _EVALUATED + _copies(setup) * (1 if _is_on_gpus(setup) else 2)  # on CPUs: the model and its gradient
         needed, takes = models * size, f"{models} copies of a model of {what} take"
     takes = f"{takes} {needed / 1e9:.3g} GB of memory"
     if needed > free_bytes and setup.settings.weights.check_memory:

@@ -59,8 +59,8 @@ def run(config: DictConfig, screen: Console | None = None, resumes: bool = False
 
     Args:
         screen: a terminal for progress bars, if everything else is printed to a log.
-        resumes: whether to continue the run in that directory, as the setting `resume` asks too. A run with
-            checkpoints also continues if its command is repeated (docs/guides/checkpoints.md).
+        resumes: whether to continue the run in that directory, as the setting `resume` does. A run with checkpoints
+            also continues if its command is repeated (docs/guides/checkpoints.md).
 
     Returns:
         the run's summary.
@@ -160,7 +160,7 @@ def _run(config: DictConfig, composed: Setup, screen: Console | None, resumes: b
 
 
 def _when(outcome: Outcome, has_checkpoint: bool = False) -> str:
-    """Return when an interrupt ended the run, in words; "" if none did."""
+    """Return a phrase that says when an interrupt ended the run; "" if none did."""
     if not isinstance(outcome.failure, KeyboardInterrupt):
         return ""
     begun = has_checkpoint or len(outcome.rows) > 1 or outcome.summary.get("search/trials")
@@ -174,7 +174,7 @@ def _interrupted(outcome: Outcome, when: str, directory: Path | None) -> str:
 
 
 def _kept(outcome: Outcome, directory: Path) -> str:
-    """Return what is kept of an unfinished run, and where."""
+    """Return a phrase that says which results of an unfinished run are kept, and where."""
     times, lacks = len(outcome.rows) - 1, ""  # the first row is the initial model
     trials = outcome.summary.get("search/trials", 0)
     found = f"{trials:,} finished trial{'s' if trials > 1 else ''}"
@@ -233,7 +233,7 @@ def recorded(
 
 
 def _changes(record: Record, setup: Setup, info: RunInfo, notices: list[str]) -> dict[str, Any]:
-    """Return the entries of the manifest that a resumed run replaces. Its notices keep the earlier settings."""
+    """Return the manifest entries that a resume replaces. The earlier settings stay in the notices."""
     earlier = record.manifest()
     resumable = resumable_entries(setup, info.config, record.directory, earlier.get("code"))
     return (

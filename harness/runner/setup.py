@@ -206,7 +206,7 @@ class Setup:
         return Setup(*parts, settings, choices, self.invocation)
 
     def presumed(self) -> dict[str, Any]:
-        """Return the assumptions of a prediction that its numbers do not show, by key of docs/reference/metrics.md."""
+        """Return summary entries for a prediction's assumptions, such as its dtypes (docs/reference/metrics.md)."""
         dtype, parts = self.problem.dtype, self.invocation.choices
         precision = getattr(self.hardware.known_settings.compute, "matmul_precision", None)
         computes_in = precision or self.preflight.compute_dtype or dtype
@@ -237,7 +237,7 @@ class Setup:
         program = Program(
             *parts, self.settings.seed, budget, milestones, replay, self.preflight, loader=self.settings.loader
         )
-        # Imported late: real workers would otherwise import every algorithm that the advice knows.
+        # The import is late, or real workers would import every algorithm that the advice knows.
         if self.problem.is_fake:
             from algorithms.parts.advice.memory import savings  # noqa: PLC0415 - and that takes a second
 
@@ -342,7 +342,7 @@ def _composed(config: DictConfig) -> Setup:
     _calibrate_for(config.hardware)
     components = {group: _component(config, group, base) for group, base in GROUPS.items()}
     top = {key: config[key] for key in ("seed", "baseline", "replay", "runs_dir")}
-    # a copy of an earlier config.yaml lacks the later settings
+    # A user's copy of an earlier config.yaml may lack settings that were added later.
     top["evaluate_on"] = config.get("evaluate_on", "auto")
     top |= {key: instantiate(cls, _plain(config, key), key) for key, cls in SECTIONS.items() if key in config}
     settings = instantiate(Settings, top, "")

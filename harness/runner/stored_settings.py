@@ -35,7 +35,7 @@ _LIMITS = ("budget.steps", "budget.tokens", "budget.seconds", "budget.until_targ
 
 
 class Typed:
-    """The settings and options that were typed now, and not when the run last started."""
+    """The settings and options that the user has typed now, but not when the run last started."""
 
     def __init__(self, setup: Setup, manifest: Mapping[str, Any]) -> None:
         new = [each for each in setup.invocation.arguments if each not in manifest.get("arguments", ())]
@@ -43,7 +43,7 @@ class Typed:
         self.keys = {key.replace("/", ".") for key in keys}
 
     def covers(self, key: str) -> bool:
-        """Return whether a setting, a part of it or its option was typed.
+        """Return whether the user has typed this setting, a key below it, or a key above it.
 
         Typing `algorithm=...` covers only the algorithm's class and its `LAYOUT` settings.
         """
@@ -156,7 +156,7 @@ def _same_steps(setup: Setup, record: Record, typed: Typed) -> dict[str, tuple[A
 
 
 def applied_rate(algorithm: Mapping[str, Any], num_workers: int) -> float:
-    """Return the learning rate that the schedule multiplies, given the settings of an algorithm."""
+    """Return the base learning rate after `linear_scaling`, given the settings of an algorithm."""
     return float(algorithm["learning_rate"]) * _scaling_of(algorithm, num_workers)
 
 

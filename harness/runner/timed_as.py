@@ -13,7 +13,7 @@ Check = Callable[[Setup], tuple[Setup, list[str]]]
 
 
 def checked_large(setup: Setup, check: Check) -> tuple[Setup, list[str]]:
-    """Refuse what cannot be timed as the large model. Return the setup that will run, and notes of one line each."""
+    """Refuse a run that cannot be timed as the large model. Return the setup to run, and one-line notes."""
     if setup.timed_as is None:
         return setup, []
     choices = {group: f"{group}={option}" for group, option in setup.choices.items()}
@@ -60,7 +60,7 @@ def why_untimed(setup: Setup) -> UserError | None:
 
 
 def sentence(setup: Setup) -> str:
-    """Return which of a run's numbers are the small model's, and which the large one's."""
+    """Return a sentence that says which numbers come from the small model, and which from the large one."""
     small, large = setup.choices["problem"], setup.choices["timed_as"]
     return f"the loss is that of the small model, {small}; times, bytes and memory are those of {large}"
 

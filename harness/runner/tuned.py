@@ -84,7 +84,7 @@ def sequential_with(setup: Setup, settings: Settings) -> Setup:
 
 
 def sequential_question(setup: Setup, case: object, cheap_case: object) -> Question:
-    """Return the settings to tune for a run's baseline. A native kernel has no other batch size than 1."""
+    """Return the settings to tune for a run's baseline. With a native kernel the batch size is fixed at 1."""
     found = sequential(setup)
     size = min(found.step_samples, setup.problem.num_samples)
     others = () if _runs_kernel(found) else ((BATCH, size),)
@@ -181,7 +181,7 @@ def final_baseline(setup: Setup, settings: Settings, seed: int, stop_epochs: flo
 
 
 def remember(setup: Setup, record: Record) -> None:
-    """Enter a run of `final_baseline` into the index as the tuned baseline of all runs like `setup`."""
+    """Add a run of `final_baseline` to the index, as the tuned baseline of all runs like `setup`."""
     RunIndex(Path(setup.settings.runs_dir)).add(_origin(setup).key, record)
 
 

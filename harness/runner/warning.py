@@ -13,7 +13,7 @@ LOST = 0.5  # warn if a run reaches its target, but ends with more than this fra
 
 
 def warning(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None) -> str:
-    """Return a warning about a run that ended, and what may help; "" if nothing seems wrong.
+    """Return a warning, with advice, about a run that has ended; "" if nothing seems wrong.
 
     Args:
         budget_samples: the number of samples in the budget; None if the run trained no model, or ended early.
@@ -25,7 +25,7 @@ def warning(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples:
 
 
 def _rise(rows: Sequence[Row]) -> str:
-    """Return in words how far the loss rose; "" if it did not."""
+    """Return a phrase that says how far the loss rose; "" if it did not."""
     first, last = rows[0].get("train/loss"), rows[-1].get("train/loss")
     return f"train/loss rose from {first:.4g} to {last:.4g}" if first is not None and last and last > first else ""
 

@@ -41,7 +41,7 @@ class LocalData(DataPolicy):
         """The rule that assigns samples to workers."""
 
     def share(self, num_samples: int, budget: int, rank: int, nodes: Sequence[int]) -> Share:
-        """Return a share of all rows, which `parts` narrows to the worker's own; all workers draw on one budget."""
+        """Return a share of all rows, which `parts` narrows to the worker's own. All workers share one budget."""
         stream = (rank,) if len(nodes) > 1 else ()
         return Share(0, num_samples, workers=1, index=0, pool=0, budget=budget, stream=stream)
 

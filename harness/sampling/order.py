@@ -69,7 +69,7 @@ class Order:
     def _joined(self, number: int, end: int) -> torch.Tensor:
         """Return a block, joined with as many of the following ones as `end` needs.
 
-        Numpy joins them, since the simulator charges torch's operators.
+        numpy concatenates the blocks, since the simulator would charge for torch's operators.
         """
         span = self._epochs * self._epoch_rows
         blocks = [self._block(each) for each in range(number, number + max(1, -(-end // span)))]

@@ -34,14 +34,14 @@ Unpermuted = Annotated[Literal["index", "storage"], Why("permuting would copy al
 
 @dataclass(frozen=True)
 class Share:
-    """The rows that one worker visits, and how it divides them with other workers.
+    """The rows that one worker visits, and how it divides them with other workers that visit the same rows.
 
     Args:
         first: the first row.
         stop: one beyond the last row.
-        workers: the number of workers that take turns in one order of these rows.
+        workers: the number of workers that take batches from the same order of these rows.
         index: this worker's index among those workers.
-        pool: the number of the counter from which asynchronous workers claim samples.
+        pool: the index of the counter from which asynchronous workers claim samples.
         budget: the number of samples that are claimed from that counter in the whole run.
         stream: a part of the random seed that makes this order differ from others.
         node: the node whose memory holds the rows; None leaves that to the hardware's settings.
@@ -111,7 +111,7 @@ class DataPolicy(Component, ABC):
         """
 
     def sequence(self, share: Share, length: int, seed: int, epoch: int = 0) -> torch.Tensor:
-        """Return the row at each of the next `length` positions of a share's order, from the start of an epoch.
+        """Return the row indices at the first `length` positions of a share's order, starting from `epoch`.
 
         Returns:
             int32 tensor of shape (length,), row numbers counted from the share's first row, in [0, share.extent). Do
@@ -147,7 +147,7 @@ class Replicated(DataPolicy):
 
 @dataclass(frozen=True)
 class ShardedPerNode(DataPolicy):
-    """Every node's memory holds rows of its own, in proportion to its workers, which visit only those.
+    """Each NUMA node holds its own rows, in proportion to its workers, and those workers visit only these rows.
 
     A node uses each of its rows exactly once per epoch. It stops when it has spent its part of the budget, whatever
     the other nodes have done by then.

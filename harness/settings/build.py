@@ -93,7 +93,7 @@ def instantiate(cls: type, values: Mapping[str, Any], field: str) -> Any:
         return cls(**given)
     except UserError as error:
         place, _, name = error.field.rpartition(".")
-        # a nested component does not know its own path
+        # Prefix the error with the full path, which a nested component does not know.
         if name in names and "." not in place and place != field.partition(".")[0]:
             path = _join(field, name)
             raise type(error)(path + str(error)[len(error.field) :], path) from error
@@ -156,7 +156,7 @@ def _scalar(value: Any, kind: Any, field: str, rule: str = "must be {}") -> Any:
 
 def _part(value: Any, kind: Any, field: str) -> Any:
     """Return a nested component. It is built here if its class comes from the annotation, not from `_target_`."""
-    if isinstance(value, dict) and "_target_" in value and isabstract(kind):  # an entry of a mapping
+    if isinstance(value, dict) and "_target_" in value and isabstract(kind):  # a component inside a dict setting
         value = build(OmegaConf.create(value), field)
     if isinstance(value, dict) and not isabstract(kind):
         return instantiate(kind, value, field)
@@ -309,7 +309,7 @@ def nearest(word: str, names: Sequence[str]) -> str:
 
 
 def _options_with(path: str) -> str:
-    """Return the options of a group that have a setting, as a user types them; "" if none has.
+    """Return the options of a group that have this setting, as an override such as "data=streamed"; "" if none.
 
     >>> _options_with("data.num_servers"), _options_with("data.nonsense"), _options_with("algorithm.optimizer.momentum")
     ('data=streamed', '', 'algorithm/optimizer=momentum|muon|nesterov')

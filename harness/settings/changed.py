@@ -34,7 +34,7 @@ def changed_settings(algorithm: Algorithm, problem: Problem, option: str, source
 
 
 def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str, Any]) -> dict[str, Any]:
-    """Return the nearest option for a component of an algorithm, and the settings that differ from its file.
+    """Return the most similar option for an algorithm's component, and the settings that differ from its file.
 
     The option comes from the group algorithm/`key`. If there is no such group, as for the `server` of
     `optimizer@server`, all groups are searched.
@@ -54,7 +54,7 @@ def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str,
         return {f"{key}.{field}": value for field, value in _differing(part, {**part, **(usual or {})}).items()}
     usual_name = nearest(usual) if usual is not None else ""
     chosen = {} if usual_name == name else {key: name}
-    # the changes that the algorithm's own file makes
+    # Overrides in the algorithm's own file do not count as changes.
     own = _differing(usual, options[usual_name]) if usual and usual_name in options else {}
     return chosen | {f"{key}.{field}": value for field, value in _differing(part, {**options[name], **own}).items()}
 

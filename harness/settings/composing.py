@@ -44,7 +44,7 @@ def composed(overrides: Sequence[str], config_dir: Path | None = None, as_hydra:
 
 
 def quoted(override: str) -> str:
-    """Return an override as Hydra needs it: new keys of a mapping are added, values of the form name(...) are quoted.
+    """Rewrite an override for Hydra: let a mapping add new keys, and quote values of the form name(...).
 
     Values with characters that Hydra accepts only in quotes, as in names of files, are quoted too, after ~ is replaced
     by the user's home. Names of Hydra's own functions keep their meaning. Unknown keys are refused later, when the

@@ -37,7 +37,7 @@ GROUPS = (
 
 
 def folders(arguments: Sequence[str]) -> list[Path]:
-    """Return all folders with options, a user's own last.
+    """Return all folders with options: conf/ first, then the user's own.
 
     >>> folders(["--config-dir", "mine", "+hydra.searchpath=['file:///ours', pkg://theirs]"])[1:]
     [PosixPath('mine'), PosixPath('/ours')]
@@ -56,7 +56,7 @@ def folders(arguments: Sequence[str]) -> list[Path]:
 
 
 def found(pattern: str) -> list[Path]:
-    """Return the files in all folders of options that match a pattern such as "algorithm/*.yaml", a user's own last."""
+    """Return the option files that match a pattern such as "algorithm/*.yaml": ours first, then the user's."""
     if not pattern or pattern.startswith("/"):  # the user left a name in the pattern empty
         return []
     return [path for folder in folders(sys.argv[1:]) for path in sorted(folder.glob(pattern))]

@@ -46,7 +46,7 @@ class FromEnvironment:
 
 
 def settings_from_environment(config: DictConfig) -> list[FromEnvironment]:
-    """Return the settings that read variables, directly or through other settings. All their values count as hidden."""
+    """Return the settings that read environment variables, even through other settings. All start as hidden."""
     written: Any = OmegaConf.to_container(config)
     written.pop("hydra", None)
     if not re.search(rf"oc\.env\s*:(?!{OF_WANDB.pattern})", str(written)):
@@ -55,7 +55,7 @@ def settings_from_environment(config: DictConfig) -> list[FromEnvironment]:
     with _noting() as read:
         for key, text in leaves(written):
             read.clear()
-            with suppress(OmegaConfBaseException, TypeError):  # building the component reports a mistake
+            with suppress(OmegaConfBaseException, TypeError):  # a mistake is reported when the component is built
                 if isinstance(text, str) and "${" in text:
                     value = plain(_resolved(config, key))
                     found += [FromEnvironment(key, value, f"{text} #{_hash(value)}", dict(read))] if read else []

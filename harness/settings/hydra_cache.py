@@ -93,7 +93,7 @@ class _Repository(CachingConfigRepository):
 
 
 def _defaults_list(repo: _Repository, overrides_list: list[Override], **options: Any) -> DefaultsList:
-    """Return the defaults list of the options that overrides choose, with the remaining overrides."""
+    """Return the cached defaults list for the options that the overrides choose, with the remaining overrides."""
     values = Overrides(repo, overrides_list).config_overrides
     choices = tuple(each.input_line for each in overrides_list if not any(each is value for value in values))
     key = repo.search_path, choices, *options.items()
@@ -113,7 +113,7 @@ def _merged(loader: ConfigLoaderImpl, defaults: list[Any], repo: _Repository) ->
     assert found is not None and found.defaults.defaults is defaults
     if found.merged is None:
         found.merged = _merge(loader, defaults, repo)
-        OmegaConf.clear_cache(found.merged)  # merging has resolved ${now:...}
+        OmegaConf.clear_cache(found.merged)  # merging has cached ${now:...}
     return copy.deepcopy(found.merged)
 
 

@@ -17,7 +17,7 @@ from harness.settings.varied import varied_in
 
 @dataclass(frozen=True)
 class Invocation:
-    """The folder, the options and the command line of a run, which its settings do not hold.
+    """The folder, the options and the command line of a run, none of which are among its settings.
 
     Args:
         config: a configuration with Hydra's own section, or None if Hydra has composed none.

@@ -35,7 +35,7 @@ def limit_nesting() -> None:
 
 @lru_cache(256)
 def check_yaml(text: str, name: str) -> None:
-    """Refuse YAML that is nested too deeply, or whose aliases repeat too many values. Other faults are left alone.
+    """Refuse YAML that is nested too deeply, or whose aliases repeat too many values. Other errors are ignored.
 
     Args:
         name: the file, for messages.

@@ -24,7 +24,7 @@ def names_of(group: str, works: Any) -> str:
 
 
 def option_files(sources: Any, group: str) -> Iterator[Path]:
-    """Yield the YAML files of a group, or of all such as algorithm/*, from Hydra's `config_sources`.
+    """Yield the YAML files of a group, or of a pattern such as algorithm/*, from Hydra's `config_sources`.
 
     A user's file hides ours of the same name.
     """
@@ -48,7 +48,8 @@ def with_parts(path: Path, group: str) -> DictConfig:
         part_group, _, place = name.partition("@")  # such as "optimizer@outer"
         key, within = place or part_group, part_group[1:] if part_group.startswith("/") else f"{group}/{part_group}"
         loaded = with_parts(file, within) if (file := _file(within, option)) else None
-        node[key] = OmegaConf.merge(loaded, node[key]) if loaded and node.get(key) else loaded  # _self_ comes last
+        # The option's own values win.
+        node[key] = OmegaConf.merge(loaded, node[key]) if loaded and node.get(key) else loaded
     return node
 
 
@@ -103,4 +104,4 @@ def _working(group: str, works: Any) -> Iterator[str]:
             if works(build(node[group], group)):
                 yield path.stem
         except Exception:  # a user's unfinished option may raise anything
-            continue  # an option that cannot be built here is no alternative
+            continue  # an option that cannot be built here is not suggested

@@ -71,7 +71,7 @@ def _set(choices: list[str]) -> DictConfig:
 
 
 def _nearest_option(node: DictConfig, group: str) -> str:
-    """Return the option of the same class from which a component differs in the fewest settings."""
+    """Return the option that has a component's class, and differs from it in the fewest settings."""
     files = sorted(option_files(Invocation.current().sources, group))
     options = {file.stem: _plain(with_parts(file, group)) for file in files}
     given = _plain(node)

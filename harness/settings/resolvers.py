@@ -70,7 +70,7 @@ def calibrated(name: str, default: Any = None) -> Any:
     """Return a constant that `twinclock calibrate` has measured, or a default if the calibration lacks it.
 
     Raises:
-        UserError: if this machine has not been calibrated; a run of `hardware=sim_here` does so first.
+        UserError: if this machine has not been calibrated. A run of `hardware=sim_here` calibrates it first.
     """
     from harness.records.stored_calibration import value  # noqa: PLC0415 - other settings need nothing of it
 

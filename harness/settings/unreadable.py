@@ -13,7 +13,7 @@ UNREADABLE = (yaml.YAMLError, UnicodeDecodeError)  # the errors for such a file,
 
 
 def explain() -> str:
-    """Return a sentence about the first file of options that cannot be read, a user's own before ours."""
+    """Return a message about the first option file that cannot be read. The user's files are checked first."""
     for path in reversed([*found("*.yaml"), *found("**/*.yaml")]):
         try:
             OmegaConf.load(path)

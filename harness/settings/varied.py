@@ -18,7 +18,7 @@ from harness.settings.from_environment import unless_read
 LONG = 40  # the longest value, in characters, that a name shows in full
 LONGEST_FOLDER = 120  # the most characters in a folder's name; file systems allow 255 bytes
 NAMED = ("algorithm", "hardware", "seed")  # every run's name shows these anyway
-BY_OPTION = ("problem", "data")  # groups whose options are clear without the group's name
+BY_OPTION = ("problem", "data")  # groups whose option appears in a name without the group's name
 
 
 def parsed(overrides: Sequence[str]) -> list[Override]:

@@ -23,7 +23,8 @@ from harness.state.tensor_files import write
 CONFIG, FILE = "adapter_config.json", "adapter_model.safetensors"
 # Settings that the weights' shapes do not show.
 _SCALING = ("peft_type", "r", "lora_alpha", "alpha_pattern", "use_rslora")
-_CHANGES_THE_BASE = ("pissa", "olora", "corda", "loftq", "lora_ga")  # values of `init_lora_weights`
+# Values of `init_lora_weights` that modify the base weights.
+_CHANGES_THE_BASE = ("pissa", "olora", "corda", "loftq", "lora_ga")
 
 
 def configs_of(model: nn.Module) -> dict[str, Any]:
@@ -108,7 +109,7 @@ def merged_copy(model: nn.Module) -> nn.Module | None:
 
 
 def merge_adapters_(module: nn.Module) -> None:
-    """Replace each adapted layer in a module by a plain one that computes the same. Its weights are no longer tied."""
+    """Replace each adapted layer in a module by an equivalent plain layer, whose weights are no longer tied."""
     layer: Any
     for name, layer in [*module.named_children()]:
         if not is_a(layer, "BaseTunerLayer", "AuxiliaryTrainingWrapper"):

@@ -83,5 +83,5 @@ def _versions(module: nn.Module) -> dict[str, object]:
         elif isinstance(value, torch.Generator):
             found[name] = hash(value.get_state().numpy().tobytes())
         elif type(value) is torch.Tensor and not value.requires_grad:
-            found[name] = object()  # writes through `.data` leave no trace, so it always counts as changed
+            found[name] = object()  # always counts as changed, since writes through `.data` leave no trace
     return found

@@ -18,7 +18,7 @@ class ChangedBuffers:
     """Finds the buffers of a new model that change later, even if its modules are wrapped, renamed or freed.
 
     Args:
-        frozen_too: whether to watch frozen parameters. That keeps them in memory, so it is not for sharded models.
+        frozen_too: whether to watch frozen parameters. That keeps them in memory, so it is off for sharded models.
     """
 
     def __init__(self, model: nn.Module, frozen_too: bool) -> None:
@@ -108,7 +108,7 @@ def _copy(tensor: torch.Tensor) -> torch.Tensor:
 
 
 def _equal(one: torch.Tensor, other: torch.Tensor | None) -> bool:
-    if other is not None and one.layout != torch.strided:  # such as the adjacency matrix of a graph
+    if other is not None and one.layout != torch.strided:  # a sparse buffer, such as the adjacency matrix of a graph
         one, other = one.to_sparse_coo().coalesce(), other.to_sparse_coo().coalesce()
         return torch.equal(one.indices(), other.indices()) and torch.equal(one.values(), other.values())
     return other is not None and torch.equal(one, other)

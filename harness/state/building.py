@@ -97,7 +97,7 @@ class BuiltModels:
         return {key: {path: of[path] for path in of if path not in self.elsewhere} for key, of in attributes.items()}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        """Restore the models that were built so far. Those that are built between batches start anew."""
+        """Restore the models that have been built so far. Models built later, between batches, start afresh."""
         for seed, watched in self._by_seed.items():
             for each, copies in zip(watched, state["buffers"][seed], strict=False):
                 each.load_(copies, self._device)

@@ -1,6 +1,6 @@
 """Tensors whose values are elsewhere, such as in the shards of several workers, and are read when they are needed.
 
-A model with such parameters runs and is saved by unchanged code, and only a few of them are in memory at a time.
+Unchanged code can run and save a model with lazy parameters, with only a few of them in memory at a time.
 """
 
 from collections.abc import Callable, Iterator
@@ -104,7 +104,7 @@ def make_lazy_(model: nn.Module, device: torch.device, read: Callable[[str], tor
     """Make a model's parameters lazy. They stay the same objects, with their ties, attributes and other references.
 
     Args:
-        read: returns the values of a parameter by its first name.
+        read: returns the values of a parameter, given its name; a tied parameter has its first name.
     """
     for name, parameter in model.named_parameters():
         if parameter.layout == torch.strided:
@@ -151,7 +151,7 @@ class _Argument:
 
 
 def _with_values(lazy: LazyTensor) -> torch.Tensor:
-    """Return a parameter's values with its attributes. If autograd is on, their gradient goes to the parameter."""
+    """Materialize a lazy parameter, with its attributes. With autograd on, gradients flow to the lazy one."""
     is_linked = torch.is_grad_enabled() and lazy.requires_grad
     found = lazy.clone() if is_linked else nn.Parameter(values_of(lazy), lazy.requires_grad)
     vars(found).update(vars(lazy))
@@ -183,7 +183,7 @@ def _refuse(func: Any) -> torch.Tensor:
 
 
 def _postponed(func: Any, args: tuple, kwargs: dict, compute: Callable[[], Any], device: torch.device) -> Any:
-    """Return lazy results of an operator, or its real ones if their shapes depend on values."""
+    """Return an operator's results as lazy tensors, or computed at once if their shapes depend on values."""
 
     def on_meta(each: torch.Tensor) -> torch.Tensor:
         return torch.empty_strided(each.shape, each.stride(), dtype=each.dtype, device="meta")

@@ -1,4 +1,4 @@
-"""A rank's shard of a tensor as boxes of the unsharded one, so that shards of any layout can be saved and joined."""
+"""Describes a shard as rectangular slices of the unsharded tensor, so that any layout can be saved and joined."""
 
 from collections.abc import Iterator, Sequence
 from itertools import product
@@ -9,7 +9,7 @@ import torch
 
 
 class Piece(NamedTuple):
-    """A box of an unsharded tensor, like a chunk of `torch.distributed.checkpoint`.
+    """A rectangular slice (box) of an unsharded tensor, like a chunk of `torch.distributed.checkpoint`.
 
     Args:
         offsets: the index of the piece's first element in the unsharded tensor.
@@ -28,7 +28,7 @@ def pieces_of(local: torch.Tensor, indices: Sequence[Sequence[range]], elements:
     """Return the non-empty pieces of a shard.
 
     Args:
-        indices: for each dimension, the ranges of the unsharded tensor that the shard has, one after the other.
+        indices: for each dimension, the ranges of the unsharded tensor that are concatenated in the shard.
         elements: the range of flat indices that the rank holds, if it has only a part of the shard; `local` is then
             flat.
 

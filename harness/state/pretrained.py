@@ -81,7 +81,7 @@ def tokenizer_beside(model: nn.Module) -> Any:
     base = _unwrapped(model)
     if is_a(base, "PreTrainedModel") and base.name_or_path:
         auto = import_module("transformers").AutoTokenizer
-        with suppress(Exception), quiet():  # the libraries and their Rust extensions have no common base class
+        with suppress(Exception), quiet():  # tokenizer errors have no common base class
             found = auto.from_pretrained(base.name_or_path, local_files_only=True, trust_remote_code=False)
             return found if has_vocabulary(found) else None
     return None

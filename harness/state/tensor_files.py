@@ -72,7 +72,7 @@ def shards_of(path: Path) -> list[Path]:
 
 
 def is_dense(value: object) -> bool:
-    """Return whether safetensors can hold a value; it has no sparse tensors and no other objects."""
+    """Return whether a value is a dense tensor, which is all that safetensors can hold."""
     return isinstance(value, torch.Tensor) and value.layout == torch.strided
 
 

@@ -44,14 +44,14 @@ class WatchedParameters:
     """Watches the parameters of the models that one rank has built.
 
     Args:
-        lost: the kinds of parameters whose changes by a forward pass the algorithm would lose.
+        lost: the kinds of parameters for which the algorithm would lose a write in the forward pass.
         rewritten: returns the frozen parameters that a trial pass has changed. They are not watched, since the
             algorithm either preserves their changes or refuses the model.
     """
 
     def __init__(self, lost: Collection[Kind], rewritten: Callable[[], Collection[str]]) -> None:
         self._lost, self.rewritten = lost, rewritten
-        # weak: a pipeline stage frees other stages' modules.
+        # The references are weak, since a pipeline stage frees the modules of other stages.
         self._models: list[WeakValueDictionary[str, nn.Module]] = []
         self._seen = WeakKeyDictionary[nn.Module, list[_Seen]]()
         self._copies: list[_Seen] = []

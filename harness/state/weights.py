@@ -79,7 +79,7 @@ def rename_for_member(folder: Path, member: int) -> None:
 
 
 def file_in(folder: Path) -> Path:
-    """Return the file of a folder's weights, or the index of their shards. Unmerged adapters come first."""
+    """Return a folder's weights file, or the index of its shards. The unmerged `adapter` folder is preferred."""
     paths = [each / name for each in (folder / UNMERGED, folder) for name in (FILE, INDEX)]
     return next(filter(Path.exists, paths), folder / FILE)
 

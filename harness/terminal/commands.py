@@ -17,8 +17,8 @@ IS_TWINCLOCK = Path(sys.argv[0]).name == "twinclock"  # read now: running a comm
 def typed(word: str) -> str:
     """Return a command in a form that works in the user's shell, which is usually `twinclock WORD`.
 
-    An environment in the working directory that is not activated, as after `make run`, gives `.venv/bin/twinclock`.
-    A clone that is not installed has only `python run.py` and `python -m`.
+    If the virtual environment is in the working directory and not activated, as after `make run`, the result is
+    `.venv/bin/twinclock`. In a clone that is not installed, it is `python run.py` or `python -m ...`.
     """
     here = typed_in()
     if SCRIPT.is_file():

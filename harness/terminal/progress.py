@@ -115,7 +115,7 @@ class _Phase:
         self.due_s = 0.0  # the elapsed time of the next redraw
         self.drawn = deque([0], maxlen=2)  # the work done when the last two lines were printed
         self._clock, self._start_s = clock, clock()
-        self._first: tuple[float, int] | None = None  # seconds and work done when work began
+        self._first: tuple[float, int] | None = None  # (elapsed seconds, work done) when the work began
         self._last = (0.0, 0)
         self._news_s = 0.0  # the elapsed time at the last progress
 

@@ -113,7 +113,7 @@ def _target(summary: dict[str, Any]) -> str:
 
 
 def _metrics(summary: dict[str, Any]) -> str:
-    """Return the other metrics of the final model, and the means of those that workers measured.
+    """Return the final model's metrics other than `train/loss`, and the means of those that workers measured.
 
     >>> _metrics({"train/loss": 0.3, "eval/accuracy": 0.91234, "train/norm_mean": 2, "train/norm_max": 3})
     'eval/accuracy 0.9123, train/norm_mean 2'

@@ -2,8 +2,8 @@
 
     S(B) = S_min * (1 + B_crit / B)
 
-Below the critical batch size B_crit a larger batch saves steps almost in proportion, and above it hardly any. Both
-constants belong to one model, optimizer and target.
+Below the critical batch size B_crit, the steps fall almost in proportion to the batch size; above it they hardly fall.
+Both constants are specific to a model, an optimizer and a target.
 """
 
 import math
@@ -22,7 +22,7 @@ POINTS = 2000
 
 @dataclass(frozen=True)
 class CriticalBatch:
-    """The fit to the steps of tuned runs.
+    """The fit of S(B) to the steps of tuned runs.
 
     Args:
         least_steps, batch: S_min and B_crit.
@@ -61,7 +61,8 @@ def fitted(steps: Mapping[int, Sequence[float]], quantile: Callable[[int], float
     implied = logarithms - np.log1p(grid[:, None] / batches)  # log S_min, shape (candidates for B_crit, runs)
     variances, freedom = implied.var(axis=1), len(batches) - 2
     best, least = float(grid[variances.argmin()]), math.exp(implied[variances.argmin()].mean())
-    inside = grid[variances <= variances.min() * (1 + quantile(freedom) ** 2 / freedom)].tolist()  # an F test
+    # The interval of an F test.
+    inside = grid[variances <= variances.min() * (1 + quantile(freedom) ** 2 / freedom)].tolist()
     low, high = inside[0] if inside[0] > grid[0] else 0.0, inside[-1] if inside[-1] < grid[-1] else math.inf
     errors = {batch: abs(least * (1 + best / batch) / geometric_mean(runs) - 1) for batch, runs in steps.items()}
     holds = all(error <= max(TOLERANCE, _standard_error(steps[batch])) for batch, error in errors.items())

@@ -75,7 +75,7 @@ class RateSearch:
         """Search, starting at `rate`, with first trials of `epochs` epochs.
 
         Args:
-            is_near: whether rate and epochs come from a similar case, so that the approach may be skipped.
+            is_near: whether `rate` and `epochs` come from a similar case, so that the coarse search may be skipped.
         """
         self._start, epochs = point_of(rate), min(epochs, self._most_epochs)
         if is_near:
@@ -134,7 +134,7 @@ class RateSearch:
             points += more
 
     def _try(self, points: Iterable[int], seeds: Iterable[int], epochs: float) -> Search[None]:
-        """Run those trials whose result after these epochs is not known yet."""
+        """Run the trials for these points and seeds whose results at this length are not known yet."""
         epochs = float(
             f"{min(epochs, self._most_epochs):.3g}"
         )  # rounded, so that a resumed search asks for exactly the same trials

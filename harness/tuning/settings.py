@@ -21,7 +21,7 @@ class Question:
     """A case whose settings are to be tuned.
 
     Args:
-        case: the case of trials that are timed.
+        case: the case on which trials are timed.
         cheap_case: a cheaper case that computes the same values, for trials that only count epochs.
         rate: the learning rate to start from.
         others: the other settings to tune, with the values to start from. Integers stay integers.
@@ -42,7 +42,7 @@ class Tuned:
     Args:
         others: the settings other than the learning rate.
         best: the result of the learning rate search with these settings.
-        time_s: the time to the target that trials suggest; infinite if it was missed. It is biased by the selection.
+        time_s: the time to the target as estimated from trials; infinite if it was missed. Picking the best biases it.
         steps: the steps to the target with the starting values of `others`.
         tried: the time to the target for each value of `others` that was tried.
     """

@@ -1,4 +1,4 @@
-"""Trials, their results, and searches, which are generators that yield trials and are sent their results."""
+"""Trials, their results, and searches. A search is a generator that yields trials and receives their results."""
 
 import math
 from collections.abc import Callable, Generator, Hashable, Sequence
@@ -13,7 +13,7 @@ _Found = TypeVar("_Found")
 
 @dataclass(frozen=True)
 class Trial:
-    """One run until the target.
+    """One training run that ends at the target.
 
     Args:
         case: identifies everything about the run except the other fields here.

@@ -84,7 +84,7 @@ class Attempt:
     counted: Counts | None = None
 
     def before(self, began_host_s: float | None) -> Spent:
-        """Return the run's time before this execution's clock started.
+        """Return the run time that had passed before this execution's clock started.
 
         Args:
             began_host_s: the `time.perf_counter()` at which a wall clock started; None for a virtual clock.

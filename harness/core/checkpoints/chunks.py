@@ -166,7 +166,7 @@ class Reader:
 
 
 class _Range(io.RawIOBase):
-    """The bytes of a chunk as a file of their own, from which `torch.load` reads without a further copy."""
+    """A file-like view of one chunk's bytes, from which `torch.load` reads without a further copy."""
 
     def __init__(self, file: io.BufferedReader, chunk: Chunk) -> None:
         self._file, self._start, self._end = file, chunk.start, chunk.start + chunk.length

@@ -64,7 +64,7 @@ def _at(state: Any, path: Sequence[str]) -> Any:
 def _flat(tracked: Sequence[Mapping[str, Any]], length: int, count: int) -> torch.Tensor | None:
     for path in (*_OF_ONE_RANK, *_OF_EACH_RANK):
         found = [each for each in (_at(state, path) for state in tracked) if isinstance(each, torch.Tensor)]
-        found = [found[0][0]] if found and found[0].ndim == 2 else found  # an ensemble's first member
+        found = [found[0][0]] if found and found[0].ndim == 2 else found  # of an ensemble, take the first member
         if found and all(length <= len(each) < length + count for each in found):  # zero1_plain pads its vector
             return found[0] + torch.stack([each - found[0] for each in found]).mean(0)
     return None
@@ -78,7 +78,8 @@ def _joined(tracked: Sequence[Mapping[str, Any]], name: str, shape: torch.Size) 
         return None
     if held[0].shape == shape:
         return held[0]
-    # tensor parallelism, which has a flat optimizer, may have cut fused matrices in another order
+    # Only FSDP's shards can be joined. Tensor parallelism, which has a flat optimizer, may have sharded fused matrices
+    # in another order.
     is_fsdp = all(isinstance(_at(state, ("shards", "_optimizer", "optimizer")), list | None) for state in tracked)
     if not is_fsdp or any(each.ndim > 1 and each.shape[1:] != shape[1:] for each in held):
         return None

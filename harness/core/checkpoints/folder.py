@@ -38,7 +38,7 @@ class Checkpoint:
     Args:
         number: the checkpoint's number in the run, from 1.
         samples, updates: the samples and updates that the run had processed.
-        spent: the run's time up to the end of this save.
+        spent: the run time up to the end of this save.
         layout: how the ranks divided the work; see `Program.layout`. None in format 1.
         step_samples: the number of samples in an optimizer step.
         unmovable: the names of tracked objects with per-rank state, which cannot be loaded in another layout.
@@ -131,7 +131,7 @@ class CheckpointFolder:
             return torch.load(path, placed_on(device), weights_only=True), path.stat().st_size
 
     def commit(self, checkpoint: Checkpoint, keep: int = 1) -> None:
-        """Make a checkpoint the latest, once all ranks have written it, and delete all but the last `keep`.
+        """Make a fully written checkpoint the latest, and delete all checkpoints but the last `keep`.
 
         The last finite checkpoint is kept too. The run's final save deletes nothing, since a run that is killed now
         resumes from an earlier checkpoint.

@@ -19,7 +19,7 @@ from harness.state.parameters import Slot
 
 
 class Snapshot(NamedTuple):
-    """The flat parameters of a rank, their indices in the flat model if they are a shard, and its changed buffers."""
+    """A rank's flat parameters, their indices in the flat model if they are a shard, and its changed buffers."""
 
     values: torch.Tensor
     part: torch.Tensor | None

@@ -35,7 +35,7 @@ class ModelSaver:
 
     Args:
         seed: the run's seed.
-        are_replicas: whether ranks observe models of their own, which are averaged.
+        are_replicas: whether each rank observes its own replica, so that the snapshots are averaged.
 
     Attributes:
         notes: on rank 0, the metadata that each rank has sent with its offer.
@@ -74,7 +74,7 @@ class ModelSaver:
             "changed": [*changed, *attributes["changed"], *attributes["extra"]],
             "unmovable": [name for name, state in own.items() if not _is_empty(state)],
         }
-        buffers = [] if named is None else buffers  # without a named state, the snapshots provide the buffers
+        buffers = [] if named is None else buffers  # without a `NamedState`, the snapshots provide the buffers
         items = [*weights, *optimizer, *buffers, *extra, *constant]
         self._writer.offer(folder, items, note)
 

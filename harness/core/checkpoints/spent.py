@@ -1,4 +1,4 @@
-"""Divides the time of a run that saves checkpoints and restarts, as Google's ml-goodput-measurement does."""
+"""Breaks down the time of a run with checkpoints and restarts, as Google's ml-goodput-measurement does."""
 
 from dataclasses import dataclass, field, replace
 from typing import Any, Self

@@ -33,14 +33,15 @@ class NoData(WorkerFailed):
 def bytes_of(tensor: torch.Tensor) -> memoryview:
     """Return the bytes of a CPU tensor, without a copy if it is contiguous."""
     flat = tensor.contiguous().view(-1)
-    return flat.as_strided(flat.shape, (1,)).view(torch.uint8).numpy().data  # a single element may have any stride
+    # Reset the stride, which may be anything for a single element.
+    return flat.as_strided(flat.shape, (1,)).view(torch.uint8).numpy().data
 
 
 def encode(value: object, aside: Callable[[torch.Tensor], int | None] | None = None) -> bytes:
-    """Return the message for plain values, tensors, arrays, dataclasses, named tuples and errors, nested in any way.
+    """Encode plain values, tensors, arrays, dataclasses, named tuples and errors, nested in any way, as bytes.
 
     Args:
-        aside: returns a number for a tensor that the caller sends separately, and None for any other.
+        aside: returns an index for a tensor that the caller sends separately, and None for any other tensor.
 
     Raises:
         NoData: if a value has none of these types; the message names its type.
@@ -83,7 +84,7 @@ class Decoder:
         """Return the value of a message.
 
         Args:
-            aside: returns the tensor that was sent separately under a number.
+            aside: returns a separately sent tensor, given its index.
 
         Raises:
             NoData: if the bytes are not a valid message, or name a class that is not allowed.

@@ -11,5 +11,5 @@ class HostMemory:
         local.copy_(shared)
 
     def add(self, shared: torch.Tensor, update: torch.Tensor, alpha: float) -> None:
-        """Copy an update from the device to the host, where the CPU adds `alpha` times it to a shared tensor."""
+        """Copy an update from the device to the host, and compute `shared += alpha * update` on the CPU."""
         shared.add_(update.cpu(), alpha=alpha)

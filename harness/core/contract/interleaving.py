@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 from harness.errors import UserError
 
-FILE = "interleaving.json"  # in a run's directory
+FILE = "interleaving.json"  # the file's name in a run's directory
 CHUNK = 65_536  # how many numbers are converted to JSON at a time
 Number = TypeVar("Number", int, float)
 
@@ -30,7 +30,7 @@ class Interleaving:
         claims: the start position of each batch that the rank claimed, in its pool's sample order.
         sources: the sender of each message that the rank received from any source.
         counts: the run's sample count and update count before each of the rank's observations, alternating.
-        turns: 0 for each turn of the worker itself, 1 for each of its background activity.
+        turns: who took each `turn`: 0 for the worker itself, 1 for its background activity.
         times: the clock readings, in seconds, on which the rank based decisions.
     """
 
@@ -76,7 +76,7 @@ class Decisions:
         return self._replayed[self._taken]
 
     def take(self) -> Any:
-        """Return what `foreseen` returns, and move on to the next decision."""
+        """Return the next decision of the replayed run, as `foreseen` does, and move past it."""
         decided = self.foreseen()
         self._taken += 1
         return decided

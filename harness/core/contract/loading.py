@@ -15,7 +15,7 @@ class Loader(Component):
     """How workers read their batches. The settings are named as in torch's `DataLoader`.
 
     Args:
-        num_workers: the loader processes of each real worker; 0 if it reads its batches itself.
+        num_workers: the number of loader processes of each real worker; 0 if the worker reads its batches itself.
         prefetch_factor: the number of batches that each loader process reads ahead.
         pin_memory: whether rows reach a GPU from pinned memory, so that the host does not wait for the copy.
         seed_by: what seeds random augmentation: the samples' position in the run, or the rank's random stream.

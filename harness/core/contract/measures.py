@@ -8,13 +8,13 @@ import numpy as np
 
 from harness.errors import UserError
 
-Measures = Mapping[str, Any]  # key of docs/reference/metrics.md -> list of values, or a `Conclusion`
+Measures = Mapping[str, Any]  # maps a key of docs/reference/metrics.md to a list of values or a `Conclusion`
 MOST_BINS = 1_000_000  # the maximum number of bins in a histogram
 
 
 @dataclass(frozen=True)
 class Conclusion:
-    """A single result that the summary reports as it is."""
+    """A single value, set by `worker.conclude`, that the summary reports unchanged."""
 
     value: Any
 
@@ -64,7 +64,7 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
         measures: one mapping per rank.
 
     Raises:
-        UserError: if two ranks conclude the same key, since only one value would be kept.
+        UserError: if two ranks set the same key with `worker.conclude`, since only one value would be kept.
 
     >>> distributions([{"async/staleness": [0, 1]}, {"async/staleness": [3]}])["async/staleness_hist"]
     [1, 1, 0, 1]

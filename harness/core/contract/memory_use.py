@@ -84,7 +84,7 @@ class MemoryUse:
         return now * 2 ** max(1, math.ceil(math.log2(self.kept_bytes / room))) if self.kept_bytes else 0
 
     def samples(self, now: int) -> int:
-        """Return how many of the `now` samples of a step fit, if transient memory is proportional to them.
+        """Return how many samples of a step fit, out of `now`, if transient memory is proportional to samples.
 
         >>> MemoryUse(peak_bytes=100, kept_bytes=20, limit_bytes=60).samples(4)
         2

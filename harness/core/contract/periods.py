@@ -67,7 +67,7 @@ def find_period(steps: Sequence[Hashable]) -> int | None:
 
 
 def are_connected(groups: Iterable[np.ndarray], num_workers: int, num_ranks: int) -> bool:
-    """Return whether these groups link each of the first `num_workers` ranks to all others, perhaps through servers.
+    """Return whether these groups connect the first `num_workers` ranks to each other, perhaps through servers.
 
     Args:
         groups: arrays of ranks, each of shape (groups, group size).

@@ -80,14 +80,14 @@ class Place(ABC):
     """The backend of one worker: the services that the hardware provides to it.
 
     Attributes:
-        node: the number of the worker's socket among those that hold workers of this run; 0 if workers share no memory.
+        node: the index of the worker's socket among the sockets that hold workers; 0 if workers share no memory.
         num_nodes: how many sockets hold workers; 1 if workers share no memory.
         num_memories: the number of NUMA nodes on which shared tensors can be placed.
         on_gpu: whether the worker computes on a GPU, real or simulated.
-        host_memory: how a worker on a GPU reaches shared tensors; None on a CPU.
+        host_memory: the object through which a worker on a GPU reads and updates shared tensors; None on a CPU.
         loaders: the worker's loader processes; None if it has none.
         interleaving: the worker's timing-dependent decisions, recorded for replay.
-        measures: what the worker has measured and concluded; see `harness.core.contract.measures`.
+        measures: the values of `worker.measure` and `worker.conclude`; see `harness.core.contract.measures`.
     """
 
     rank: int
@@ -110,7 +110,7 @@ class Place(ABC):
 
     @property
     def nodes(self) -> tuple[int, ...]:
-        """The node of every rank."""
+        """The socket of every rank, numbered like `node`."""
         return (0,) * self.num_workers
 
     @property
@@ -275,7 +275,7 @@ class Place(ABC):
         """Wait until this worker's device has finished its work."""
 
     def settle_model(self) -> None:
-        """Wait until the model can be copied. Collectives that nothing waits for yet may stay in flight."""
+        """Wait until the model can be copied. Collectives that have not been waited for may stay in flight."""
         self.settle()
 
     @abstractmethod

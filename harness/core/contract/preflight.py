@@ -19,7 +19,7 @@ class Axis:
             symmetric; pipeline stages are not.
         own_batches: whether workers along this axis train on different samples.
         name: what a `WorkerMesh` calls the axis, such as "replica", "data" or "tensor".
-        continues: whether collectives also span this axis and the one before it, as if both were one.
+        continues: whether collectives also span this axis and the previous one together, as one flattened axis.
     """
 
     size: int
@@ -73,7 +73,7 @@ class Preflight:
         startup_steps: the number of initial steps that differ from later periods. A prediction skips them.
         rounds: the rounds of a federated server. A prediction then times rounds, and `period` counts reports.
         parts: the number of model fragments that are sent separately, keyed by the setting that chooses it.
-        float8: the recipe by which the model's linear layers compute in float8; None if none does.
+        float8: the float8 recipe of the model's linear layers; None if no layer uses float8.
     """
 
     axes: Sequence[Axis] = ()

@@ -1,4 +1,4 @@
-"""The rows that native kernels visit: where they are stored, and copies of them in the order of the visits."""
+"""The data rows that native kernels read: in place, or copied into the order in which they are visited."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -56,7 +56,7 @@ def copied(
 
 
 class StoredRows:
-    """Rows that are visited where they are stored.
+    """Rows that are read in place, without a copy.
 
     Args:
         order: the order in which the share's rows are visited, as the kernel's row indices.
@@ -68,7 +68,7 @@ class StoredRows:
         self._order, self._epoch_rows = order, epoch_rows
 
     def turn(self, epoch: int) -> bool:
-        """Do nothing: the rows of every epoch are ready. Return False, as in `PermutedRows.turn`."""
+        """Do nothing, since rows in place need no preparation. Return False; see `PermutedRows.turn`."""
         return False
 
     def samples(self, epoch: int, start: int, stop: int) -> torch.Tensor:
@@ -86,7 +86,7 @@ class PermutedRows:
     Args:
         shares: the rows that each node's memory holds; see `Place.rows`.
         share: this worker's rows, one of `shares`.
-        order: returns the order of the share in whole epochs, given where its rows are stored.
+        order: returns the share's sample order in whole epochs, given its stored `Rows`.
     """
 
     def __init__(
@@ -139,7 +139,7 @@ class PermutedRows:
 
 
 def within_epochs(positions: Iterator[tuple[int, int]], rows: int, epochs: int) -> Iterator[tuple[int, int, int]]:
-    """Cut batches where an epoch ends. Every epoch occurs, with an empty batch if necessary.
+    """Cut batches at the ends of epochs. Every epoch is yielded, with an empty batch if necessary.
 
     Args:
         positions: for each batch the position at which it starts, and its size.

@@ -22,7 +22,7 @@ from harness.errors import UserError, unwritable
 
 PREFIX = ".snapshot-"
 INLINE_BYTES = 1 << 19  # smaller tensors are sent inside the message
-MAPPED_BYTES = 1 << 20  # a smaller tensor stays in memory: a process may have only some 65,000 mappings
+MAPPED_BYTES = 1 << 20  # smaller tensors stay in memory, since a process may have only some 65,000 mappings
 
 _SNAPSHOTS = Decoder(Observation)
 _mapped: weakref.WeakSet[torch.UntypedStorage] = weakref.WeakSet()

@@ -29,7 +29,7 @@ _DONE, _STOP = -2, -1  # the requests that a worker can make instead of a bucket
 
 
 class Abandoned(BaseException):
-    """Ends an evaluation on all workers, because the run is to save a checkpoint and stop. No model catches it."""
+    """Ends an evaluation on all workers when the run must stop. As a BaseException, it passes a model's handlers."""
 
 
 class Gathering:
@@ -73,7 +73,7 @@ class Gathering:
         return self._unused.pop(name)
 
     def finish(self) -> None:
-        """Send shards to the other workers, until none of them wants any."""
+        """Keep serving shards to the other workers, until all of them are done."""
         while self._round(_DONE):
             pass
 

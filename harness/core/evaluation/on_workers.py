@@ -122,7 +122,8 @@ class WorkerEvaluator:
         with _without_other_ranks():
             model = on_meta(self._problem, self._seed, device).model
             replace_parameters_(model, lambda name, _: gathering.likes.get(name))
-            # A file may hold the parts of a parameter, such as its experts, as tensors of their own.
+            # Cache the last read when saving, since a file may store a parameter as several tensors, such as one per
+            # expert.
             make_lazy_(model, device, source := lru_cache(1)(read) if is_saved else read, postpones=is_saved)
             model.eval()  # only now, since `eval` of transformers refuses meta tensors
             if is_saved:  # discard changes that `eval` made to weights, such as loralib's merge of adapters

@@ -50,7 +50,7 @@ class Worker:
         memory: tensors that workers share.
         kernels: runs native kernels.
         asynchronous: receives from any rank, and runs background activities.
-        timing: reads the clock for decisions, synchronizes the device, and spends time on purpose.
+        timing: reads the clock for decisions, synchronizes the device, and adds artificial delays.
         state: what the rank saves in checkpoints.
         watch: checks that the model behaves in training as it did in its trial passes.
         progress: reports progress between calls of `observe`.
@@ -123,8 +123,8 @@ class Worker:
         Args:
             model: the model, its flat trainable parameters, or a function that returns them when a copy is due.
             samples: samples that this worker processed in the step.
-            part: int64 indices of this worker's shard in the flat model, if it is split; shards may overlap. A model
-                whose parameters are DTensors, as under `fully_shard`, needs none.
+            part: int64 indices of this worker's shard in the flat model, if the model is split; shards may overlap. A
+                model whose parameters are DTensors, as under `fully_shard`, needs none.
 
         Raises:
             Diverged: if a parameter is not finite, at an evaluation point or at one of up to 1,000 checks in a run.
@@ -154,7 +154,7 @@ class Worker:
         """Wait at a barrier of all workers. Unlike `dist.barrier`, it also works without a process group.
 
         Raises:
-            UserError: in a background activity, or if another worker ends instead.
+            UserError: if called in a background activity, or if another worker exits without reaching the barrier.
         """
         self._synchronization.barrier()
 

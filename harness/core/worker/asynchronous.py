@@ -36,7 +36,7 @@ class Asynchronous:
         """
         source = self._sources.take()
         work = dist.irecv(tensor, source, tag=tag)
-        assert work is not None  # None only for a rank outside the group
+        assert work is not None  # irecv returns None only for a rank outside the group
 
         def wait() -> int:
             work.wait()

@@ -8,7 +8,7 @@ class InFlight:
 
     def __init__(self) -> None:
         self._running: dict[int, int] = {}  # by rank, the updates begun since the rank last counted
-        # by rank: the time of its last count, and the seconds and samples per update
+        # For each rank: the time of its last count, its seconds per update, and its samples per update.
         self._last: dict[int, tuple[float, float, float]] = {}
 
     def begin(self, rank: int, updates: int) -> None:

@@ -26,13 +26,13 @@ LIKELY = 2**15  # how many samples to draw at a time if the run may end long bef
 
 
 def chunk_size(budget: int, num_workers: int, first_milestone: int) -> int:
-    """Return how many samples a worker claims at once if each is an update of its own.
+    """Return how many samples a worker claims at once if each sample is a separate update.
 
     A chunk is small enough to hit the evaluation points and to divide the budget evenly. Within these limits it is
     large, since the Python code between two calls of a kernel takes as long as some 300 updates.
 
     Args:
-        budget: the samples of the run, over all workers.
+        budget: the number of samples in the run, over all workers.
         first_milestone: the sample count of the first evaluation point.
 
     >>> chunk_size(1_000, 1, 500), chunk_size(100_000, 2, 50_000), chunk_size(10_000_000, 2, 1_000_000)
@@ -82,7 +82,7 @@ class IndexSampler:
         """Restore what `state_dict` has returned. Every worker of a pool has saved the same count."""
         self._cut, self._claim_left, self._epoch = state["cut"], state["claim_left"], state["epoch"]
         self._place.swap(counter(self._share(self._num_samples, self._index).pool), 0, state["dealt"])
-        if not self._has_loaders:  # earlier versions drew augmentations from the rank's stream
+        if not self._has_loaders:  # earlier versions seeded augmentation from the rank's stream
             self.seed_by = state.get("seed_by", "rank")
 
     @cached_property
@@ -97,14 +97,15 @@ class IndexSampler:
         return self._orders[num_samples]
 
     def _order(self, share: Share, placed: Rows | None = None, epochs: int | None = None) -> Order:
-        """Return the order in which a share's rows are visited, numbered as `placed` stores them.
+        """Return the order in which a share's rows are visited, as row indices of `placed`.
 
         The order covers `epochs` epochs, or else the most samples that the worker can need. A worker with its own order
         gets as far as its speed allows, which is rarely beyond an equal fraction of the budget.
         """
         if self._reads_stream:
             return StreamOrder(self._place.device)
-        equal = -(-self._budget // self._num_workers) * share.workers + self._num_workers  # budgets are rounded up
+        # The budget is rounded up to whole steps.
+        equal = -(-self._budget // self._num_workers) * share.workers + self._num_workers
         length = equal if self._synchronous else share.budget + self._num_workers
         usual = length if share.workers > 1 else equal
         usual = int(min(usual, self._likely))
@@ -174,7 +175,7 @@ class IndexSampler:
             yield start - epoch * num_samples, own, taken
 
     def check_unmoved(self) -> None:
-        """Refuse a data policy that copies rows to other places.
+        """Refuse a data policy that moves rows in memory.
 
         Raises:
             UserError: if the policy moves rows.

@@ -78,7 +78,7 @@ class Kernels(Stateful):
         Args:
             model: the model, which may be private, shared or split.
             samples: int32 indices, shape (n,).
-            access: how updates reach a shared model; lock-free by default. All workers must use the same.
+            access: how updates reach a shared model; lock-free by default. All workers must pass the same value.
         """
         self._program.in_flight.begin(self._place.rank, len(samples))
         self._place.run(kernel, model, samples, learning_rate, access or Access(), self._salt)

@@ -17,7 +17,7 @@ class Lockstep:
 
     Args:
         ranks: the ranks of the workers.
-        batches: the number of different batches in one of their steps.
+        batches: the number of different batches in one step of these workers.
         sees_values: False with fake tensors.
     """
 
@@ -31,7 +31,7 @@ class Lockstep:
         value = -1 if start is None else start
         message = announce(torch.full((1,), value, dtype=torch.int64, device=self.device), value)
         for work in [dist.isend(message, rank, tag=TAG) for rank in self.ranks[1:]]:
-            assert work is not None  # None only for a rank outside the group
+            assert work is not None  # isend returns None only for a rank outside the group
             work.wait()
 
     def receive(self) -> int | None:

@@ -31,7 +31,8 @@ class SharedMemory:
             node: the node whose memory holds the tensor, 0 .. num_nodes - 1; None lets the hardware's settings decide.
 
         Raises:
-            UserError: without shared memory, for a name used before or a missing node, or if workers' calls differ.
+            UserError: if workers share no memory, the name was used before, the node does not exist, or workers' calls
+                differ.
         """
         call = f"worker.memory.shared({name!r})"
         require(name not in self._shared, call, "must be given each name once", name)

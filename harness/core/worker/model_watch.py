@@ -41,7 +41,7 @@ class ModelWatch:
         return self._checked(batches) if self.is_on else batches
 
     def expect_one_path(self, is_first: bool, group_size: int) -> None:
-        """Declare that all workers of a group must call `note_path` in the same order. All workers call this."""
+        """Declare that all workers of a group must use the same modules in the same order. All workers call this."""
         self._weight = 1 - group_size if is_first else 1
 
     def note_path(self, event: str) -> None:

@@ -34,7 +34,7 @@ class Observer:
     def __init__(self, place: Place, program: Program) -> None:
         self._place, (_, self._shares) = place, program.share(place)
         self._synchronous, self._own = program.algorithm.synchronous, program.observes_own
-        # whether every synchronous worker counts, and not only rank 0
+        # Whether every synchronous worker counts its samples, and not only rank 0.
         self._counts_all = self._own or program.evaluates_on_workers
         self._milestones, self._check_samples = program.milestones, max(1, program.budget_samples // CHECKS)
         # whether the counts depend on timing, and so must be recorded for replay
@@ -92,7 +92,7 @@ class Observer:
             self._report(len(self._milestones))
 
     def last(self) -> torch.Tensor | None:
-        """Return a copy of the model observed last, with its present values; None if there is none, or it is fake."""
+        """Return a current copy of the model observed last; None if there is none, or it has fake tensors."""
         if self._model is None or self._fake:
             return None
         with torch.no_grad(), self.point.entered():
@@ -158,7 +158,7 @@ class Observer:
         self._place.report(Observation(self._place.clock.now(), time.perf_counter(), *self._seen, _NOTHING))
 
     def _check_finite(self) -> None:
-        """Report the model if it is not finite any more. The check is off the clock.
+        """Report a snapshot, which ends the run, if the model is no longer finite. The check is off the clock.
 
         On an accelerator the check does not synchronize: it reads the sum that an earlier check has computed.
         """

@@ -58,7 +58,7 @@ class Program:
         milestones: increasing global sample counts at which the model is observed; the last is `budget_samples`.
         replay: the recorded timing decisions of an earlier run, by rank; empty to let timing decide.
         preflight: the result of `Algorithm.preflight` for this run.
-        attempt: the checkpoint that this execution starts from, those that it saves, and the fault that ends it.
+        attempt: this execution's starting checkpoint, its checkpoint settings, and the fault that ends it.
         savings: returns settings that would save memory, given the number of workers and the memory use of a prediction
             that does not fit.
         probes: increasing global sample counts at which snapshots are taken to locate the target, as long as the runner
@@ -191,7 +191,7 @@ class Program:
         """
         if self.problem.is_fake:
             return
-        self.algorithm.releases_gil(self.problem)  # this builds the kernel
+        self.algorithm.releases_gil(self.problem)  # this call builds the kernel
         problem, is_split = self.problem, self.algorithm.splits_model
         batch = torch.zeros(max(samples, problem.traits.min_batch_size), dtype=torch.int32, device=device)
         with forked_generators():
@@ -221,7 +221,7 @@ class Program:
         self.algorithm.warm_up(self.problem)
 
     def run(self, worker: "Worker") -> None:
-        """Run one worker's whole training, or one server."""
+        """Run one rank to its end: a worker's training, or a server."""
         saves = self.attempt.folder is not None
         models = BuiltModels(worker.clock.paused, frozen_too=not self.algorithm.splits_model, attributes_too=saves)
         worker.state._runtime["the models' buffers"] = models

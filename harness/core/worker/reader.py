@@ -31,7 +31,7 @@ from harness.sampling.streaming import ROWS
 from harness.state.random_streams import RandomStream
 
 REMEMBERED = 256  # how many batches an algorithm may take before it reads the first of them
-AHEAD = "data/prefetched"  # a key of docs/reference/metrics.md
+AHEAD = "data/prefetched"  # the metric for the fraction of prefetched reads
 
 
 class Part(NamedTuple):

@@ -26,9 +26,9 @@ class Sampler:
         budget: the number of samples that all workers process together.
         step_samples: the number of samples in one optimizer step; see `Preflight.batches_of_update`.
         total_epochs: the number of epochs in the whole run.
-        elapsed_epochs: the epochs that all workers had sampled before the last batch; equal on workers in lockstep.
-        epoch: the epoch of the last batch, from 0.
-        position: the offset within its epoch of the last batch that `epochs` has yielded, from 0.
+        elapsed_epochs: the epochs that all workers had sampled before the latest batch; equal on workers in lockstep.
+        epoch: the epoch of the latest batch, from 0.
+        position: the offset, within its epoch, of the latest batch that `epochs` has yielded.
     """
 
     def __init__(self, place: Place, program: Program, state: State, watch: ModelWatch) -> None:
@@ -58,7 +58,7 @@ class Sampler:
         if the others were faster and claimed all batches of one. Checkpoints are saved between epochs.
 
         Yields:
-            the epoch, from 0, and this worker's batches of it, all of which must be taken.
+            the epoch, from 0, and an iterator over this worker's batches in it, which must be exhausted.
 
         Raises:
             UserError: if the data policy moves rows, or has data servers.

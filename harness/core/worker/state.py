@@ -30,7 +30,7 @@ POLL_S = 0.1  # host seconds between checks for a request to stop the run
 
 
 class State:
-    """The state of one rank. It does nothing in a run that has no checkpoints and cannot end early.
+    """Saves and restores one rank's state. It does nothing if the run has no checkpoints and cannot end early.
 
     Attributes:
         is_resumed: whether this rank starts from a checkpoint.
@@ -48,7 +48,7 @@ class State:
         self._number = start.number if start else 0
         self._tracked = Tracked(place, program, observer)
         self._runtime = self._tracked.runtime
-        self._is_at_last_step = False  # whether the present step is one that the end of the budget may change
+        self._is_at_last_step = False  # whether the end of the budget may change the current step
         self._has_begun = self._is_in_interval = self._has_stepped = self._is_stopping = False
         self._epochs = self._due_epochs = self._due_s = self._poll_host_s = 0.0
         self._cuts = self._step = 0  # the intervals cut short so far; the last decision of the ranks in lockstep
@@ -65,7 +65,7 @@ class State:
                 tensors and plain values. Each name may be used once.
 
         Raises:
-            UserError: for any other object, after the first batch, or if the checkpoint does not fit.
+            UserError: if an object has another type, the first batch was taken already, or the checkpoint does not fit.
         """
         for name, value in objects.items() if self._folder else ():
             call = f"worker.state.track({name}=...)"
@@ -229,7 +229,7 @@ class State:
             self._place.publish()
 
     def _save(self, is_last: bool) -> None:
-        """Save a checkpoint on all ranks. Once the budget is spent, only the run's last one is saved."""
+        """Save a checkpoint on all ranks. Once the budget is spent, only the run's final checkpoint is saved."""
         place, begin_s = self._place, self._place.clock.now()
         samples, updates = place.add("samples", 0), place.add("updates", 0)
         if samples >= self._program.budget_samples and not is_last:

@@ -1,4 +1,4 @@
-"""`worker.timing`: reading the clock, and spending time on purpose."""
+"""`worker.timing`: reading the clock, and adding artificial delays."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -21,7 +21,7 @@ class Timing:
         self._place, self._times, self._check_thread = place, times, synchronization.check_thread
 
     def read_clock(self) -> float:
-        """Return the run's time for a decision that depends on it; a replayed run gets the recorded times."""
+        """Return the run time for a decision that depends on it; a replayed run gets the recorded times."""
         return self._times.decide(self._start_s + self._place.clock.now())
 
     def synchronize(self) -> None:

@@ -88,7 +88,7 @@ class Tracked:
         """Restore the harness's own state, and return the epochs before the next step.
 
         Raises:
-            UserError: if the checkpoint has state that the algorithm has not asked for.
+            UserError: if the checkpoint has state that the algorithm does not track.
         """
         assert self._folder is not None
         if self._is_moved:

@@ -44,9 +44,9 @@ def whole_pass(problem: Problem, batch: torch.Tensor, seed: int, compute_dtype: 
 
 
 def pass_of_one_layer(problem: Problem, batch: torch.Tensor, seed: int, compute_dtype: str) -> None:
-    """Warm up all kernels of a pass within the memory of one layer.
+    """Warm up all kernels of a pass, using only the memory of one layer.
 
-    Equal layers share their tensors, so values are wrong.
+    Identical layers share their tensors, so the computed values are wrong.
 
     If even one layer does not fit, or the model fails under autocast, there is no warm-up.
     """

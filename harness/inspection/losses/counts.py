@@ -1,4 +1,4 @@
-"""Rules that count the labels of samples before their forward pass, as gradient accumulation needs it."""
+"""Rules that count the labels of samples before their forward pass, which gradient accumulation needs."""
 
 import math
 from collections.abc import Iterator, Sequence

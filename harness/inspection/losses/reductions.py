@@ -89,7 +89,7 @@ class Reductions(TorchFunctionMode):
     """Records the reductions of one computation of a loss, which runs inside `watching()`.
 
     Args:
-        in_model: whether to watch the model too, if the problem calls it apart from the loss.
+        in_model: whether to watch the model's forward pass too, if the problem calls it separately from the loss.
         pooled: given a site, returns a value to replace its result or its divisor; None to leave it.
         leaves_on_gpu: whether the count of a classification loss stays a GPU tensor, so that the host does not wait.
 
@@ -113,7 +113,7 @@ class Reductions(TorchFunctionMode):
         self.labelled: list[Labelled] = []
         self.selecting: set[Any] = set()
         self.branching: set[Any] = set()
-        self._entered, self._clamped = ExitStack(), list[Tensor]()  # scalars that were 0 before a clamp
+        self._entered, self._clamped = ExitStack(), list[Tensor]()  # the results of clamping a scalar 0
         self._counted_none = False  # whether a sum of integers has been 0 since the last division
 
     @contextmanager
@@ -206,7 +206,7 @@ class Reductions(TorchFunctionMode):
         used = count or 1.0
         is_read = not is_scalar and caller().f_code in self.branching | self.selecting
         if self._is_clamped(divisor) or (count == 1 and is_read and (self._counted_none or numerator == 0)):
-            count = 0.0  # count.clamp(min=1), or max(count, 1)
+            count = 0.0  # the divisor was count.clamp(min=1), or max(count, 1)
         self._counted_none, pooled = False, self._pooled(site)
         value = func(numerator, pooled or (divisor if count else used))
         return self._note(site, "divisor", count, used, value, False, is_scalar)

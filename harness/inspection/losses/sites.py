@@ -52,7 +52,7 @@ class Sites:
 
 
 def caller() -> Any:
-    """Return the innermost frame that is neither torch's nor of this folder."""
+    """Return the innermost stack frame outside of torch and of this folder."""
     frame: Any = sys._getframe(1)
     while frame.f_code.co_filename.startswith(_NOT_THE_LOSS):
         frame = frame.f_back

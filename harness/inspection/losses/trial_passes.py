@@ -1,4 +1,4 @@
-"""Passes of a throw-away model that compare the gradient of a batch with that of its parts.
+"""Passes of a throw-away model that compare the gradient of a batch with the gradients of its parts.
 
 Dropout and other noise are constant in them, and BatchNorm is in eval mode, since both would differ between a batch and
 its parts.
@@ -157,7 +157,7 @@ class TrialPasses:
                 return Pass(len(samples), batch.rows, self._problem.loss(self._model, samples), watcher)
 
     def gradient(self, *losses: Tensor) -> list[Tensor]:
-        """Return some elements of each parameter's gradient of the sum of these losses."""
+        """Return a sample of the elements of each parameter's gradient, for the sum of these losses."""
         with _WithoutNoise(self._noise):  # activation checkpointing runs the forward pass again
             found = backward_without_memory(self._model, [each for each in losses if each.requires_grad], COMPARED)
         return [found[name] if name in found else each.new_zeros(1) for name, each in self._parameters.items()]

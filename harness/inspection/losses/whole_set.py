@@ -1,4 +1,4 @@
-"""The loss of many samples, computed batch by batch. It equals the loss of one batch of all of them."""
+"""Computes the loss of many samples batch by batch, so that it equals their loss as a single batch."""
 
 import math
 from collections import defaultdict
@@ -29,7 +29,7 @@ def whole_loss(
     values. Any other part of the loss, such as the load-balancing loss of experts, is averaged over the batches.
 
     Args:
-        seen: is called after the first pass of each batch.
+        seen: a callback that gets the reductions of each batch after its first pass.
     """
     batches, losses, found = list[Part](), list[float](), list[dict[Site, Reduction]]()
     for batch in parts:

@@ -114,7 +114,7 @@ def _characteristic() -> list[int]:
     """Return the exponents of the recurrence's polynomial, by Horner's rule."""
     value = 1
     for bit in range(32):
-        is_upper = bit == 31  # a state has only this bit of its first word
+        is_upper = bit == 31  # only the top bit of the first word belongs to the state
         value = (value << (_N - 1 + is_upper)) ^ (value << (_M - 1 + is_upper)) ^ (_A >> bit & 1)
     return _exponents(value).tolist()
 

@@ -42,7 +42,7 @@ class OnMeta:
         replace_parameters_(model, lambda name, each: _like(each, "meta") if is_plain(each) else None)
 
     def initial(self, name: str, offsets: Sequence[int] = (), shape: Sequence[int] = ()) -> torch.Tensor:
-        """Return the initial values of a parameter, or of the box of this shape at these offsets, on the CPU."""
+        """Return a parameter's initial values on the CPU, or only the slice with these offsets and this shape."""
         whole = self._values[name]
         with _disable_current_modes(), torch.no_grad(), torch.autocast("cpu", enabled=False), torch.device("cpu"):
             if isinstance(whole, View):

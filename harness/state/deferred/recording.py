@@ -55,7 +55,7 @@ class Recording(TorchDispatchMode):
 
     @contextmanager
     def active(self) -> Iterator[None]:
-        """Record a block. Call `settle_all` once the tensors that stay hollow have been dropped."""
+        """Record the operators in a block. Call `settle_all` after dropping the tensors that should stay hollow."""
         try:
             with _Exits(self), self:
                 yield
@@ -101,7 +101,7 @@ class Recording(TorchDispatchMode):
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if any(each.__torch_dispatch__ is not Tensor.__torch_dispatch__ for each in types):
-            return NotImplemented  # the subclass calls operators on plain tensors, which come here
+            return NotImplemented  # the subclass then calls operators on plain tensors, which this mode records
         with torch._C.DisableTorchFunction():
             return self._run(func, args, kwargs or {})
 
@@ -236,7 +236,7 @@ class Recording(TorchDispatchMode):
         _bytes_of(storage)[:16] = _MARK
 
     def _adopt(self, target: Tensor) -> None:
-        """Make a tensor hollow that is about to be overwritten. `copy.deepcopy` allocates without an operator."""
+        """Make a tensor hollow before it is overwritten, since `copy.deepcopy` allocates without an operator."""
         storage = target.untyped_storage()
         is_whole = target.is_contiguous() and target.nbytes == storage.nbytes()
         if is_whole and storage.resizable() and self._is_large(target):
