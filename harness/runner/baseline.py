@@ -147,7 +147,7 @@ class _Search:
     def _new(self, role: str, wanted: Setup) -> Reference | None:
         """Find or run the baseline for one of `ROLES`; None if the run is its own baseline."""
         kept, needs_all_ranks = self.kept, wanted.hardware.joins_world and self.setup.num_workers == 1
-        # The ranks that torchrun has started can run only one program.
+        # The ranks that a launcher has started can run only one program.
         if run_key(wanted) == run_key(self.setup) or needs_all_ranks:
             return None
         if kept.predates and (found := _of_earlier_version(wanted, self.index)):

@@ -94,7 +94,7 @@ class Preflight:
 
     @property
     def replica_size(self) -> int:
-        """The number of consecutive workers that train one model: the product of all axes except "replica"."""
+        """The number of consecutive workers in a replica: the product of the other axes, or 1 if none is "replica"."""
         inside = [axis.size for axis in self.axes if axis.name != "replica"]
         return prod(inside) if len(inside) < len(self.axes) else 1
 

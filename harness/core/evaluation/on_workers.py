@@ -106,7 +106,7 @@ class WorkerEvaluator:
         return {name: each.detach() for name, each in trainable(self._initial.model).items()}
 
     def _as_wide_as(self, shards: Shards) -> dict[str, torch.Tensor]:
-        """Return `_likes` in float32 if the shards are master weights, whose updates 16 bits would round away."""
+        """Return `_likes`, in float32 if the shards are master weights, since 16 bits would lose their updates."""
         masters = torch.tensor([sum(each.values.dtype == torch.float32 for own in shards.values() for each in own)])
         self._place.all_reduce_aside(masters, dist.ReduceOp.SUM)
         return {name: each.float() if masters and each.itemsize == 2 else each for name, each in self._likes.items()}

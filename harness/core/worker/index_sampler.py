@@ -104,7 +104,7 @@ class IndexSampler:
         """
         if self._reads_stream:
             return StreamOrder(self._place.device)
-        # The budget is rounded up to whole steps.
+        # The budget is rounded up to a multiple of the number of workers.
         equal = -(-self._budget // self._num_workers) * share.workers + self._num_workers
         length = equal if self._synchronous else share.budget + self._num_workers
         usual = length if share.workers > 1 else equal
