@@ -160,7 +160,7 @@ class Simulated(Hardware):
     def check_there(self) -> None:
         values = RealValues(self.values_on)
         values.check(self.compute)
-        values.share_heap()  # call this before loading the data starts any thread
+        values.share_heap()  # this must come first, since loading the data starts threads
 
     @override
     def check(self, num_servers: int = 0) -> list[str]:

@@ -5,8 +5,9 @@ calls below are timed, and all others pass through untimed. `breakdown.py` match
 
 An NCCL group also has a gloo group, for tensors on the CPU and for messages that NCCL cannot carry (`routes.py`).
 
-Payload is what a rank gives to others: its tensors for all-reduce, all-gather, reduce-scatter, all-to-all and send;
-those of a broadcast or scatter at the root only, those of a reduce or gather at all others; nothing in a group of one.
+The payload is the size of the tensors that a rank contributes. Every rank has one in all-reduce, all-gather,
+reduce-scatter, all-to-all and send. In a broadcast or scatter only the root has one, and in a reduce or gather every
+rank but the root. A group of one rank has no payload.
 """
 
 # mypy: disable-error-code="attr-defined, override, call-arg"

@@ -11,7 +11,7 @@ signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches every process of 
 for number in (signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2):
     signal.signal(number, signal.SIG_IGN)  # Slurm signals all processes; workers would die with the fork server
 
-from hardware.real.workers.worker_process import import_optimizers  # noqa: E402 - slow: ignore signals first
+from hardware.real.workers.worker_process import import_optimizers  # noqa: E402 - slow, so after the signals
 
 import_optimizers()  # import once here, for all workers
 del os.environ[SAFE_VARIABLE]  # programs that workers start find modules as usual

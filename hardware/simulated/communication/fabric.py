@@ -123,7 +123,7 @@ class Fabric:
                     return  # dead ranks neither send nor receive
                 exchange.ended(indices, env.now)
 
-            if self.sizing is not None and not payload_bytes:  # see `FREE`
+            if self.sizing is not None and not payload_bytes:  # a `FREE` exchange only synchronizes ranks
                 passed = env.timeout(max(0.0, exchange.began_s - env.now))
                 passed.callbacks.append(lambda _: ended(np.arange(len(exchange.parts))))
                 return

@@ -36,7 +36,7 @@ class ExchangeFailed(dist.DistBackendError, TimedOut):
     _sentence: str
 
     def sentence(self) -> str:
-        """Return the message with the cause first."""
+        """Return the error as one sentence for users, which names the cause first."""
         return self._sentence
 
     def __reduce__(self) -> tuple:

@@ -57,7 +57,7 @@ class RealValues:
 
     @contextmanager
     def used(self) -> Iterator[None]:
-        """Compute on these processors in this block. Enter the block before the modes that charge operators."""
+        """Run this block's operators on the chosen threads or GPU. Enter it before the modes that charge operators."""
         torch.set_num_threads(self.num_threads)
         with _Offload() if self._setting == "cuda" else nullcontext():
             yield

@@ -73,7 +73,8 @@ class Links:
         self._appended, self._kept_sends = arrays.Appended(), _KEPT_BYTES // arrays.SEND.itemsize
         self._jobs: dict[int, tuple[Program, Ended]] = {}
         self._free_jobs: list[int] = []  # a heap of unused job indices
-        self._slots: dict[int, list[int]] = defaultdict(list)  # free blocks of ranks by their size, a power of two
+        # free blocks of rank slots, by block size, which is a power of two
+        self._slots: dict[int, list[int]] = defaultdict(list)
         self._ranks_used = 0
         self._alone: _Alone | None = None
         # the traffic of the last lone program, keyed by that program and the number of link changes

@@ -111,7 +111,7 @@ class Protocol(Component, ABC):
         return max(sent_s, received_s)
 
     def buffers(self, payload_bytes: float) -> bool:
-        """Return whether a sender of this payload may continue once its bytes flow. By default, a sender waits."""
+        """Return whether a message of this size is buffered, so that its sender need not wait. By default it is not."""
         return False
 
     @abstractmethod

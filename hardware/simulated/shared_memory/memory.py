@@ -1,12 +1,12 @@
 """The cost of memory that several cores share.
 
-In the folder shared_memory, cache_lines.py has the cost of cache lines that several cores write, memory_locks.py that
-of locks, and memory_loop.py the order in which updates read and write. Neither the interconnect nor the memory of a
-socket is ever congested.
+In the folder shared_memory, cache_lines.py has the cost of cache lines that several cores write, memory_locks.py the
+cost of locks, and memory_loop.py the order in which updates read and write. Neither the interconnect nor the memory of
+a socket is ever congested.
 
 The data rows of native kernels come from memory. The cost of a kernel (hardware.compute) includes rows on the core's
 own socket; every byte from another socket takes 1 / remote - 1 / local bandwidth longer. Rows that are visited in the
-order of storage arrive sooner: `sequential_rows` is the factor of a nonzero's cost then. Rows that the core's own cache
+order of storage arrive sooner: a nonzero then costs `sequential_rows` times as much. Rows that the core's own cache
 still holds cost as little (row_caches.py). Rows in the cache that the socket's cores share save a part of the wait for
 memory, by the ratio of the latencies.
 
@@ -189,7 +189,7 @@ class SharedMemory(Component):
         return self.local_memory_s if self.socket(reader) == home else self.remote_memory_s
 
     def forgotten_s(self, reader: int, owner: int) -> float:
-        """Return the seconds to read a line that rank `owner` wrote last and that has left its cache."""
+        """Return the seconds to read a cache line that rank `owner` wrote last and has since evicted."""
         return self.shared_cache_s if self.socket(reader) == self.socket(owner) else self.cross_socket_s
 
     @property

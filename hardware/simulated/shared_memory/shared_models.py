@@ -84,7 +84,7 @@ class SharedModels:
         self._setup: _Setup | None = None
         self._ends = [Signal() for _ in range(num_ranks)]
         self._died_with_lock: list[int] = []
-        self._turns: dict[int, Signal] = {}  # the end of the last chunk that was queued on each hardware thread
+        self._turns: dict[int, Signal] = {}  # by hardware thread: the signal that its last queued chunk has ended
         self._alarm = 0
 
     def add(self, tensor: torch.Tensor, node: int | None) -> None:

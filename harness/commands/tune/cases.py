@@ -200,7 +200,7 @@ def _cheapest(case: Case, setup: Setup) -> Case:
 
 
 def _starts(setup: Setup, keys: Sequence[str]) -> Settings:
-    """Return the current values of the settings to tune, for the settings that the run's algorithm has."""
+    """Return the starting value of each setting to tune, and skip settings that the run's algorithm lacks."""
     found = []
     for key in keys:
         rule = "must name a setting of the algorithm: sweep others with commas"
