@@ -116,7 +116,7 @@ def test_a_run_with_more_workers_than_cores_is_tagged_as_oversubscribed():
     assert execution.failure is None and execution.tags == ["oversubscribed"]
 
 
-def test_virtual_sockets_are_tagged():
+def test_a_run_on_virtual_sockets_gets_a_tag():
     execution = run(settings={"num_nodes": len(os.sched_getaffinity(0)) * 100})
     assert "virtual-sockets" in execution.tags and execution.facts["virtual_sockets"] is True
 

@@ -18,7 +18,7 @@ def met():
 
 
 @pytest.mark.parametrize("chunk", [2, 65_536])
-def test_decisions_round_trip_through_a_file(met, chunk, tmp_path, monkeypatch):
+def test_timing_decisions_round_trip_through_a_file(met, chunk, tmp_path, monkeypatch):
     monkeypatch.setattr(interleaving, "CHUNK", chunk)
     write(tmp_path / "it.json", met)
     assert json.loads((tmp_path / "it.json").read_text()) == [

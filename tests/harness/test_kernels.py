@@ -52,7 +52,7 @@ def test_a_kernel_update_matches_the_formula(data, loss_code):
     torch.testing.assert_close(weights, expected, rtol=1e-12, atol=1e-15)
 
 
-def test_chunks_do_not_change_the_result(data):
+def test_splitting_the_samples_into_chunks_does_not_change_a_kernels_result(data):
     kernel = SparseLinearKernel(*data, LOGISTIC)
     order = torch.randperm(SAMPLES, generator=torch.Generator().manual_seed(0)).int()
     whole, parts = torch.zeros(2, FEATURES, dtype=torch.float64)
