@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 from hardware.launcher.simulated.cuda.kernels import flex
 from hardware.launcher.simulated.cuda.opening import Opening, has_gpus
 from hardware.launcher.simulated.ranks.device import RankHost
-from hardware.launcher.simulated.timing import notes
+from hardware.launcher.simulated.timing import inference, notes
 from hardware.launcher.simulated.timing.loading import Loading
 from hardware.launcher.simulated.timing.profiler import Profiler
 from hardware.simulated.costs.compute import Compute
@@ -36,6 +36,7 @@ class ScriptCosts:
         self._loading.install()
         if isinstance(self._meter, Operators):  # else time is measured on this machine, as torch's profiler does
             Profiler(self._device, self._meter).install()
+            inference.install()
         if self._gpus is not None:
             self._gpus.offer()
             if self._names_gpus:

@@ -128,6 +128,21 @@ def check_compiled_functions_are_fused_in_both_passes():
     assert passes_s(Chain()) == approx([4 * KERNEL_S] * 2, rel=0.05)  # launches take the rest
 
 
+def check_inference_mode_costs_what_no_grad_does():
+    layer, results = torch.nn.Linear(64, 64, device="cuda"), []
+
+    def predict():
+        states = layer(large.view(4, -1, 64)[:, :32]).half()[None]
+        results.append(F.scaled_dot_product_attention(states, states, states).sum().item())
+
+    assert seconds(torch.inference_mode()(predict)) == approx(seconds(torch.no_grad()(predict)), rel=1e-6)
+    assert results[0] == results[1]
+    with torch.inference_mode():
+        made = small + 1
+        assert not small[1:].is_inference()
+    assert made[1:].is_inference()
+
+
 def check_the_profiler_shows_virtual_time():
     with torch.profiler.profile(record_shapes=True) as profile, torch.profiler.record_function("twice"):
         large.neg_().neg_()

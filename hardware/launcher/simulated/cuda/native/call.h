@@ -2,6 +2,7 @@
 #pragma once
 
 #include <ATen/core/dispatch/Dispatcher.h>
+#include <c10/core/InferenceMode.h>
 #include <torch/library.h>
 
 #include <optional>
@@ -73,7 +74,11 @@ class Call {
     TORCH_CHECK_NOT_IMPLEMENTED(
         result.layout() == at::kStrided,
         "sparse tensors cannot lie on a simulated GPU: move the tensor to the CPU first, with .cpu()");
-    return shaped_as(result, on_gpu(result.storage()), c10::DispatchKey::CUDA);
+    auto storage = on_gpu(result.storage());
+    std::optional<c10::InferenceMode> as_its_base;  // a view is an inference tensor if and only if its base is one
+    for (const auto& loan : loans_)
+      if (!as_its_base && loan.given.storage().is_alias_of(storage)) as_its_base.emplace(loan.given.is_inference());
+    return shaped_as(result, std::move(storage), c10::DispatchKey::CUDA);
   }
 
  private:
