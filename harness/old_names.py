@@ -38,7 +38,7 @@ class Table:
 
     def __init__(self, rows: dict[str, str]) -> None:
         self.modules = {old: new for old, new in rows.items() if ":" not in old}
-        self.names: dict[str, dict[str, tuple[str, str]]] = {}  # {current module: {old name: its row}}
+        self.names: dict[str, dict[str, tuple[str, str]]] = {}  # maps each current module to the rows of its old names
         for old, new in rows.items():
             module, _, name = old.partition(":")
             if name:

@@ -46,7 +46,7 @@ class FromEnvironment:
 
 
 def settings_from_environment(config: DictConfig) -> list[FromEnvironment]:
-    """Return the settings that read environment variables, even through other settings. All start as hidden."""
+    """Return the settings that read environment variables, even indirectly, each with its value hidden."""
     written: Any = OmegaConf.to_container(config)
     written.pop("hydra", None)
     if not re.search(rf"oc\.env\s*:(?!{OF_WANDB.pattern})", str(written)):
@@ -66,7 +66,7 @@ def with_types(settings: Sequence[FromEnvironment], built: Mapping[str, Any]) ->
     """Decide by type which settings stay hidden, and scrub their values from this process's messages.
 
     Args:
-        built: the components and other top-level settings by their keys, whose types distinguish numbers from strings.
+        built: the built components and top-level settings, by key. Their types show which values are strings.
     """
     typed = [_with_type(each, built) for each in settings]
     for each in (each for each in typed if is_hidden(each.recorded)):

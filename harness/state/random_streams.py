@@ -101,7 +101,7 @@ class RandomStream:
         return cls(seed, _RANK, rank)
 
     def resume(self) -> None:
-        """Let the global generators continue this stream."""
+        """Set the global generators to this stream's saved position, or seed them on its first use."""
         if self._states is None:
             seed_generators(int(np.random.SeedSequence(self._seed, spawn_key=self._key).generate_state(1)[0]))
         else:

@@ -22,7 +22,7 @@ class Question:
 
     Args:
         case: the case on which trials are timed.
-        cheap_case: a cheaper case that computes the same values, for trials that only count epochs.
+        cheap_case: a case that trains identically but is cheaper to run, for trials that only count epochs.
         rate: the learning rate to start from.
         others: the other settings to tune, with the values to start from. Integers stay integers.
         step_epochs: the epochs of one step with these values.

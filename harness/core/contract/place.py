@@ -44,7 +44,7 @@ class Observation:
     """A snapshot of the model, taken and evaluated off the clock.
 
     Args:
-        time_s: the run time. Real hardware stores the worker's time, and converts it after a successful run.
+        time_s: the run time. On real hardware it is one worker's time until the run has ended successfully.
         host_s: `time.perf_counter()` of the host at that time.
         samples: global samples processed.
         updates: updates applied to the model.

@@ -37,7 +37,7 @@ class Repeats:
         return iter(micro_batches)
 
     def stage(self, num_micro_batches: int, splits_backward: bool) -> StagePasses:
-        """Return the passes of a stage; see `stage_passes`."""
+        """Return the object that runs a pipeline stage's passes; see `stage_passes`."""
         return StagePasses()
 
     def step(self, owner: Hashable, take: Callable[[], object]) -> None:

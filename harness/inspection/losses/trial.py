@@ -60,7 +60,7 @@ class _Trial:
         return replace(nearest, difference=self._difference(nearest) or least, needs_pairs=self._needs_pairs())
 
     def _readings(self, terms: LossTerms) -> Iterator[LossTerms]:
-        """Yield hypotheses about the terms, likeliest first. A term may be too small to detect, as in its warm-up."""
+        """Yield candidates for the loss's terms, likeliest first. A term may be too small to detect at first."""
         branches = any(each.code in seen.watcher.branching for seen in self._seen for each in seen.found.values())
         is_plain = not (terms.counted or branches or _has_free_sums(terms))
         if is_plain:

@@ -38,7 +38,7 @@ def skip_(generator: torch.Generator, draw: Draw, dtype: torch.dtype, count: int
 
 
 def draw_part_(part: torch.Tensor, first: int, count: int, draw: Draw, generator: torch.Generator) -> None:
-    """Fill `part` with the elements that a draw of `count` elements has from index `first` on."""
+    """Fill `part` with the slice from index `first` of a random tensor of `count` elements."""
     last_group = max(0, count // _GROUP - 1) * _GROUP
     start, stop = min(first - first % _GROUP, last_group), -(-(first + len(part)) // _GROUP) * _GROUP
     stop = count if stop > last_group else stop
