@@ -2,7 +2,7 @@
 
     replica:  loop:  w <- x, as the server has sent it;  take H inner steps;  send the pseudogradient d = x - w
     server:   for each d, as it arrives:  x <- x - eta d / N
-              at every N-th one also:     u <- beta u + the mean of the last N;  x <- x - eta beta u
+              at every N-th d also:       u <- beta u + the mean of the last N;  x <- x - eta beta u
               answer with x
 
 No replica waits for another. If N pseudogradients arrive from the same x, their updates add up to DiLoCo's step with

@@ -6,7 +6,7 @@ scattered to the workers that keep them (reduce-scatter). For a model of n bytes
 sends in a step:
 
     n / S                                     in the all-gather of the forward pass
-    n / S, if layers are resharded            in that of the backward pass, which includes the last layer
+    n / S, if layers are resharded            in the all-gather of the backward pass, last layer included
     n                                         in the reduce-scatter
     n / S, with R > 1 groups that replicate   in the all-reduce among workers with the same shard (HSDP, section 3.2)
 

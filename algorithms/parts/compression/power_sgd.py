@@ -2,9 +2,9 @@
 
     for every layer's matrix:                                     (Algorithm 1, one step of subspace iteration)
         P  <-  mean over workers of M_i Q;   P  <-  orthonormal columns of P
-        Q  <-  mean over workers of M_i' P                        Q is the next step's too, if `warm_start`
+        Q  <-  mean over workers of M_i' P                        the next step reuses Q if `warm_start`
         all decode  P Q',  the mean over workers of  P (M_i' P)'
-    M_i  <-  this step's matrix and what P (M_i' P)' left out of those before         (Algorithm 2, error feedback)
+    M_i  <-  this step's matrix plus the error of the previous P (M_i' P)'            (Algorithm 2, error feedback)
 
 A layer with more than two dimensions is flattened to a matrix from dimension 1 on. Vectors are not compressed,
 nor is an n x m matrix whose factors would be no smaller: r (n + m) >= n m. Each step sends two messages: one with P

@@ -1,6 +1,6 @@
 """Decides which modules of a model see only a rank's positions. There are two ways:
 
-    tokens   Inputs and targets are cut, so that all layers and the loss see only those. That needs a model whose
+    tokens   Inputs and targets are cut, so that all layers and the loss see only these. That needs a model whose
              layers outside of its blocks are known, and a loss that is a mean over all tokens.
     blocks   The input of the first block is cut, and the output of the last one is gathered. All ranks compute what
              comes before and after on whole sequences, so positions, masks and the loss may be anything.

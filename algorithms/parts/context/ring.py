@@ -3,7 +3,7 @@
     for each rank's keys and values, beginning with this rank's own:
         begin to pass them on to the next rank
         attend to them, and combine the result with the earlier ones by the log-sum-exp of the scores
-        wait for those of the previous rank
+        wait for the previous rank's keys and values
 
 The backward pass sends keys and values around again. Their gradients follow one step behind, and end at the rank that
 owns them. Causal attention skips the chunks of keys that come later, which leaves every rank the same work in every

@@ -2,7 +2,7 @@
 
     all-to-all  how many rows each worker gets
     all-to-all  the rows, and for each its experts and their weights          dispatch
-                the experts here
+                this worker's experts compute
     all-to-all  their weighted results, which each token adds up              combine
 
 A row is a token for one of its experts, as in Megatron-LM's all-to-all dispatcher. Alternatively a token goes to each

@@ -1,7 +1,7 @@
 """Decides how fast the devices of federated clients are, compared with the workers that train them.
 
 equal      as fast as their workers
-lognormal  exp(sigma |z|) times as slow, z from N(0, 1): most are near their worker, few far behind
+lognormal  exp(sigma |z|) times as slow, z from N(0, 1): most are nearly as fast as their worker
 classes    of a few kinds, such as phones of several years
 
 No device is faster than its worker. A slower device is modelled by pausing the worker, in real or in virtual time.

@@ -1,6 +1,6 @@
 """Cuts a chain of layers into stages that take equally long.
 
-    c_1 .. c_n: what each layer costs
+    c_1 .. c_n: the cost of each layer
 
 A pipeline is as fast as its slowest stage: of all ways to cut the chain we take the one whose largest sum of costs is
 least, by dynamic programming. (torchgpipe, Kim et al., arXiv:2004.09910, uses the partition of Barany and Grinberg,
@@ -9,8 +9,8 @@ depends on `balance`:
 
     layers       1
     blocks       1, and a quarter for the first and the last: an embedding and a head, as Megatron-LM cuts
-    parameters   its parameters
-    flops        of its forward pass, by torch's flop counter; 0 without matmuls
+    parameters   the number of its parameters
+    flops        the flops of its forward pass, by torch's flop counter; 0 without matmuls
     measured     seconds of one forward and one backward pass, by the run's own clock
 """
 

@@ -50,7 +50,7 @@ class PipelineSchedule(Component, ABC):
 
     Class attributes:
         holds_more: a warning, if torch's schedule needs more memory than its paper states.
-        delays_weights: whether it computes the gradients of weights in passes of their own.
+        delays_weights: whether the schedule computes the gradients of weights in passes of their own.
     """
 
     holds_more: ClassVar[str] = ""

@@ -1,7 +1,7 @@
 """The step of one replica, separate from how replicas communicate with each other.
 
 outer       the base class of algorithms over replicas, such as local SGD, gossip and parameter servers
-replica     all that such an algorithm sees of its replica, and the replica of a single worker
+replica     the interface between such an algorithm and its replica, and the replica of a single worker
 inner       the base class of `algorithm/inner`, which says how a replica trains; `algorithms/inner.py` has the rest
 split       a replica of several workers
 weights     a worker's shard of its replica's weights, as a vector

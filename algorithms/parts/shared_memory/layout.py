@@ -3,7 +3,7 @@
     as_given   in the problem's order
     scattered  in a random order, so that the hottest coordinates are not neighbours
     by_heat    the hottest first: they share the fewest cache lines, for which all workers contend
-    padded     each on a cache line of its own: no line is contended but for its coordinate, and the model grows
+    padded     each on a cache line of its own: there is no false sharing, but the model grows
 
 With `hot_replica`, as_given moves the replicated coordinates to the front, where kernels find them without a table.
 Kernels run on the rearranged model, with renumbered feature indices. Observed models are in the problem's order.

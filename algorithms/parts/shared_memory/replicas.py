@@ -1,8 +1,8 @@
 """How workers share a model: one for all, or replicas that are merged periodically.
 
     shared              all workers on one model (Hogwild!, Niu et al., NIPS 2011)
-    replica_per_worker  every worker on its own: nothing is contended between two merges
-    replica_per_node    one for the workers of a socket: cache lines never cross sockets between two merges
+    replica_per_worker  every worker on its own replica: nothing is contended between two merges
+    replica_per_node    one replica for each socket: cache lines never cross sockets between two merges
                         (DimmWitted, Zhang and Re, VLDB 2014, section 3.3: PerMachine, PerCore and PerNode)
     hot_replica         every worker has its own replica of the hottest coordinates, the rest is shared
 

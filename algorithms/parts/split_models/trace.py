@@ -73,7 +73,7 @@ def trace_of(problem: Problem) -> Trace:
     """Return the trace of a problem's loss. A fake `nn.Sequential` needs none: its layers cannot read values."""
     if problem.is_fake and type(shapes_of(problem)) is nn.Sequential:
         return Trace()
-    # Run their trial passes now: loading data must not be recorded as a branch.
+    # Compute both properties now: their passes load the data, which must not be recorded as a branch.
     assert problem.traits and problem.loss_terms
     with trial_model(problem) as model:
         skipped = skip_equal_blocks_(model) if problem.is_fake else {}
