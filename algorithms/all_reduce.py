@@ -8,8 +8,8 @@ P workers take a batch of b samples each, average their gradients and take the s
 batch of P * b samples. With the learning rate of a batch of b samples it takes up to P times as many epochs. The linear
 scaling rule (section 2.1) makes up for that while P * b is small, after a warm-up (section 2.2; see `schedule`).
 
-Gradients may be compressed. With error feedback every worker does what EF-SGD does (Karimireddy et al., ICML 2019,
-Algorithm 2).
+Gradients may be compressed. With error feedback every worker follows EF-SGD (Karimireddy et al., ICML 2019, Algorithm
+2).
 """
 
 from dataclasses import dataclass

@@ -168,8 +168,8 @@ class Algorithm(EarlierHooks, ABC):
         The harness calls this once per run. It must always accept a single worker, which is run for comparison.
 
         Raises:
-            Unfit: if the algorithm cannot train the problem. The command line adds which problems it can train.
-            UserError: for anything else, naming the field, the value and what would work.
+            Unfit: if the algorithm cannot train the problem. The command line then lists suitable problems.
+            UserError: for any other unsuitable setting. The message names the field, the value and the fix.
         """
         return Preflight()
 

@@ -65,7 +65,7 @@ class DDP(DataParallel, Float8Settings):
         parallel, learning_rate = self.average_of(model, worker, problem), self.scaled_learning_rate(worker)
         model.track(worker, flat_optimizer)
         for batch in worker.batches(problem, self.batch_size):
-            model.backward_by(parallel, batch)  # the wrapper of `averaged` all-reduces each bucket as it fills
+            model.backward_by(parallel, batch)  # DDP all-reduces each gradient bucket as it fills
             model.step(flat_optimizer, learning_rate * self.schedule.at(worker))
             worker.observe(model.weights, samples=len(batch))
 
@@ -103,7 +103,7 @@ def _agree_on_buckets_again(parallel: DistributedDataParallel, worker: Worker) -
 
     def rebuild(*_: object) -> None:
         with worker.state.repeating():
-            if torch.is_grad_enabled() and parallel.reducer._rebuild_buckets():  # as `forward` would do first
+            if torch.is_grad_enabled() and parallel.reducer._rebuild_buckets():  # DDP's `forward` would do this first
                 hook.remove()
 
     hook = parallel.register_forward_pre_hook(rebuild)

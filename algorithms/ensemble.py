@@ -76,7 +76,8 @@ class Ensemble(GradientAlgorithm):
     def train(self, worker: Worker, problem: Problem) -> None:
         own = range(worker.rank, self.members, worker.num_workers)
         members = [Member(self, worker, problem, member) for member in own]
-        weights = torch.stack([flat_parameters(each.model) for each in members])  # (own members, parameters)
+        # Shape (this worker's members, parameters).
+        weights = torch.stack([flat_parameters(each.model) for each in members])
         for each, row in zip(members, weights, strict=True):
             each.begin(row)
         worker.state.track(weights=weights, **{f"member{index}": each for index, each in enumerate(members)})

@@ -72,7 +72,7 @@ class Federated(WithClients):
 
         Args:
             available: the clients that are available, at least one, in order.
-            number: the number of the round.
+            number: the index of the round.
         """
         random = np.random.default_rng([seed, _SAMPLING, number])
         clients = random.choice(available, min(len(available), self.sampled), replace=False)
@@ -161,7 +161,7 @@ class Server(Stateful):
         """Sample the clients of a round, and return a task for each. Waits until a client is available.
 
         Args:
-            number: the number of the round.
+            number: the index of the round.
             left: the number of samples that remain in the budget.
         """
         tasks, unspent, available = list[Task](), left, self._clients.owners

@@ -49,7 +49,7 @@ from harness.state.watched_parameters import Kind
 
 @dataclass(frozen=True)
 class Gossip(OuterAlgorithm):
-    """D-PSGD: each worker averages its model with those of its neighbours.
+    """D-PSGD: each worker averages its model with its neighbours' models.
 
     Args:
         overlap: True to average while the gradient is computed and step afterwards; False to step and then average.
@@ -92,7 +92,7 @@ class Gossip(OuterAlgorithm):
 
 @dataclass(frozen=True)
 class StochasticGradientPush(GradientAlgorithm):
-    """Push-sum: each worker mixes a weighted model and its weight with those of its neighbours.
+    """Push-sum: each worker mixes a weighted model and its push-sum weight with its neighbours'.
 
     Args:
         overlap: True to average while the gradient is computed and step afterwards; False to step and then average.

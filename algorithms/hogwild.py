@@ -8,7 +8,7 @@ measured. Deviations: samples come from a shuffled queue instead of with replace
 unless `schedule` changes it.
 
 On GPUs the model is in the host's shared memory. A worker copies it to its GPU, computes a gradient there, and copies
-that back for the CPU to subtract.
+the gradient back for the CPU to subtract.
 """
 
 from dataclasses import dataclass

@@ -116,7 +116,7 @@ class InnerAllReduce(Group):
 
 @dataclass(frozen=True)
 class InnerFSDP(Group, Float8Settings):
-    """The workers shard the replica by FSDP. The settings are those of `algorithms.fsdp.FSDP`."""
+    """The workers shard the replica by FSDP. See `algorithms.fsdp.FSDP` for the settings."""
 
     float8_field: ClassVar[str] = "algorithm.inner.float8"
 
@@ -140,7 +140,7 @@ class InnerFSDP(Group, Float8Settings):
 
 @dataclass(frozen=True)
 class InnerParallel3D(Group, Float8Settings):
-    """The workers split the replica in a mesh. The settings are those of `algorithms.parallel_3d.Parallel3D`."""
+    """The workers split the replica in a mesh. See `algorithms.parallel_3d.Parallel3D` for the settings."""
 
     float8_field: ClassVar[str] = "algorithm.inner.float8"
 

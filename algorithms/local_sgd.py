@@ -112,7 +112,7 @@ class LocalSGD(OuterAlgorithm):
                 done["rounds"] += worker.sampler.elapsed_epochs >= self.all_reduce_epochs
                 if group is None or done["rounds"] % self.group_rounds == 0:
                     torch.sub(common, weights.read(), out=pseudogradient)
-                    averaging.average_(pseudogradient)  # an all-reduce, unless it is compressed
+                    averaging.average_(pseudogradient)  # an all-reduce, unless compression is on
                     outer.step()
                     weights.write(common)
                 else:

@@ -61,7 +61,7 @@ class SGD(GradientAlgorithm):
             worker.observe(model.weights, samples=len(batch))
 
     def _train_by_kernel(self, worker: Worker, problem: Problem) -> None:
-        """Run the same loop in native code, for batches of one sample."""
+        """Run the SGD loop in a native kernel, for batches of one sample."""
         assert problem.kernel is not None
         replica = Alone(worker, flat_parameters(problem.build_model(worker.device, worker.seed)))
         worker.state.track(weights=replica.model)

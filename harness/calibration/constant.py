@@ -17,7 +17,7 @@ UNFIT = 0.15  # the constants of a fit with a larger error are not trusted
 
 @dataclass(frozen=True)
 class Constant:
-    """A constant, with how it was measured.
+    """A measured constant, with a description of how it was measured.
 
     Args:
         name: the name of the field, as dotted keys.

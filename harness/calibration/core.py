@@ -74,7 +74,7 @@ def _operators() -> Iterator[Constant]:
 
 
 def _cases() -> tuple[SparseLinearKernel, dict[str, tuple[torch.Tensor, Access]]]:
-    """Return a kernel, and the orders and locks to time it with."""
+    """Return a kernel, and the sample orders and locks to time it with."""
     rows, labels = sparse_rows(SAMPLES, FEATURES, NONZEROS, label_noise=0.05, seed=0)
     kernel = SparseLinearKernel(rows.to(torch.float32), labels.float(), LOGISTIC)
     spin = Access("global_spin", lock_words("global_spin", FEATURES))
@@ -97,7 +97,7 @@ def _passes(kernel: SparseLinearKernel, cases: dict[str, tuple[torch.Tensor, Acc
 
 
 def throughput_together(cpus: Sequence[int]) -> float:
-    """Return the throughput of two hardware threads of a core, relative to that of one thread alone."""
+    """Return the throughput of a core's two hardware threads together, relative to one thread alone."""
     kernel, cases = _cases()
     order, times = cases["random"][0], np.zeros((3, TRIALS + 1))
     probes.on_cores(cpus[:1], [partial(_time_passes, kernel, order, times[0])])

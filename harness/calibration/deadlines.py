@@ -23,7 +23,7 @@ FIT_S = 600.0  # the longest fit takes about 30 s with two cores; it simulates m
 START_S, USUAL_START_S = 300.0, 8.0
 LEAST_S, MARGIN = 20.0, 5.0
 LOOK_S = 0.25
-MODULE = "harness.calibration.rounds"  # imports all measurements
+MODULE = "harness.calibration.rounds"  # this module imports all measurements
 
 
 class Overdue(WorkerFailed):
@@ -31,7 +31,7 @@ class Overdue(WorkerFailed):
 
 
 class Deadlines:
-    """Calls measurements in a `MeasuringProcess`, which starts with the first of them.
+    """Runs measurements in a `MeasuringProcess`, which is started for the first measurement.
 
     Attributes:
         say: prints a line for the user.

@@ -39,9 +39,9 @@ UPDATES = 128  # the number of updates in a round
 ROUNDS = 60
 IN_A_ROW = 6  # rounds of one case before the next case, a divisor of ROUNDS; the first fills the caches
 LEAST_S = 1e-10  # the cost of a line that is too cheap to measure; less than a clock cycle
-REPETITIONS = 7  # repetitions of every measurement except that of main memory
+REPETITIONS = 7  # the repetitions of every measurement except main memory's
 MEMORY_BYTES = 1 << 30  # larger than a core's own caches
-HELD_NS, TURNS = 200, 200_000  # hold time and turns of a permanently contended mutex; like a kernel's update
+HELD_NS, TURNS = 200, 200_000  # a permanently contended mutex is held about as long as by an update
 LONG_NS, QUICK = 700, 3  # a release longer than LONG_NS has woken a thread; one below QUICK medians has not
 DOZE_NS, DOZE_ROUNDS = 1_000, 240  # DOZE_NS: the longest hold of a mutex while the other core falls asleep on it
 MOST_CLAIMS = 16  # the most invalidations that a core is assumed to overlap; faster writes need none
@@ -226,7 +226,7 @@ def interleaved(cpus: Pair, cases: Sequence[tuple[int, bool, bool]]) -> np.ndarr
     the times of one pass, which takes milliseconds, can be subtracted from each other.
 
     Args:
-        cases: the number of lines, whether the cores share them, and whether additions are atomic.
+        cases: for each case, the number of cache lines, whether the cores share them, and whether additions are atomic.
 
     Returns:
         the seconds per line, shape (cases, passes).

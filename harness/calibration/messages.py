@@ -37,7 +37,7 @@ def cases(
     """Return the loops of some kinds of `Exchanges`, by name.
 
     Args:
-        stepping: the steps between exchanges; None for those of a small model.
+        stepping: the loop that runs between exchanges; None for the steps of a small model.
     """
     stepping = stepping or _small_steps()
     found = step_cases(num_workers, stepping) if "swap" in kinds else {}

@@ -1,6 +1,6 @@
 """Records the operators of typical layers and of arithmetic on flat models, and times them in their order.
 
-An operator that is repeated alone finds its code and data in the caches, which it does not in a pass through a model.
+An operator that is repeated alone finds its code and data in the caches, unlike in a pass through a model.
 """
 
 import time
@@ -22,11 +22,11 @@ from harness.calibration import twins
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 
-DENSE = ((8, 24), (24, 96), (24, 384), (384, 48), (256, 256))  # samples and features
-IMAGES = ((4, 4, 6), (24, 12, 6), (16, 12, 16), (8, 48, 16))  # samples, channels, and pixels of a side
-# samples, positions, and features of a head
+DENSE = ((8, 24), (24, 96), (24, 384), (384, 48), (256, 256))  # (samples, features)
+IMAGES = ((4, 4, 6), (24, 12, 6), (16, 12, 16), (8, 48, 16))  # (samples, channels, pixels per side)
+# (samples, positions, features per head)
 SEQUENCES = ((2, 8, 8), (12, 24, 12), (8, 48, 6), (6, 16, 64), (4, 96, 16), (2, 128, 48))
-SLICES = ((2, 6, 6), (512, 6, 3), (512, 3, 6), (64, 12, 24), (16, 6, 384))  # shapes
+SLICES = ((2, 6, 6), (512, 6, 3), (512, 3, 6), (64, 12, 24), (16, 6, 384))  # shapes of non-contiguous tensors
 VECTORS = (512, 16_384, 262_144)  # vector lengths
 HEADS = 4
 UNTIMED, TIMED = 2, 4  # repetitions of a pass in a round
@@ -61,7 +61,7 @@ Pass = dict[str, Call]  # the calls of a pass in order, each under a unique name
 
 
 class _Recorder(Operators):
-    """Records the operators of a block, except those that neither move nor compute anything."""
+    """Records the operators that run in this context, except ones that neither move data nor compute."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -36,7 +36,7 @@ class Rounds:
     """The measurements of this machine so far.
 
     Args:
-        num_workers: how many cores to use, such as those of a CPU quota; None for all.
+        num_workers: the number of cores to use, for example under a CPU quota; None for all.
         deadlines: runs the measurements and the fits.
 
     Attributes:

@@ -64,7 +64,7 @@ def changed(machine: Simulated, constants: Mapping[str, float]) -> Simulated:
 
 
 def measured(machine: Hardware, algorithm: Algorithm, problem: Problem, samples: int = 1) -> dict[str, Any]:
-    """Run an algorithm, and return what it has measured and concluded."""
+    """Run an algorithm, and return the metrics that it has recorded."""
     return executed(machine, algorithm, problem, samples).metrics
 
 

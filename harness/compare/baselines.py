@@ -20,7 +20,8 @@ from harness.records.metrics import compare
 
 TUNED = "speedup/baseline_tuned"
 LIMIT = "speedup/baseline_limit"
-FOUND = ("auto", "fresh", "full", "tuned", "none")  # values of `baseline`; any other one is the id of a run
+# Keywords of the setting `baseline`; any other value is the id of a run.
+FOUND = ("auto", "fresh", "full", "tuned", "none")
 
 _TIME = "target/time_s"
 _RESULT = ("speedup/baseline_name", "speedup/baseline_s", "speedup/throughput", "stat/efficiency_ratio")
@@ -34,7 +35,7 @@ class Baseline:
 
     Args:
         cell: the runs of this setting.
-        tried: the number of sequential settings that it was chosen from.
+        tried: the number of sequential settings from which the baseline was chosen.
         is_tuned: whether `baseline=tuned` has found this setting.
     """
 
@@ -125,7 +126,7 @@ def _cell(runs: Sequence[Run]) -> Cell:
 
 
 def _order(cell: Cell) -> tuple[int, float, float]:
-    """Return the sort key of a setting. Among those that never reach the target, the throughput decides."""
+    """Return the sort key of a setting. Settings that never reach the target are ordered by throughput."""
     seeds = {run.seed for run in cell.runs if _TIME in run.summary}
     time, rate = (quantity(cell, partial(value, key=key)) for key in (_TIME, "perf/samples_per_s"))
     return -len(seeds), time.value if time else math.inf, -rate.value if rate else 0.0

@@ -19,7 +19,7 @@ class Error:
     Args:
         ratio: simulated / real, with its interval.
         spread: the relative spread of the real runs; None for one run.
-        is_exact: whether the quantity is counted, not timed, so that one run decides.
+        is_exact: whether the quantity is counted, not timed, so that one run is enough.
     """
 
     ratio: Interval

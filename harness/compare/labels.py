@@ -6,7 +6,7 @@ from typing import Any
 
 from harness.target import LOSS, Target
 
-COLUMNS = {  # column of the table -> groups of the configuration whose settings it shows
+COLUMNS = {  # maps a table column to the config groups whose settings it shows
     "problem": ("problem", "timed_as", "target"),
     "algorithm": ("algorithm", "data", "budget"),
     "hardware": ("hardware",),
@@ -119,7 +119,7 @@ def extent(config: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def depends_on_length(config: Mapping[str, Any]) -> bool:
-    """Return whether the learning rate of a run may follow its budget, as that of a cosine schedule does."""
+    """Return whether a run's learning rate may depend on its budget, as with a cosine schedule."""
     own = config.get("algorithm", {}).get("schedule")
     return isinstance(own, Mapping) and not own.keys() <= {
         "_target_",
@@ -200,7 +200,7 @@ def _parsed(label: str) -> tuple[str, list[str]]:
 
 
 def _dotted(path: str, value: Any) -> Iterator[tuple[str, Any]]:
-    """Yield every setting; a mapping with numbers as keys, such as that of stragglers, is one setting."""
+    """Yield every setting by dotted name. A mapping with numeric keys, such as the stragglers, is one setting."""
     if isinstance(value, Mapping) and value and not all(str(key).isdigit() for key in value):
         for key, item in value.items():
             yield from _dotted(f"{path}.{key}", item)

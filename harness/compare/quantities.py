@@ -16,7 +16,7 @@ Measure = Callable[[Summary], float | None]
 SHARES = ("compute", "comm", "idle", "other", "data")  # perf/*_frac: fractions of workers x run time, which sum to 1
 # A process's own peak is left out, since it is mostly Python.
 PEAKS = ("mem/device_peak_bytes_max", "predicted/peak_memory_bytes_max")
-HELD = ("parameter", "gradient", "optimizer", "activation")  # mem/*_bytes_max
+HELD = ("parameter", "gradient", "optimizer", "activation")  # the kinds of memory in the keys mem/*_bytes_max
 
 
 def value(summary: Summary, key: str) -> float | None:
@@ -53,7 +53,7 @@ def global_batch(run: Run) -> int | None:
 
 def step_samples(summary: Summary) -> float | None:
     """Return the number of samples that all workers together process in the time of a step; None if unknown."""
-    if "predicted/step_samples" in summary:  # earlier versions did not record it
+    if "predicted/step_samples" in summary:  # earlier versions did not record this key
         return summary["predicted/step_samples"]
     samples, updates = (summary.get(f"progress/{name}") for name in ("sample", "update"))
     if not samples or not updates:

@@ -208,7 +208,7 @@ def _nothing(path: Path) -> str:
 
 
 def _candidates(directory: Path) -> Iterator[Path]:
-    """Yield the folders of runs, including those of runs that never began."""
+    """Yield the folders of runs, including runs that never began."""
     for folder, folders, files in os.walk(directory):
         if "manifest.json" in files or "summary.json" in files or ".hydra" in folders:
             folders.clear()

@@ -212,7 +212,7 @@ def _metrics(line: Line, keys: Sequence[str]) -> dict[str, str]:
 
 
 def _against(row: Row) -> str:
-    """Return the error against the real twin, or that of the nearest measured number of workers."""
+    """Return the error against the real twin, or else the error at the nearest measured number of workers."""
     if row.error is not None:
         return signed(row.error.signed)
     if row.nearest is None:

@@ -23,7 +23,7 @@ _AT_TARGET |= {"speedup/cause", "speedup/command", "speedup/advice"}
 
 
 def with_target(runs: Sequence[Run], wanted: Wanted, option: str) -> tuple[list[Run], list[Skipped]]:
-    """Return the runs with their results at another target, and those that cannot be measured against it.
+    """Return the runs with their results at another target, and the runs that cannot be measured against it.
 
     Args:
         option: the option with which the user has named the target, such as "--target ".

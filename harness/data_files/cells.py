@@ -86,7 +86,7 @@ def numeric_columns(
     """Parse the named columns in which most cells are numbers, except columns of codes like `4711` and `B/7 12`.
 
     Args:
-        decimal: "point", "comma", or "auto" for the one that fits the column or else the other columns.
+        decimal: "point", "comma", or "auto" for the separator that fits the column or, failing that, the other columns.
         required: whether all of these columns must have numbers.
         usual: the decimal separators of a related file, which are used if this file shows none.
 

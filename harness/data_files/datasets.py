@@ -1,4 +1,4 @@
-"""Finds data sets on this computer, and downloads them. `harness/data_files/` reads them.
+"""Finds data sets on this computer, or downloads them. The other modules of this package read them.
 
 A data set is a path, an http(s) address, or a name on the LIBSVM page (Chang and Lin, ACM TIST 2011,
 https://www.csie.ntu.edu.tw/~cjlin/libsvmtools/datasets). It is searched for as given, then in the folders of

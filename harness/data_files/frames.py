@@ -55,7 +55,7 @@ def is_json(path: Path, head: Sequence[str]) -> bool:
 
 
 def read_json(path: Path, head: Sequence[str], lines: Iterable[str]) -> tuple["pd.DataFrame", str]:
-    """Return the objects of a file, numbered from 1, and what the numbers count: "line" or "row".
+    """Return a file's objects with their numbers from 1, and the unit of these numbers: "line" or "row".
 
     `pandas.read_json` would round numbers, guess dates, and name no line in its errors.
 

@@ -9,7 +9,7 @@ from harness.environment.limits import free_bytes
 from harness.errors import UserError
 
 _SPARE = 1.05  # allocate this multiple of the length that is estimated from the part read so far
-_USES = 2  # a run needs as much memory again for what it computes from the arrays
+_USES = 2  # a run needs twice the arrays' memory, for results computed from them
 
 
 class Growing:

@@ -59,7 +59,7 @@ def decoder_of(model: Any) -> Decoder | None:
     """Return the parts of a decoder of the Llama or GPT-2 kind, also inside peft's wrapper; None for other models."""
     model = model.get_base_model() if hasattr(model, "get_base_model") else model
     names = decoder_names(model)
-    # the decoder may be only one part, next to a vision tower
+    # the decoder may be only one part of the model, next to a vision tower
     if names is None or (base := model.get_submodule(names.base)) is not model.base_model:
         return None
     embeddings, *blocks, norm, head = map(model.get_submodule, names.in_order)

@@ -54,7 +54,7 @@ def measure(
     """Return the mean cross entropy, and the fraction of samples whose class has the highest score.
 
     Args:
-        batches: inputs and classes.
+        batches: pairs of inputs and classes.
         seen: a callback that gets each batch's scores, shape (labels, classes), and its classes.
     """
     device, share = next(model.parameters()).device, current_share()

@@ -12,7 +12,7 @@ import torch
 
 @dataclass(frozen=True)
 class EvaluationShare:
-    """One process's share of the batches of `Problem.evaluate`. By default it has all of them.
+    """One process's share of the batches of `Problem.evaluate`. The default share is all batches.
 
     Args:
         batch_size: the largest batch that is known to fit on the device.

@@ -105,7 +105,8 @@ class FakeTensors(FakeTensorMode):
         if func is _UNSAFE_VIEW:
             func = _VIEW  # below autograd this is the same as `view`, which torch caches
         if func in _PLAIN_VIEWS and _has_no_value(args[0]) and args[0].fake_mode is self:
-            with in_kernel_invocation_manager(self):  # no cache would help the many views of one flat vector
+            # Compute views directly: the many views of one flat vector would all miss the cache.
+            with in_kernel_invocation_manager(self):
                 view = func(*args, **kwargs)
             return self.wrapped(view, args[0].fake_device)
         if _splits(func) and _has_no_value(whole := args[func.namespace == "fsdp"]) and whole.fake_mode is self:

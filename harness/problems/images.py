@@ -1,4 +1,4 @@
-"""Problems that classify images: those of a folder, or scikit-learn's digits."""
+"""Problems that classify images from a folder, or scikit-learn's digits."""
 
 from abc import abstractmethod
 from collections.abc import Iterator, Sequence

@@ -21,7 +21,7 @@ class Llama(LanguageModel):
         vocabulary: the number of distinct tokens.
         samples: the size of the training set, whose tokens come from a formula.
         seed: the seed of the tokens.
-        fake: whether the model has fake tensors, so that it fits into any memory; false computes with values.
+        fake: whether the model has fake tensors, so that it fits into any memory; False computes with real values.
         evaluated_samples: the most samples on which the loss is measured; None for all.
     """
 

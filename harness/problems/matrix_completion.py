@@ -73,7 +73,7 @@ class MatrixCompletion(Problem):
         synthetic_noise: the standard deviation of the noise; the planted entries have standard deviation 1.
         synthetic_user_exponent: the number of ratings of the k-th most active user is proportional to k^-exponent.
         synthetic_item_exponent: the number of ratings of the k-th most rated item is proportional to k^-exponent.
-        seed: decides the synthetic ratings, and which ratings are held out.
+        seed: the seed of the synthetic ratings, and of the choice of held-out ratings.
     """
 
     loss_reads: ClassVar[tuple[str, ...]] = ("_sets", "rarity")

@@ -54,7 +54,7 @@ class SparseLinear(Problem):
         synthetic_nonzeros_per_sample: without a `path`, the mean number of nonzeros per row.
         synthetic_popularity: without a `path`, the distribution of features: zipf (as in text) or uniform.
         synthetic_label_noise: without a `path`, the probability that a label is flipped.
-        seed: decides the synthetic rows.
+        seed: the seed of the synthetic rows.
     """
 
     loss_reads: ClassVar[tuple[str, ...]] = ("rows", "labels")

@@ -53,7 +53,7 @@ def sparse_rows(
         chances = np.log1p(1 / np.arange(1, num_features + 1)) / np.log(num_features + 1)
         random.shuffle(chances)
     draws = _draws(chances, nonzeros_per_sample)
-    presence = -np.expm1(draws * np.log1p(-chances))  # q, (features,)
+    presence = -np.expm1(draws * np.log1p(-chances))  # q of the module docstring, shape (features,)
     row, feature = _distinct(random, num_samples, chances, draws, popularity)
     values = np.log1p(1 / presence)[feature] * np.exp(_SPREAD * random.standard_normal(len(feature)))
     indptr = np.concatenate([[0], np.bincount(row, minlength=num_samples).cumsum()])
@@ -95,7 +95,7 @@ def low_rank_ratings(
 
 
 def markov_text(num_characters: int, num_words: int, successors: int, seed: int) -> str:
-    """Return words of 2 to 8 letters with spaces between them; equal for equal arguments.
+    """Return words of 2 to 8 letters with spaces between them. Equal arguments give equal text.
 
     Args:
         num_words: the size of the vocabulary; not every word needs to occur.

@@ -101,7 +101,7 @@ class Table(MLP):
 
     @cached_property
     def _loaded(self) -> tuple[str, Encoded]:
-        """A stamp of the files and of how they were read, and their rows."""
+        """A stamp of the files and of how they were read, and the encoded rows."""
         named = {"problem.path": self.path, "problem.test_path": self.test_path}
         files: list[Path] = [find(path, self.download, field) for field, path in named.items() if path]
         stamps, encoded = [*map(stamp, files)], encode(self, files)

@@ -33,7 +33,7 @@ class CharacterTransformer(LanguageModel):
         synthetic_characters: without a `path`, the length of the text.
         synthetic_words: without a `path`, the number of distinct words.
         synthetic_successors: without a `path`, the number of words that may follow a word.
-        seed: decides the synthetic text.
+        seed: the seed of the synthetic text.
     """
 
     loss_reads: ClassVar[tuple[str, ...]] = ("_text",)

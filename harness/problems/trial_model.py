@@ -32,7 +32,7 @@ from harness.state.random_streams import forked_generators
 if TYPE_CHECKING:
     from harness.problems.base import Problem
 
-preload("torch._subclasses.schema_check_mode")  # _disable_current_modes would import it on the clock
+preload("torch._subclasses.schema_check_mode")  # otherwise _disable_current_modes imports it in the timed run
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -40,7 +40,7 @@ _device = ContextVar("the device of the trial", default=CPU)
 
 
 class TrialWay(NamedTuple):
-    """How a model's trials run, unless they compare values.
+    """How a model's trial passes run, except for trials that compare values.
 
     Args:
         is_fake: whether a large model has fake tensors.

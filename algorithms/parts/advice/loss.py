@@ -31,7 +31,7 @@ def _(algorithm: SharedModelAlgorithm) -> list[str]:
     smaller_rate = steadier_settings.dispatch(Algorithm)(algorithm)
     if algorithm.sharing == "shared" or algorithm.merge == "average":
         return smaller_rate
-    # replicas add up their changes, so that a merge moves the model by the steps of all of them at once
+    # merging sums the replicas' changes, so the model moves by the steps of all replicas at once
     average = [] if algorithm.why_summed else ["algorithm.merge=average"]
     return [*average, "a smaller algorithm.merge_every", *smaller_rate]
 

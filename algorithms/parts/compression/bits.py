@@ -8,7 +8,7 @@ def packed(codes: torch.Tensor, bits: int) -> torch.Tensor:
 
     Args:
         codes: the integers, shape (n,).
-        bits: 1, 2, 4 or 8.
+        bits: the number of bits per integer: 1, 2, 4 or 8.
 
     Returns:
         uint8, shape (ceil(n * bits / 8),).

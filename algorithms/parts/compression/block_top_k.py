@@ -14,8 +14,8 @@ Both authors' codes cut a vector into blocks of up to 64. DeMo's sends k entries
 sends a fraction of every small block, as `same_fraction` does; a model of 50 weights then sends one in each round.
 Without these two settings, a block of a vector has up to 64 * 64 elements, and every block sends k.
 
-An index has 12 bits. SparseLoCo's authors entropy-code them, to 8.9 bits at k = 32 and 6.6 at k = 128. DeMo's code
-sends int64.
+An index has 12 bits. SparseLoCo's authors entropy-code the indices, to 8.9 bits at k = 32 and 6.6 at k = 128. DeMo's
+code sends int64.
 """
 
 import math
@@ -46,7 +46,7 @@ class BlockTopK(PerTensor):
         same_fraction: whether a smaller block sends the same fraction of its entries (at least one) instead of k.
         bits: the number of bits to which the sent values are quantized; None to send them in their dtype.
         dct: whether to send coefficients of each block's orthonormal DCT-II.
-        mean_over: whether the sum of an entry is divided by the number of all workers, or of those that sent it.
+        mean_over: whether an entry's sum is divided by the number of all workers, or by the number of its senders.
     """
 
     block_size: Annotated[int, Within(1, 64), Why("an index in a block has 12 bits")]

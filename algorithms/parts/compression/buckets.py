@@ -78,7 +78,7 @@ class InBuckets(Averaging):
         return [each.state_dict() for each in self._averagings]
 
     def load_state_dict(self, state: Sequence[dict[str, Any]]) -> None:
-        """Restore what `state_dict` has returned."""
+        """Restore the result of `state_dict`."""
         for averaging, saved in zip(self._averagings, state, strict=True):
             averaging.load_state_dict(saved)
 

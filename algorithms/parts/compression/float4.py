@@ -37,7 +37,7 @@ class Float4(Piecewise):
 
     Args:
         block_size: the number of consecutive elements that share a scale.
-        collective: how workers average; it has no effect on send/recv.
+        collective: the collective by which workers average; ignored by algorithms that use send/recv.
     """
 
     block_size: Count

@@ -1,1 +1,1 @@
-"""The clients of federated learning, and what they and their server send each other."""
+"""The clients of federated learning, and the messages between clients and their server."""

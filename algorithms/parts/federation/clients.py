@@ -207,7 +207,7 @@ class ClientTrainer:
         return {client: sender.state_dict() for client, sender in self._senders.items()}
 
     def load_state_dict(self, state: dict[int, Any]) -> None:
-        """Restore what `state_dict` has returned."""
+        """Restore the result of `state_dict`."""
         for client, saved in state.items():
             self._sender(client).load_state_dict(saved)
 

@@ -28,7 +28,7 @@ class Float8Weight:
         is_transposed: whether the parameter's shape is (..., inputs, outputs).
 
     Attributes:
-        kept: the casts for the forward and the backward pass, while a step keeps them.
+        kept: the cached casts for the forward and the backward pass, if a step caches them.
         scale: the parameter's scale, if FSDP gathers the parameter in float8.
     """
 
@@ -128,7 +128,7 @@ class _Call:
         else:
             operand = Operand(recipe, dtype, gradient.reshape(-1, gradient.shape[-1]))
             if self._for_weight:
-                operand.transposed()  # before any matmul, so that one fused kernel writes both casts
+                operand.transposed()  # cast before any matmul, so that one fused kernel writes both casts
         self._gradients = {
             name: operand for name in (["input"] if self._for_input else []) + (["weight"] if self._for_weight else [])
         }

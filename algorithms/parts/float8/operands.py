@@ -82,14 +82,14 @@ class Exchange:
             self.num_pieces = gcd(group.pieces or 1, own[0] * own[1])
 
     def packed(self, own: Tensor, dtype: torch.dtype) -> Sequence[Tensor]:
-        """Return what a rank contributes to an all-gather: its matrix, or a cast by a scale that all ranks share."""
+        """Return a rank's input to an all-gather: its matrix, or a cast with a scale that all ranks share."""
         matrix, recipe = own.reshape(-1, own.shape[-1]), self._recipe
         if not recipe.is_tensorwise:
             return (matrix.contiguous(),)
         return recipe.cast_by(matrix, recipe.factors(self._group.largest(largest_of(matrix, (0, 1))), dtype), dtype)
 
     def gathered(self, packed: Sequence[Tensor], dtype: torch.dtype) -> Operand:
-        """Begin to all-gather what `packed` has returned."""
+        """Start an all-gather of the result of `packed`."""
         (own, *scale), group, arriving = packed, self._group, []
         own = own.view(torch.uint8) if scale else own  # gloo does not support float8
         if group.pieces:

@@ -20,8 +20,8 @@ class BoundOptimizer:
 
     Attributes:
         names: the name of each parameter.
-        has_modes: whether the optimizers have `train()` and `eval()`, as schedule-free ones do. They are in train mode,
-            except while a snapshot is taken.
+        has_modes: whether the optimizers have `train()` and `eval()`, as schedule-free ones do. Such optimizers are in
+            train mode, except while a snapshot is taken.
         after_mode: a callback that runs after `train()` or `eval()` has changed the parameters, for parameters that are
             copies.
     """

@@ -211,7 +211,7 @@ class FlatOptimizer:
         return {"learning_rate": learning_rate, "has_views": bool(self._views), "bound": self.bound.state_dict()}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        """Restore what `state_dict` has returned."""
+        """Restore the result of `state_dict`."""
         if state["has_views"] and not self._views:
             self.bind_views()
         self._learning_rate = state["learning_rate"]

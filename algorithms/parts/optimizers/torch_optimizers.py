@@ -26,7 +26,8 @@ class TorchOptimizer(Optimizer):
     Args:
         name: the import path of the class, such as "torch.optim.RMSprop".
         options: the keyword arguments of the class, except `lr` and `weight_decay`.
-        per_tensor: the user's promise that the update of a parameter depends on no other one; see coupling.py.
+        per_tensor: the user's promise that each parameter's update is independent of the other parameters; see
+            coupling.py.
     """
 
     name: str

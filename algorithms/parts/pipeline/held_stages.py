@@ -35,7 +35,7 @@ class HeldStages:
     """The stages of a model, of which a worker holds some.
 
     Args:
-        stages: all stages of the model. Those that the worker does not hold are empty.
+        stages: all stages of the model. Stages that the worker does not hold are empty.
         numbers: the indices of the stages that the worker holds.
         shapes: the shapes of the stages' inputs and outputs.
         part: where the held parameters lie in the unsplit model, for `worker.observe`.
@@ -98,11 +98,11 @@ def hold_stages(
         balance: the cost by which stages are balanced, see balance.py.
         samples: the number of samples that go through the model at once.
         numbers: the indices of the stages to keep.
-        layers: how layers are split among workers; None if they are not.
+        layers: the tensor-parallel split of layers; None without tensor parallelism.
         autocast: the dtype of `torch.autocast`; None without it.
         wrapped: a function that wraps each kept stage, for example in FSDP.
-        experts: how experts are divided among workers; None if they are not.
-        context: how sequences are split among workers; None if they are not.
+        experts: the split of experts among workers; None without expert parallelism.
+        context: the split of sequences among workers; None without context parallelism.
     """
     measured = _measured_costs(problem, worker, samples, autocast) if balance == "measured" else None
     built = None if problem.is_fake else Unfilled(problem, worker)

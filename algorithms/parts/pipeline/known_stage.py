@@ -97,7 +97,7 @@ class KnownStage(PipelineStage):
         return self._left_to_schedule(operations, direction=0)
 
     def _drop_output(self: Any, chunk: int) -> None:
-        if hasattr(self, "fwd_cache"):  # up to torch 2.14
+        if hasattr(self, "fwd_cache"):  # torch has this attribute up to version 2.14
             (output,), inputs = self.fwd_cache[chunk]
             self.fwd_cache[chunk] = (without_values(output),), inputs
         else:
@@ -157,7 +157,8 @@ class KnownStage(PipelineStage):
             bwd_kwargs = bwd_kwargs | {"stage_output": bwd_kwargs["stage_output"][0]}
         compute = partial(super().backward_maybe_with_nosync, kind, bwd_kwargs, last_backward)
         if kind == "weight":
-            return self.passes.run(kind, self._chunk, lambda: compute()[:0]), None  # the weights keep their gradients
+            # The gradients stay in the weights' `grad`.
+            return self.passes.run(kind, self._chunk, lambda: compute()[:0]), None
         gradients, groups = self.passes.run(kind, self._chunk, compute)
         if kind == "full" and self.is_last:  # torch keeps all losses, and each graph would keep the stage's input
             bwd_kwargs["stage_output"].detach_()

@@ -82,7 +82,8 @@ class PipelineSchedule(Component, ABC):
         """Return torch's schedule for a worker's stages.
 
         Args:
-            loss: the loss of one micro-batch, from the outputs of the last stage and targets. Gradients are summed.
+            loss: a function that returns one micro-batch's loss from the last stage's outputs and the targets.
+                Gradients are summed over micro-batches.
         """
 
 

@@ -17,7 +17,7 @@ class StageShapes:
 
     Args:
         sizes: the number of layers of each stage.
-        layers: how layers are split; None if they are not.
+        layers: the tensor-parallel split of layers; None without tensor parallelism.
         frozen: the number of stages before the first one with a trainable parameter. Their outputs need no gradient.
         autocast: the dtype of `torch.autocast`; None without it.
         cut: returns a rank's positions of a layer's output, where layer -1 stands for the inputs; see

@@ -38,7 +38,7 @@ class Replica(ABC):
         group: the process group of the workers that hold this worker's shard, one per replica; None if that is all
             workers.
         weights: this worker's shard of the weights. A replica of one worker has all weights here.
-        module: the model, for its buffers.
+        module: the model, which gives access to its buffers.
         whole_layout: where each parameter lies in the vector of the unsplit model.
     """
 

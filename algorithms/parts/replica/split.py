@@ -105,7 +105,7 @@ class SplitReplica(Replica):
     @override
     @inner_work
     def scatter(self, whole: torch.Tensor) -> torch.Tensor:
-        """Broadcast one parameter after the other, so that only the leader needs memory for all of them."""
+        """Broadcast the parameters one by one, so that only the leader needs memory for the whole model."""
         pieces, shards = {piece.parameter.name: piece for piece in self.weights.pieces}, {}
         for slot in self.whole_layout:
             full = slot.view(whole) if self.is_leader else whole.new_empty(slot.shape)

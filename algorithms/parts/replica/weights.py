@@ -25,7 +25,7 @@ class Piece:
     Args:
         parameter: where `held` lies in the unsplit model.
         held: the tensor that the worker's optimizer updates.
-        cuts: how that tensor is divided among the workers that also hold it.
+        cuts: how `held` is divided among the workers that also hold it.
     """
 
     parameter: LocalParameter
@@ -38,7 +38,7 @@ class Piece:
         piece = cls(parameter, held)
         # a flat shard's length differs among workers
         is_flat = any(isinstance(shard, FlatShard) for shard in parameter.shards)
-        if (replicas := parameter.expert_replicas) is not None:  # other workers hold other experts
+        if (replicas := parameter.expert_replicas) is not None:  # only the experts' replicas hold the same experts
             groups = [replicas] if replicas.size() > 1 else []
         for group in () if is_flat else groups:
             if all(shard.group is not group for shard in parameter.shards) and held.numel():

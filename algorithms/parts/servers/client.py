@@ -36,7 +36,7 @@ class Client:
         self._senders = {server: compressor.sender(worker.generator) for server in self._shards}
         self._headers = {code: weights.new_full((1,), code) for code in (LEAVES, GOES_ON, LISTS_UNUSED)}
         self._sent: dict[str, list[str]] = {}  # after the first push, "unused" has the last list of unused parameters
-        self._gradient, self._parts = weights, self._weights  # the last gradient, and each server's view of it
+        self._gradient, self._parts = weights, self._weights  # the last gradient, and its view for each server
         worker.state.track(sent=self._sent, **{f"sender{server}": each for server, each in self._senders.items()})
 
     def pull(self) -> Works:

@@ -147,7 +147,7 @@ class Merged(Replica):
         rule: how replicas are merged, one of `MERGES`.
         every: the number of samples that this worker processes between two merges.
         part: the name of the part of the model that is replicated.
-        whole: returns the whole model; None if all of it is replicated.
+        whole: returns the whole model; None if the replica covers the whole model.
         restore: returns the whole model in the problem's order.
     """
 

@@ -43,7 +43,7 @@ class SharedModelAlgorithm(Algorithm):
     synchronous: ClassVar[bool] = False
     needs_shared_memory: ClassVar[bool] = True
     takes: ClassVar[Takes] = "samples"
-    why_full: ClassVar[str] = ""  # why the model must not be rounded; empty if it may be
+    why_full: ClassVar[str] = ""  # why the model must not be quantized; empty if it may be
     why_summed: ClassVar[str] = ""  # why replicas must not be averaged; empty if they may be
 
     schedule: Schedule
@@ -168,7 +168,7 @@ class SharedModelAlgorithm(Algorithm):
         """Return the locking, quantization and delay of updates to the shared model. Every worker calls it once.
 
         Args:
-            kernel: the kernel that makes the updates, or one with as many coordinates; None if torch makes them.
+            kernel: the kernel that makes the updates, or one with as many coordinates; None if torch makes the updates.
         """
         if kernel is None:
             return Access(self.locking)

@@ -111,7 +111,7 @@ class SplitOptimizer:
         return {"weights": self._named_weights(), "optimizer": optimizer}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        """Restore what `state_dict` has returned."""
+        """Restore the result of `state_dict`."""
         if state["weights"].keys() != (weights := self._named_weights()).keys():
             raise ValueError("this rank had other parameters when the state was saved")
         for name, weight in weights.items():

@@ -1,4 +1,4 @@
-"""Records what a model's modules do in one forward pass, as far as it decides how the model can be split."""
+"""Records the behaviour of a model's modules in one forward pass, which decides how the model can be split."""
 
 import copy
 import random

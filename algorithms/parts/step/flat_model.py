@@ -77,7 +77,7 @@ class FlatModel:
         self._is_data_parallel = bool(worker) or _has_one_model(algorithm)
         mesh = mesh or (WorkerMesh.of_all_ranks() if self._is_data_parallel else None)
         self._weighing = weighing_of(problem, module, mesh)
-        self._marked: Collection[str] | None = None  # None if parameters are skipped by this worker's own use alone
+        self._marked: Collection[str] | None = None  # None if only this worker's use decides what is skipped
         self._zeroed = self.gradient._version
         self._footprint = Footprint(worker) if worker else None
         self.first_forward: Block = partial(self._footprint.forward, [self.weights]) if self._footprint else nullcontext
@@ -91,7 +91,7 @@ class FlatModel:
         """Accumulate the gradient of a batch's loss, weighted so that the workers' mean is the global gradient."""
         passes = self._algorithm.micro_batches_of(self._problem, batch)
         backward(self._loss, batch, passes, nullcontext, first_forward or self.first_forward, self._weighing)
-        if self._is_data_parallel:  # marks must not overwrite what the algorithm has put into the gradient
+        if self._is_data_parallel:  # the -0.0 marks must not overwrite what the algorithm has written into the gradient
             self._marked = self.unused.mark() if self.gradient._version == self._zeroed else self.unused.names()
 
     def backward_by(self, average: Average, batch: Samples) -> None:

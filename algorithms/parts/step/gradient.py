@@ -113,8 +113,8 @@ def add_gradient(
 def squared_norm(gradient: torch.Tensor) -> torch.Tensor:
     """Return the square of a gradient's 2-norm, in float32 at least.
 
-    Torch's `norm` adds one element after the other on a CPU. For a flat float32 gradient of 80 million elements that is
-    off by a percent, so this takes the norms of rows first.
+    Torch's `norm` adds one element after the other on a CPU. For a flat float32 gradient of 80 million elements the
+    result is off by a percent, so this function takes the norms of rows first.
     """
     flat, dtype, row = gradient.reshape(-1), torch.promote_types(gradient.dtype, torch.float32), 2**16
     rest = len(flat) % row

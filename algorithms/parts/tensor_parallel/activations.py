@@ -48,7 +48,7 @@ class TensorGroup:
 
     def row(self, x: torch.Tensor, weight: torch.Tensor) -> torch.Tensor:
         """Return all output features of a linear layer, given this rank's input features."""
-        self.forget()  # a recomputation may stop at the matmul
+        self.forget()  # free the cache first, since a recomputation may stop at the matmul
         return self.leave(linear(x, weight))
 
     def enter(self, x: torch.Tensor) -> torch.Tensor:

@@ -246,7 +246,7 @@ def _vocabularies(problem: Layered) -> list[str]:
 
 @cached_on_problem
 def _divisors(problem: Layered, sequence_parallel: bool) -> dict[str, int]:
-    """Return the sizes that the degree must divide: the problem's own, then those of all split weights."""
+    """Return the sizes that the degree must divide: first the problem's own, then the sizes of all split weights."""
     model, sizes = shapes_of(problem), dict(problem.tensor_divisors(sequence_parallel))
     for name, style in plan_of(problem).items():
         where = module_placement(style, module := model.get_submodule(name), "weight")

@@ -83,7 +83,7 @@ def _tried(problem: Layered, degree: int) -> str:
 
 @cached_on_problem
 def sharded_draws(problem: Layered, degree: int) -> dict[str, set[bool]]:
-    """Return for each module that draws random tensors whether those are sharded: {True}, {False} or both."""
+    """Return for each module that draws random tensors whether they are sharded: {True}, {False} or both."""
     if not trace_of(problem).draws:
         return {}
     first = _OneRank(problem, degree, 0)  # rank 0 has the largest shard of a vocabulary

@@ -37,7 +37,8 @@ class ShardedRandomness:
         generator = self._generator
         with _disable_current_modes():
             if sharded and self._shared is None:
-                torch.rand(1, generator=generator, device=generator.device)  # so that each call gets another seed
+                # Advance the shared stream, so that each call gets another seed.
+                torch.rand(1, generator=generator, device=generator.device)
                 self._shared = generator.get_state()
                 generator.manual_seed(zlib.crc32(self._shared.numpy().tobytes(), self._rank))
             elif not sharded and self._shared is not None:

@@ -30,7 +30,7 @@ def bars(
         values: the values of each name, from top to bottom.
         x: the axis of values.
         title: the figure's title.
-        colours: one per bar, repeated if there are fewer.
+        colours: one colour per bar; the list is repeated if it is shorter.
         labels: the text at the end of each bar; by default the bar's mean.
         marks: the values at which a red line crosses the bars, such as the predictions of a formula.
     """

@@ -35,7 +35,7 @@ class Line:
         x, y: the points, in the order in which they are joined.
         name: plain text for the legend or for a label at the last point; a line without a name gets neither.
         colour: a colour such as those in `style.COLOURS`.
-        stroke: how points are joined; "" leaves them apart. Measured lines are solid, simulated ones dashed.
+        stroke: how points are joined; "" draws no line. Measured lines are solid, simulated ones dashed.
         marks: the mark at each point; "ring" goes around a mark of another line.
         steps: values stay until the next point ("after"), or change midway between two ("middle").
         low, high: the edges of a band, such as the interval over seeds.

@@ -12,7 +12,7 @@ MISSED = "the target was missed in at least one run"
 
 
 class Selection:
-    """The cells of a table that a figure shows: at first all of them.
+    """The cells of a table that a figure shows. A new selection has all cells.
 
     Attributes:
         kept: the looks of the shown cells, in table order.

@@ -14,7 +14,7 @@ from typing import Any
 # The palette of Okabe and Ito, without yellow, which is too light for a line.
 COLOURS = BLUE, ORANGE, GREEN, RED, PURPLE, SKY = "#0072B2", "#E69F00", "#009E73", "#D55E00", "#CC79A7", "#56B4E9"
 GREY, FAINT, INK = "#666666", "#E5E5E5", "#222222"
-WIDTH, HEIGHT = 460, 340  # pixels of a figure for a column of a paper; a web page may make it wider
+WIDTH, HEIGHT = 460, 340  # a figure's size in pixels for a paper's column; a web page may make it wider
 FONT_SIZE = 12
 LEGEND = 140  # the largest height of a legend in pixels; a longer one scrolls
 CHARACTER = 0.56 * FONT_SIZE  # the mean width of a character in pixels

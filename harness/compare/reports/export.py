@@ -58,7 +58,8 @@ def save(figures: Mapping[Path, go.Figure]) -> None:
     if not browser or not Path(browser).is_file():  # check first, since a failed Kaleido leaves threads behind
         raise UserError(f"{NEEDED}: {f'BROWSER_PATH={browser} is no file' if browser else 'none was found'}")
     settings = {"path": browser, "mathjax": False}  # otherwise Kaleido would download MathJax
-    logging.getLogger("choreographer").setLevel(logging.CRITICAL)  # it reports the browser's normal exit as an error
+    # Choreographer logs the browser's normal exit as an error.
+    logging.getLogger("choreographer").setLevel(logging.CRITICAL)
     try:
         asyncio.run(kaleido.write_fig_from_object(asked, cancel_on_error=True, kopts=settings))
     except BrowserFailedError as error:

@@ -15,7 +15,8 @@ from harness.inspection.eager import eager
 from harness.inspection.gradients import backward_without_memory
 from harness.state.random_streams import forked_generators
 
-CASTS = {"bfloat16": "bfloat16", "float32": "float", "float64": "double"}  # unlike `to`, these keep complex weights
+# Methods of `nn.Module` that, unlike `to`, keep complex weights.
+CASTS = {"bfloat16": "bfloat16", "float32": "float", "float64": "double"}
 Kind = tuple[str, str]  # the class of a module, and the name of a buffer in it
 _KEPT = ("kept buffers",)
 

@@ -37,7 +37,7 @@ def open_dataset(node: dict[str, Any], field: str, seed: int, head_samples: int,
 def extreme_targets(dataset: Any) -> torch.Tensor:
     """Return the samples with the smallest and the largest target; none unless the dataset lists its targets.
 
-    Labels that a loss ignores, such as -100 or 255, are among these however rare they are.
+    Labels that a loss ignores, such as -100 or 255, are among these extremes, however rare they are.
     """
     with suppress(TypeError, ValueError, RuntimeError, IndexError):  # the targets are not numbers, or differ in length
         targets = _listed_targets(dataset)

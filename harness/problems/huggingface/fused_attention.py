@@ -11,7 +11,7 @@ from torch.nn.functional import scaled_dot_product_attention
 
 from harness.problems.huggingface.libraries import library
 
-FUSED = "twinclock_fused"  # transformers builds no mask for a name that it does not know
+FUSED = "twinclock_fused"  # transformers builds no mask for an attention name that it does not know
 
 
 def fuse_attention_(model: Any, context: int) -> None:

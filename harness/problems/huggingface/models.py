@@ -121,7 +121,7 @@ class ModelSource:
         """Refuse too many layers, before transformers is slowly imported and builds lists with an entry per layer."""
         path = Path(self._name)
         stored: Any = {}
-        with suppress(OSError, ValueError, RecursionError):  # transformers reports a file that it cannot read
+        with suppress(OSError, ValueError, RecursionError):  # transformers itself will report an unreadable file
             file = path / "config.json" if path.is_dir() else path
             stored = json.loads(file.read_bytes()) if file.suffix == ".json" else {}
         check_model_config(changes := self._problem.config, "problem.config")

@@ -108,7 +108,7 @@ def _as_wanted(kind: str, outputs: Any, targets: Any) -> tuple[Any, Any]:
     if kind.startswith("Binary") and _has_classes(outputs, targets):
         return outputs.softmax(1)[:, 1], targets
     if kind.startswith("Multiclass") and targets.is_floating_point() and targets.shape == outputs.shape:
-        return outputs, targets.argmax(1)  # soft labels
+        return outputs, targets.argmax(1)  # convert soft labels to classes
     return outputs, targets.long() if kind.startswith(("Binary", "Multilabel")) else targets
 
 
