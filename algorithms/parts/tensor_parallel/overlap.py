@@ -27,10 +27,8 @@ from typing_extensions import override
 
 from algorithms.parts.tensor_parallel.activations import TensorGroup
 
-PIECES = (
-    # The number of chunks of a sequence; more hide more communication, but make matmuls and collectives less efficient.
-    4
-)
+# The number of chunks of a sequence. More hide more communication, but make matmuls and collectives less efficient.
+PIECES = 4
 
 
 class OverlappingGroup(TensorGroup):
