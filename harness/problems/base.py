@@ -203,7 +203,7 @@ class Problem(Component, ABC):
         return None
 
     def data_version(self) -> str:
-        """Return a version string of the data that the settings do not cover, such as the time stamps of files.
+        """Return a string that identifies the data beyond the settings, such as the time stamps of files.
 
         Only runs on the same version share a baseline.
         """

@@ -52,8 +52,7 @@ class ShardedParameters(LocalWeights):
             for each in parameters:
                 each.shards += shards_of_dtensor(each.tensor)
             self._frozen = [_local(each) for each in root.parameters() if not each.requires_grad]
-        # `.data` has its own version counter, so that updates of replicated scalars do not look like writes by the
-        # model
+        # `.data` has its own version counter, so that updating a replicated scalar does not look like a model's write
         self._weights = [_local(each).detach() if each.ndim else each.data for each in self._tensors]
         self._watch = worker.watch if worker.watch.is_on else None
         if self._watch is not None:

@@ -138,7 +138,7 @@ class ModelAndOptimizer(NamedState):
             for group, options in zip(optimizer.param_groups, state["param_groups"], strict=True):
                 number = next((numbers.get(plain_name(name)) for name in self._names(group)), None)
                 for key in reader.under(*GROUPS, number) if number is not None else ():
-                    if key[3] not in ("params", "lr"):  # the learning rate is not saved, since each step sets it
+                    if key[3] not in ("params", "lr"):  # the learning rate is not restored: each step sets it
                         options[key[3]] = reader.value(key, group["params"][0].device)
                 for parameter, index in zip(group["params"], options["params"], strict=True):
                     if found := self._loaded(reader, saved, parameter, fresh["state"].get(index, {})):

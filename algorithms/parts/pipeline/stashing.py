@@ -145,8 +145,7 @@ class StashingStage:
         with self._autocasting(), expecting:
             outputs = stashed.stage(inputs)
             if self._is_last:
-                # Under `watching`, the mean loss of a batch without labels is 0. A batch that is not split needs no
-                # weighting.
+                # Under `watching`, the mean loss of a batch without labels is 0. An unsplit batch needs no weighting.
                 with Reductions().watching() if self._problem.loss_terms.counted else nullcontext():
                     batch.outputs = self._problem.objective(outputs, rows[1])
                 return
