@@ -23,7 +23,7 @@ def check(shape, shards, full, local):
 
 
 @pytest.mark.parametrize(("dim", "fused"), [(0, 1), (0, 3), (1, 1), (1, 2)])
-def test_checkpoint_pieces_locate_tensor_parallel_shards_that_fsdp_shards_again(dim, fused):
+def test_a_shard_of_both_tensor_parallelism_and_fsdp_knows_its_unsharded_offsets(dim, fused):
     full = torch.arange(12 * 8 * 3).view(12, 8, 3)
     for first, second in product(range(2), range(5)):
         half, outer = shard_along(full, dim, first, 2, fused).clone(), DimShard(group(first, 2), dim, 0, fused)
