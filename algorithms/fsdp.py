@@ -74,8 +74,9 @@ class FSDP(GradientAlgorithm, Float8Settings):
         reshard_after_forward: whether layers are freed after their forward pass, and gathered again for the backward.
         shard_size: for HSDP, the size of the groups of neighbouring ranks within which the model is sharded; the model
             is replicated across groups. 0 shards it over all workers.
-        prefetch: the number of layers that are gathered ahead of the running layer. 0 for torch's own choice: one in
-            the backward pass, and in the forward pass as far as the host is ahead of its device.
+        prefetch: the number of layers that are gathered ahead of the running layer. 0 keeps torch's default: one layer
+            in the backward pass, and in the forward pass only the overlap that results from the host running ahead of
+            its device.
         checkpointing: whether to use activation checkpointing, or the name of a selective policy
             (`parts/fsdp/selective.py`).
         param_dtype: the dtype of all-gathered parameters and of computation; None for the problem's.

@@ -37,7 +37,7 @@ HOT, MIXED, WARM = (
 )  # numbers of lines that two cores share, from always to seldom contended; all fit into a core's cache
 UPDATES = 128  # the number of updates in a round
 ROUNDS = 60
-IN_A_ROW = 6  # rounds of one case before the next case, a divisor of ROUNDS; the first fills the caches
+IN_A_ROW = 6  # consecutive rounds of one case, of which the first warms the caches; must divide ROUNDS
 LEAST_S = 1e-10  # the cost of a line that is too cheap to measure; less than a clock cycle
 REPETITIONS = 7  # the repetitions of every measurement except main memory's
 MEMORY_BYTES = 1 << 30  # larger than a core's own caches

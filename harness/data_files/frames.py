@@ -55,7 +55,7 @@ def is_json(path: Path, head: Sequence[str]) -> bool:
 
 
 def read_json(path: Path, head: Sequence[str], lines: Iterable[str]) -> tuple["pd.DataFrame", str]:
-    """Return a file's objects with their numbers from 1, and the unit of these numbers: "line" or "row".
+    """Return a file's objects, indexed from 1, and whether that index counts each "line" or each "row".
 
     `pandas.read_json` would round numbers, guess dates, and name no line in its errors.
 

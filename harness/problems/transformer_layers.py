@@ -105,7 +105,7 @@ class Attention(nn.Module):
         query, key, value = (
             project(x).unflatten(-1, (-1, self.head_size)).transpose(1, 2)
             for project in (self.query, self.key, self.value)
-        )  # (B, H, T, S), (B, K, T, S) twice
+        )  # query: (B, H, T, S); key and value: (B, K, T, S)
         length = query.shape[2]
         own = slice(length) if self.positions_of is None else self.positions_of(length, device=x.device)
         cosine, sine = self.rotation[:, own]  # (T, S / 2) each

@@ -50,7 +50,7 @@ def check_stages(problem: Problem, num_workers: int, stages_per_worker: int, fie
         field: the setting that says how many workers have stages.
 
     Raises:
-        UserError: if there are too many stages. The message names the most workers that fit, and a deeper model.
+        UserError: if there are too many stages. The message suggests fewer workers, or a deeper model.
     """
     problem = check_layered(problem)
     layers = most_stages(problem)

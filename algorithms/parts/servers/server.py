@@ -59,7 +59,7 @@ class Server(Stateful):
         self._servers = range(worker.num_workers, worker.num_workers + num_shards)
         # each worker's unused parameters, as it last listed them
         self._unused_by = {rank: set[str]() for rank in self._ranks}
-        self._unused = set[str]()  # the parameters that no push of the next step has used
+        self._unused = set[str]()  # the parameters that the next step skips, since none of its pushes has used them
         size = weights.element_size() + self._compressor.num_bytes(weights)
         self._workers = Correspondence(worker, weights.new_empty(size, dtype=torch.uint8))
         # Cached views of each receive buffer; see `_read`.

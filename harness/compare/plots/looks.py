@@ -30,8 +30,8 @@ class Look:
     Args:
         row: the table row that the line belongs to.
         line: the table line with the cell's results.
-        pair: the name that the cell shares with its twin and with other numbers of workers, such as "hogwild".
-        series: the name that the cell shares with other numbers of workers, such as "hogwild, simulated".
+        pair: the name without the clock and the number of workers, such as "hogwild".
+        series: the name without the number of workers, such as "hogwild, simulated".
         name: the name of this cell alone, such as "hogwild, 2 workers, simulated".
         colour: the colour of the algorithm.
         shade: the colour of this cell, in figures that distinguish numbers of workers.
