@@ -15,7 +15,7 @@ from harness.compare.plots.style import Axis, unit
 from harness.compare.ranking import Table
 
 FILE = "timeline.pt.trace.json.gz"
-# Computing is drawn over what it overlaps.
+# In drawing order, so that computing covers the communication that it overlaps.
 DOING = {"communication": "communicating", "compute": "computing", "wait": "waiting"}
 COLOURS = COMMUNICATING, COMPUTING, WAITING
 SLICES = 80  # the most slices that are drawn of a run
