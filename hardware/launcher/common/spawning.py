@@ -26,7 +26,7 @@ RAN_IN_EVERY_RANK = (
     "the script ran in every rank until it started its own, and from there on once: write the word spawn anywhere in "
     "the script, such as in a comment, so that all of it runs once"
 )
-_STARTS = re.compile(r"\bspawn\b|\bstart_processes\b|\bProcess\b")
+_STARTS = re.compile(r"\bspawn\b|\bstart_processes\b|(?<!psutil\.)\bProcess[()]")
 _IMPORTS = re.compile(r"^\s*(?:from\s+(\.*)([\w.]*)\s+import\s+\(?\s*(\w+)|import\s+([\w.]+))", re.M)
 _TEST_RUNNERS = ("pytest", "py.test", "unittest")
 _MAKE_GROUPS = {"init_process_group", "init_device_mesh"}

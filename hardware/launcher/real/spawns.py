@@ -24,6 +24,7 @@ from twinclock_imports.shared_names import BEGIN
 
 STOP = signal.SIGRTMAX - 1  # tells the parent that a rank has taken the steps of --steps
 _START = BaseProcess.start
+_AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"
 _PARENT, _RANKS = "parent", "ranks"
 _LOOK_S, _END_S = 0.005, 30.0  # between two looks at rank 0's decision; for stopped ranks to end
 
@@ -83,14 +84,20 @@ class Parent:
         spawning.take_over(self._start_processes, self._start_rank)
         signal.signal(STOP, self._stop)
         if self._is_alone and self._rank == 0:
-            for owner in (dist.TCPStore, dist.FileStore):
-                owner.__init__ = self._as_rank(owner.__init__)
-            c10d._new_process_group_helper = self._as_rank(c10d._new_process_group_helper)
+            dist.TCPStore.__init__ = self._meeting(dist.TCPStore.__init__, 3)
+            dist.FileStore.__init__ = self._meeting(dist.FileStore.__init__, 2)
+            c10d.rendezvous = self._meeting(c10d.rendezvous, 2)
+            c10d._new_process_group_helper = self._meeting(c10d._new_process_group_helper, 0)
 
-    def _as_rank(self, function: Callable[..., Any]) -> Callable[..., Any]:
+    def _meeting(self, function: Callable[..., Any], size_at: int) -> Callable[..., Any]:
+        """Return a function that first lets the other ranks begin, unless its argument of the world size is 1."""
+
         @wraps(function)
         def call(*arguments: Any, **options: Any) -> Any:
-            self.become_rank()
+            if options.get("world_size", arguments[size_at] if arguments[size_at:] else None) != 1:
+                self.become_rank()
+            elif "MASTER_PORT" in spawning.changes_since(self._environment):  # where torchrun's store is not
+                os.environ.pop(_AGENT_STORE, None)
             return function(*arguments, **options)
 
         return call
@@ -142,7 +149,7 @@ class Parent:
     def _seat(self, process: BaseProcess, start: Callable[[BaseProcess], None]) -> None:
         rank = len(self._processes)
         own: dict[str, str | None] = dict.fromkeys(("RANK", "LOCAL_RANK", "ROLE_RANK"), str(rank))
-        own |= {"MASTER_PORT": self._port, "TORCHELASTIC_USE_AGENT_STORE": None}
+        own |= {"MASTER_PORT": self._port, _AGENT_STORE: None}
         if self._size is not None:
             own |= dict.fromkeys(("WORLD_SIZE", "LOCAL_WORLD_SIZE", "ROLE_WORLD_SIZE"), str(self._size))
         own |= {name: value for name, value in spawning.changes_since(self._environment).items() if name in own}

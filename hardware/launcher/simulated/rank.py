@@ -40,7 +40,7 @@ from hardware.launcher.simulated.ranks.device import RankAccelerator, RankHost
 from hardware.launcher.simulated.ranks.engine import RankEngine
 from hardware.launcher.simulated.ranks.store import RankStore
 from hardware.launcher.simulated.ranks.wire import Wire
-from hardware.launcher.simulated.spawns.child import Child
+from hardware.launcher.simulated.spawns.child import Child, allow_gpus
 from hardware.launcher.simulated.spawns.parent import Parent, guard_other_processes, refuse_spawn
 from hardware.launcher.simulated.spawns.server import Server
 from hardware.launcher.simulated.timing.script_costs import ScriptCosts
@@ -105,6 +105,7 @@ class Life:
         patches.become(rank, RankClock(engine, self.began_s), RankStore(engine), machine.num_ranks, parent)
         _forget_the_launcher()
         _fork_by_default()
+        allow_gpus()
         _begin_anew(self.environments[rank], has_gpus(self.simulation.machine.compute))
         seed_rank(self.options.seed, rank, self.spawn)
         debugger.prepare(engine, self.terminal if rank == self.debugged else None)

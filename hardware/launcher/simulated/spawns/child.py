@@ -2,6 +2,7 @@
 # mypy: disable-error-code="attr-defined, method-assign"
 
 import copy
+import ctypes
 import io
 import pickle
 import sys
@@ -18,6 +19,7 @@ import torch
 from torch.multiprocessing.reductions import reduce_tensor
 
 from hardware.launcher.common.spawning import apply_changes
+from hardware.launcher.simulated.cuda.library import library
 from hardware.launcher.simulated.fake import values
 from hardware.launcher.simulated.timing.notes import note
 from harness.environment.torch_private import _disable_current_modes
@@ -96,6 +98,12 @@ def _unpickled(data: bytes) -> BaseProcess:
         return pickle.load(file)
     finally:
         del current._inheriting
+
+
+def allow_gpus() -> None:
+    """Let a rank that is a fork of its parent use GPUs, unless the parent has done more than count them."""
+    if torch.cuda._is_in_bad_fork() and not torch.cuda.is_initialized():
+        ctypes.c_bool.in_dll(library(), "twinclock_is_forked").value = False
 
 
 def send_any_tensor() -> None:
