@@ -5,15 +5,15 @@ group or a store, or ends, the other ranks begin. When it starts ranks first, it
 """
 # mypy: disable-error-code="attr-defined"
 
-import inspect
 import os
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from multiprocessing.process import BaseProcess
 from pathlib import Path
-from types import CodeType, FunctionType, ModuleType
+from types import CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 import torch.distributed as dist
@@ -25,6 +25,10 @@ from harness.tracebacks import LIBRARIES
 RAN_IN_EVERY_RANK = (
     "the script ran in every rank until it started its own, and from there on once: write the word spawn anywhere in "
     "the script, such as in a comment, so that all of it runs once"
+)
+PARENT_JOINS = (
+    "init_process_group in a script that has started ranks itself: a parent cannot be a rank too, so let it start all "
+    "ranks, or none"
 )
 _STARTS = re.compile(r"\bspawn\b|\bstart_processes\b|(?<!psutil\.)\bProcess[()]")
 _IMPORTS = re.compile(r"^\s*(?:from\s+(\.*)([\w.]*)\s+import\s+\(?\s*(\w+)|import\s+([\w.]+))", re.M)
@@ -57,41 +61,54 @@ def _imported(text: str, file: Path, folder: Path) -> Iterator[Path]:
 
 
 def is_a_rank(process: BaseProcess) -> bool:
-    """Return whether the user's code that a process is to run calls `init_process_group`, directly or not."""
-    things = [process._target, *process._args, *process._kwargs.values(), type(process).run]
-    owners: list[Any] = [type(process)]  # the modules and classes in which names of attributes are looked up
-    names, seen = set[str](), dict[int, object]()
-    while things and not names & _MAKE_GROUPS:
-        while things:
-            if id(thing := things.pop()) not in seen:
-                seen[id(thing)] = thing
-                things += _called_by(thing, names, owners)
-        found = (vars(each).get(name) for owner in owners for each in _bases(owner) for name in ("__init__", *names))
-        things = [each for each in found if id(each) not in seen]
-    return bool(names & _MAKE_GROUPS)
+    """Return whether a process is to run code of the user's that calls `init_process_group`, directly or not."""
+    reach = _Reach(type(process))
+    reach.follow([process._target, type(process).run])
+    if reach.names:  # else it is a library's process, such as a DataLoader's worker
+        reach.follow([*process._args, *process._kwargs.values()])
+    return bool(reach.names & _MAKE_GROUPS)
 
 
-def _called_by(thing: object, names: set[str], owners: list[Any]) -> list[object]:
-    """Return what an object may call. Add the names in a function to `names`, and a module or a class to `owners`."""
-    kind = type(thing)
-    if kind is partial:
-        return [thing.func, *thing.args, *thing.keywords.values()]
-    if kind in (staticmethod, classmethod) or inspect.ismethod(thing):
-        return [thing.__func__, type(getattr(thing, "__self__", None))]
-    if kind is FunctionType:
-        if thing.__code__.co_filename.startswith(LIBRARIES):
-            return [getattr(thing, "__wrapped__", None)]
-        names.update(own := _names(thing.__code__))
-        return [*map(thing.__globals__.get, own), *inspect.getclosurevars(thing).nonlocals.values()]
-    if issubclass(kind, ModuleType | type):
-        module = thing if issubclass(kind, ModuleType) else sys.modules.get(thing.__module__)
-        if not (vars(module or sys).get("__file__") or "<").startswith(LIBRARIES):
-            owners.append(thing)
-    return []
+class _Reach:
+    """Collects the names that some functions of the user's use, and those of all that they may call."""
+
+    def __init__(self, owner: type) -> None:
+        self.names = set[str]()
+        self._owners: list[Any] = [*owner.__mro__]  # the modules and classes in which attributes are looked up
+        self._seen: dict[int, object] = {}
+
+    def follow(self, things: Iterable[object]) -> None:
+        """Add the functions among these objects, and what they refer to."""
+        while new := {id(each): each for each in things if id(each) not in self._seen}:
+            self._seen |= new
+            things = [found for each in new.values() for found in self._behind(each)]
+            things += [vars(owner).get(name) for owner in self._owners for name in self.names]
+
+    def _behind(self, thing: Any) -> list[object]:
+        kind = type(thing)
+        if kind is partial:
+            return [thing.func, *thing.args, *thing.keywords.values()]
+        if kind is MethodType:
+            self._owners += type(thing.__self__).__mro__
+        if kind in (MethodType, staticmethod, classmethod):
+            return [thing.__func__]
+        if kind is FunctionType:
+            if thing.__code__.co_filename.startswith(LIBRARIES):
+                return [getattr(thing, "__wrapped__", None)]
+            self.names |= (names := _names(thing.__code__))
+            return [*map(thing.__globals__.get, names), *map(_content, thing.__closure__ or ())]
+        if issubclass(kind, type):
+            self._owners += thing.__mro__
+            return [vars(each).get("__init__") for each in thing.__mro__]
+        if issubclass(kind, ModuleType) and not (vars(thing).get("__file__") or "<").startswith(LIBRARIES):
+            self._owners.append(thing)
+        return []
 
 
-def _bases(owner: Any) -> tuple[Any, ...]:
-    return owner.__mro__ if isinstance(owner, type) else (owner,)
+def _content(cell: CellType) -> object:
+    with suppress(ValueError):  # it has none yet
+        return cell.cell_contents
+    return None
 
 
 def _names(code: CodeType) -> set[str]:
@@ -115,7 +132,7 @@ def take_over(
         return (partial(start_processes, of_torch) if os.getpid() == pid else of_torch)(*arguments, **options)
 
     def start_one(process: BaseProcess) -> None:
-        if os.getpid() == pid and process._popen is None and not has_peers() and is_a_rank(process):
+        if os.getpid() == pid and process._popen is None and not dist.is_initialized() and is_a_rank(process):
             start_rank(process, start)
         else:
             start(process)

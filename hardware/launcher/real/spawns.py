@@ -20,6 +20,7 @@ from torch.distributed import distributed_c10d as c10d
 
 from hardware.launcher.common import spawning
 from hardware.launcher.common.steps import Stopped
+from harness.errors import UserError
 from twinclock_imports.shared_names import BEGIN
 
 STOP = signal.SIGRTMAX - 1  # tells the parent that a rank has taken the steps of --steps
@@ -86,15 +87,18 @@ class Parent:
         if self._is_alone and self._rank == 0:
             dist.TCPStore.__init__ = self._meeting(dist.TCPStore.__init__, 3)
             dist.FileStore.__init__ = self._meeting(dist.FileStore.__init__, 2)
-            c10d.rendezvous = self._meeting(c10d.rendezvous, 2)
-            c10d._new_process_group_helper = self._meeting(c10d._new_process_group_helper, 0)
+            c10d.rendezvous = self._meeting(c10d.rendezvous, 2, is_group=True)
+            c10d._new_process_group_helper = self._meeting(c10d._new_process_group_helper, 0, is_group=True)
 
-    def _meeting(self, function: Callable[..., Any], size_at: int) -> Callable[..., Any]:
+    def _meeting(self, function: Callable[..., Any], size_at: int, is_group: bool = False) -> Callable[..., Any]:
         """Return a function that first lets the other ranks begin, unless its argument of the world size is 1."""
+        pid = os.getpid()
 
         @wraps(function)
         def call(*arguments: Any, **options: Any) -> Any:
             if options.get("world_size", arguments[size_at] if arguments[size_at:] else None) != 1:
+                if is_group and self._is_parent and os.getpid() == pid:
+                    raise UserError(spawning.PARENT_JOINS)
                 self.become_rank()
             elif "MASTER_PORT" in spawning.changes_since(self._environment):  # where torchrun's store is not
                 os.environ.pop(_AGENT_STORE, None)

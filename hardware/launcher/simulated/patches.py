@@ -17,6 +17,7 @@ import torch.distributed.rpc
 from torch import distributed as dist
 from torch.distributed import distributed_c10d as c10d
 
+from hardware.launcher.common.spawning import PARENT_JOINS
 from hardware.launcher.simulated import nccl
 from hardware.launcher.simulated.cuda.opening import shared_by
 from hardware.launcher.simulated.ranks.store import FileStore, RankStore, TCPStore, passed_on
@@ -154,6 +155,8 @@ def _joined(rank: int, size: int) -> tuple[int, int]:
         raise UserError(NOT_A_RANK)
     if _here.parent is not None and _here.parent.has_no_peers and (rank, size) == (0, 1):
         return 0, 1  # as a test without a spawn makes it
+    if _here.parent is not None and _here.parent.has_spawned:
+        raise UserError(PARENT_JOINS)
     if rank not in (-1, _here.rank) or size not in (-1, _here.num_ranks):
         asked = f"init_process_group(rank={rank}, world_size={size}) must agree with"
         own = f"this is rank {_here.rank} of {_here.num_ranks}"

@@ -94,9 +94,9 @@ class Life:
         engine = RankEngine(rank, machine.engine.named(rank), machine.engine.deaths.get(rank, inf), wire)
         if self.may_spawn and rank and not engine.ask("admission"):
             os._exit(0)
-        parent = self.server and Parent(
-            engine, self.server, self.options, self.environments, self.may_spawn, self.began_s
-        )
+        parent = None
+        if self.server is not None:
+            parent = Parent(engine, self.server, self.options, self.environments, self.may_spawn, self.began_s)
         device = self._device(rank, engine)
         library = machine.fabric.protocol.library
         torch_world.belong_to(

@@ -1,9 +1,14 @@
 """Scripts that start their own ranks: the parent runs once, and each spawn is simulated or measured."""
 
+from functools import partial
+from multiprocessing import Process
 from textwrap import dedent
 
 import pytest
+import torch.distributed as dist
 from commands import module
+
+from hardware.launcher.common.spawning import is_a_rank
 
 HEAD = """
     import os, sys, time
@@ -79,6 +84,10 @@ FAILS = """
                 print(error.error_index, error.exit_code, error.signal_name)
             except mp.ProcessRaisedException as error:
                 print(error.msg.splitlines()[3].partition(":")[0].partition(" at ")[0])
+        try:
+            setup(0, 2)
+        except ValueError as error:
+            print(str(error).split(": ")[1].partition(",")[0])
         mp.spawn(work, ("1 / 0",), nprocs=2)
 """
 
@@ -86,7 +95,8 @@ FAILS = """
 def test_failures_come_back_as_torchs_exceptions(launch):
     done = launch(HEAD + FAILS, "--num-workers 2")
     refused = "torch.multiprocessing.spawn cannot be simulated in a process that is a rank already"
-    assert done.lines == [f"[rank0] {each}" for each in ("1 3 None", "1 -9 SIGKILL", "deadlock", refused)]
+    expected = "1 3 None", "1 -9 SIGKILL", "deadlock", refused, "a parent cannot be a rank too"
+    assert done.lines == [f"[rank0] {each}" for each in expected]
     assert done.status == 1 and done.words.endswith("error: rank 1 failed: ZeroDivisionError: division by zero\n")
     assert "in work\n    eval(how)" in done.words and "launcher" not in done.words
 
@@ -119,6 +129,28 @@ def test_a_process_for_each_rank_with_either_start_method(launch, hardware):
     assert done.status == 0 and done.words.count("[rank0] 1 [0, 0]\n") == 2
     assert [(each["ranks"], each["steps"]) for each in done.summary["run/spawns"]] == [(2, 3)] * 2
     assert done.summary["comm/bytes_per_update"] == 2 * 1024
+
+
+class Trainer:
+    def __init__(self):
+        dist.init_process_group()
+
+    def prefetch(self):
+        return len(self.batches)
+
+
+class Worker(Process):
+    def run(self):
+        self.begin()
+
+    def begin(self):
+        Trainer()
+
+
+def test_only_a_process_whose_own_code_makes_a_group_is_a_rank():
+    ranks = Worker(), Process(target=partial(lambda: Trainer())), Process(target=lambda make: make(), args=(Trainer,))
+    others = Process(target=Trainer.__new__(Trainer).prefetch), Process(target=dedent, args=(Trainer,))
+    assert all(map(is_a_rank, ranks)) and not any(map(is_a_rank, others))
 
 
 ENDLESS = """

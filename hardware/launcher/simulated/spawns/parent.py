@@ -65,9 +65,14 @@ class Parent:
         self._environment: dict[str, str] = {}
 
     @property
+    def has_spawned(self) -> bool:
+        """Whether the script has started ranks."""
+        return bool(self._parents)
+
+    @property
     def has_no_peers(self) -> bool:
         """Whether no other rank runs the script beside this one."""
-        return self._is_alone or bool(self._parents)
+        return self._is_alone or self.has_spawned
 
     def install(self) -> None:
         """Replace the calls that start processes, just before the script begins."""

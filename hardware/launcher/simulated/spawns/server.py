@@ -11,7 +11,7 @@ import traceback
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from typing import NamedTuple, NoReturn
 
@@ -182,10 +182,11 @@ class Server:
             attempt, exit_codes, failed = self._simulate(requests, answer)
         except TwinclockError as error:
             attempt, exit_codes, failed = Attempt(failure=error), [1] * num_ranks, None
-        note = attempt.failure and note_of(attempt.failure, failed or 0)
-        failure = attempt.failure and WorkerFailed(str(attempt.failure) or "interrupted")
-        ending = Ending(exit_codes, failed or 0, note or None, attempt.end_s)
-        return replace(attempt, failure=failure, num_spawned=num_ranks), ending
+        attempt.num_spawned, note = num_ranks, None
+        if attempt.failure is not None:
+            note = note_of(attempt.failure, failed or 0)
+            attempt.failure = WorkerFailed(note[1])  # not every error can be pickled
+        return attempt, Ending(exit_codes, failed or 0, note, attempt.end_s)
 
 
 def _running() -> set[int]:
