@@ -64,7 +64,7 @@ def is_a_rank(process: BaseProcess) -> bool:
     """Return whether a process is to run code of the user's that calls `init_process_group`, directly or not."""
     reach = _Reach(type(process))
     reach.follow([process._target, type(process).run])
-    if reach.names:  # else it is a library's process, such as a DataLoader's worker
+    if reach.has_code:  # else it is a library's process, such as a DataLoader's worker
         reach.follow([*process._args, *process._kwargs.values()])
     return bool(reach.names & _MAKE_GROUPS)
 
@@ -73,7 +73,7 @@ class _Reach:
     """Collects the names that some functions of the user's use, and those of all that they may call."""
 
     def __init__(self, owner: type) -> None:
-        self.names = set[str]()
+        self.names, self.has_code = set[str](), False
         self._owners: list[Any] = [*owner.__mro__]  # the modules and classes in which attributes are looked up
         self._seen: dict[int, object] = {}
 
@@ -95,7 +95,8 @@ class _Reach:
         if kind is FunctionType:
             if thing.__code__.co_filename.startswith(LIBRARIES):
                 return [getattr(thing, "__wrapped__", None)]
-            self.names |= (names := _names(thing.__code__))
+            names, self.has_code = _names(thing.__code__), True
+            self.names |= names
             return [*map(thing.__globals__.get, names), *map(_content, thing.__closure__ or ())]
         if issubclass(kind, type):
             self._owners += thing.__mro__
