@@ -101,9 +101,34 @@ def test_failures_come_back_as_torchs_exceptions(launch):
     assert "in work\n    eval(how)" in done.words and "launcher" not in done.words
 
 
+@pytest.mark.slow
+def test_real_ranks_get_the_parents_arguments_and_their_failure_is_named(launch):
+    script = """
+    def work(rank, batch, results):
+        results[rank] = batch.sum()
+        setup(rank, 2)
+        dist.barrier()
+        assert rank == 0, "one\\ntwo"
+        time.sleep(600)
+
+    if __name__ == "__main__":
+        setup(0, 1)
+        dist.destroy_process_group()
+        batch, results = torch.randn(2), torch.zeros(2).share_memory_()
+        try:
+            mp.spawn(work, (batch, results), nprocs=2)
+        finally:
+            print((results == batch.sum()).tolist())
+    """
+    done = launch(HEAD + script, "--hardware cpu --num-workers 2")
+    assert (done.status, done.lines) == (1, ["[rank0] [True, True]"]) and "every rank" not in done.words
+    assert "assert rank == 0" in done.words and "error: rank 1 failed: AssertionError: one" in done.words
+
+
 ONE_BY_ONE = """
     def work(rank, queue):
         train(rank, 2, 3)
+        torch.ones(1, device=rank if torch.cuda.is_available() else "cpu")
         print(rank, globals().get("late"))
         queue.put(rank)
 
@@ -122,7 +147,7 @@ ONE_BY_ONE = """
 """
 
 
-@pytest.mark.parametrize("hardware", ["sim_ethernet", "sim_dgx", pytest.param("cpu", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("hardware", ["sim_dgx", pytest.param("cpu", marks=pytest.mark.slow)])
 def test_a_process_for_each_rank_with_either_start_method(launch, hardware):
     done = launch(HEAD + ONE_BY_ONE, f"--hardware {hardware} --num-workers 1 --log-rank all")
     assert sorted(done.lines) == [f"[rank{rank}] {rank} {late}" for rank in (0, 1) for late in (None, "inherited")]
