@@ -26,6 +26,7 @@ LONG_S = {
     "test_every_output_says_which_model": 25,
     "test_timed_as.py": 6,
     "test_torchrun_restarts_a_run": 40,
+    "launch/test_spawn.py": 20,
     "test_a_job_of_submitit_saves": 15,
     "--fake experiments": 80,
     "test_a_full_calibration_measures_every_constant_and_sim_here_uses_it": 55,
