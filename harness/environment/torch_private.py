@@ -91,6 +91,9 @@ NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs 
         "torch._higher_order_ops.flex_attention": "math_attention",
         "torch.nn.attention.flex_attention": "flex_attention_hop _FLEX_ATTENTION_DISABLE_COMPILE_DEBUG",
     },
+    "inference mode in a simulated script": {
+        "torch": "_C._dispatch_has_kernel_for_dispatch_key _C._SetExcludeDispatchKeyGuard"
+    },
     "torch.profiler in a simulated script": {
         "torch.autograd": "_add_metadata_json _supported_activities profiler._disable_profiler "
         "profiler._enable_profiler profiler._prepare_profiler profiler._toggle_collection_dynamic",

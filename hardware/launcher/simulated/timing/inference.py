@@ -12,6 +12,7 @@ import torch
 
 from hardware.launcher.simulated.ranks.engine import in_main_thread
 from hardware.simulated.torch_backend.operators import Operators
+from harness.environment.torch_private import require
 
 _COMPOSITE = torch.DispatchKey.CompositeImplicitAutograd
 _OWN_KERNELS = torch.DispatchKey.CPU, torch.DispatchKey.CUDA, torch.DispatchKey.CompositeExplicitAutograd
@@ -34,6 +35,7 @@ def install() -> None:
     enter, leave = torch.inference_mode.__enter__, torch.inference_mode.__exit__
 
     def entered(block: Any) -> None:
+        require("inference mode in a simulated script")
         enter(block)
         block._decomposes = Decomposes().__enter__() if block.mode and in_main_thread() else None
 
