@@ -19,6 +19,7 @@ LONG_S = {
     "test_evaluation_on_workers.py|test_large_models.py": 6,
     r"\[(locks|goodput)\]$": 250,  # two of the lectures
     "test_whole_lectures": 80,
+    "test_the_tuning_of_the_readme": 150,
     "test_tune.py": 50,
     "test_goodput_over_many_seeds": 30,
     "parts/(context|experts)/|test_float8.py|test_split_decoders.py|test_language_losses.py": 8,

@@ -8,22 +8,20 @@ from commands import command
 from composed import options
 from pages import page, shown
 
+from experiments.manual.examples import examples
+
 README = page("README.md")
 SELDOM = "budget.observations=4"  # to evaluate a model takes longer than to train it
 LITTLE = [SELDOM, "budget.epochs=0.2", "tracking=files", "baseline=none"]  # other tests have a baseline
+FIRST = "algorithm=hogwild hardware=numa2"
 
 
-def labels(text):
-    """The lines of a summary, but for those that a busy machine adds."""
-    found = [line.split()[0] for line in text.splitlines() if re.match(r"  \w", line)]
-    return [label for label in found if label not in ("doubt", "uneven", "disturbed", "slower", "try")]
-
-
-def test_first_command_prints_what_the_readme_shows(tmp_path):
-    outcome = command("algorithm=hogwild", "hardware=numa2", SELDOM, runs_dir=tmp_path)
+def test_first_command_prints_the_lines_that_the_readme_shows(tmp_path):
+    assert f"ARGS ?= {FIRST}\n" in page("Makefile")
+    (example,) = (each for each in examples(README) if each.commands == f"twinclock run {FIRST}")
+    outcome = command(*FIRST.split(), "hardware.num_workers=2", SELDOM, runs_dir=tmp_path)
     assert outcome.returncode == 0, outcome.stderr
-    (example,) = re.findall(r"`make run` prints:\n```text\n(.*?)```", README, re.S)
-    assert labels(outcome.stdout) == labels(example)
+    assert len(example.excerpt(outcome.stdout).splitlines()) == len(example.shown.splitlines()), outcome.stdout
 
 
 NOT_HERE = (  # these need files, a certain processor or many minutes
@@ -37,8 +35,9 @@ def executed(line):
     return pytest.param(line, marks=pytest.mark.slow if re.search(SELDOM_RUN, line) else usual)
 
 
-COMMANDS = shown("README.md", "docs/tutorial.md", "docs/reference/options.md", "docs/guides/clusters.md")
+COMMANDS = shown("README.md", "docs/reference/options.md", "docs/guides/clusters.md")
 COMMANDS += [line for line in shown("docs/reference/metrics.md") if "budget." in line]
+COMMANDS.remove(FIRST)
 
 
 @pytest.mark.parametrize("line", [executed(line) for line in COMMANDS if not re.search(NOT_HERE, line)])

@@ -1,0 +1,95 @@
+"""Run the examples of the README and the tutorial again: python -m experiments.manual [real] [virtual] [plan].
+
+It rewrites their output in these pages, and draws their pictures, which are figures of the commands' own reports. Real
+examples need idle cores, and calibrate the machine if that has not been done.
+"""
+
+import base64
+import gzip
+import json
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import plotly.graph_objects as go
+
+from experiments.manual.examples import Example, examples, write_files
+from experiments.pictures import save
+from harness.compare.plots.style import titled
+from harness.errors import UserError, require
+from harness.terminal.console import status_of
+
+ROOT = Path(__file__).parents[2]
+PAGES = (ROOT / "docs/tutorial.md", ROOT / "docs/concepts/two_clocks.md", ROOT / "README.md")
+KINDS = ("real", "virtual", "plan")
+HEADINGS = {  # by the name of a picture: how the heading of its figure begins in a report
+    "speedup_over_workers": "Speedup over workers",
+    "epochs_over_learning_rate": "Epochs over the learning rate",
+    "efficiency_plane": "Where a speedup comes from",
+    "real_and_simulated": "Loss over run time",
+    "first_steps": "The first steps",
+}
+
+
+def output_of(example: Example, folder: Path) -> str:
+    """Run an example in a folder, and return what its last command prints.
+
+    Raises:
+        UserError: if it fails.
+    """
+    print(example.commands, flush=True)
+    environment = os.environ | {"COLUMNS": "160", "WANDB_MODE": "offline"}
+    for arguments in example.arguments(folder):
+        command = [str(Path(sys.executable).with_name("twinclock")), *arguments]
+        done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise UserError(f"this example failed: {done.stderr}")
+    for line in re.findall(r"^ *(?:disturbed|warning)\b.*", done.stdout + done.stderr, re.M):
+        print(line)
+    return done.stdout
+
+
+def figure_of(report: Path, heading: str) -> go.Figure:
+    """Return the first figure of a report whose heading begins with these words, with the heading as its title."""
+    html = report.read_text(encoding="utf-8")
+    (packed,) = re.findall(r'<script id="figures" type="text/plain">(.*?)</script>', html)
+    figures = json.loads(gzip.decompress(base64.b64decode(packed)))
+    title, number = re.findall(rf'<h3>({heading}[^<]*)</h3><div id="figure(\d+)"', html)[0]
+    return go.Figure(figures[int(number)]).update_layout(titled(title))
+
+
+def refresh(page: Path, kinds: list[str]) -> None:
+    """Run the examples of these kinds in a new folder, and write their output and pictures."""
+    with TemporaryDirectory() as name:
+        folder = Path(name)
+        write_files(page.read_text(encoding="utf-8"), folder)
+        for example in examples(page.read_text(encoding="utf-8")):
+            if example.kind not in kinds:
+                continue
+            excerpt = example.excerpt(output_of(example, folder))
+            print(excerpt, flush=True)
+            before = f"{example.commands}\n```\n```text\n"
+            text = page.read_text(encoding="utf-8").replace(before + example.shown, before + excerpt)
+            page.write_text(text, encoding="utf-8")
+            for picture in map(page.parent.joinpath, example.pictures):
+                report = max(folder.rglob("report.html"), key=lambda path: path.stat().st_mtime)
+                save(figure_of(report, HEADINGS[picture.stem]), picture)
+
+
+def main(kinds: list[str]) -> int:
+    """Run the command; return the exit status."""
+    if not kinds or {"-h", "--help"} & {*kinds}:
+        print(__doc__)
+        return 0
+    for kind in kinds:
+        require(kind in KINDS, "the kind of examples", f"must be one of {', '.join(KINDS)}", kind)
+    for page in PAGES:
+        refresh(page, kinds)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(status_of(lambda: main(sys.argv[1:])))

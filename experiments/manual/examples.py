@@ -1,0 +1,77 @@
+"""The examples of a page: a block of `twinclock` commands, a block with their output, and pictures of their report."""
+
+import glob
+import re
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+EXAMPLE = re.compile(r"^```sh\n(twinclock [^`]*)\n```\n```text\n([^`]*)```\n((?:!\[.*\)\n|\n)*)", re.M)
+FILE = re.compile(r"^`(my_study/\S+)`\n```\w+\n(.*?)```", re.M | re.S)
+LABEL = re.compile(r"  (\S+(?: \S+)*?)  ")  # of a line of a summary
+
+
+class Example(NamedTuple):
+    """One or more commands of a page.
+
+    Args:
+        commands: as they stand in the page.
+        shown: the part of the last command's output that the page shows.
+        pictures: the pictures that follow the output, relative to the page.
+    """
+
+    commands: str
+    shown: str
+    pictures: list[str]
+
+    @property
+    def kind(self) -> str:
+        """`plan` for the planner, `virtual` if it names simulated hardware and no other, otherwise `real`."""
+        if self.commands.startswith("twinclock plan"):
+            return "plan"
+        return "virtual" if "sim_" in self.commands and not re.search(r"\bhardware=(?!sim_)", self.commands) else "real"
+
+    def arguments(self, folder: Path) -> Iterator[list[str]]:
+        """Yield the arguments that a shell in this folder would pass to `twinclock`, for each command in turn."""
+        for line in self.commands.replace("\\\n", "").splitlines():
+            words = shlex.split(line, comments=True)[1:]
+            yield [each for word in words for each in sorted(glob.glob(word, root_dir=folder)) or [word]]
+
+    def excerpt(self, output: str) -> str:
+        """Return the lines of an output that correspond to those of the page.
+
+        A paragraph is found by its first word. A summary keeps the lines whose labels the page has, and a table as many
+        lines as the page has.
+
+        Raises:
+            ValueError: if the output lacks a paragraph of the page.
+        """
+        return "\n\n".join(_paragraph(each.splitlines(), output) for each in self.shown.split("\n\n")) + "\n"
+
+
+def examples(page: str) -> list[Example]:
+    """Return the examples in the text of a page, in their order."""
+    return [Example(typed, shown, re.findall(r"\]\((.*)\)", rest)) for typed, shown, rest in EXAMPLE.findall(page)]
+
+
+def write_files(page: str, folder: Path) -> None:
+    """Write the files that the reader of a page is asked to write."""
+    for name, text in FILE.findall(page):
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text, encoding="utf-8")
+
+
+def _paragraph(shown: list[str], output: str) -> str:
+    word = shown[0].split()[0]
+    found = re.search(rf"^ *{re.escape(word)}(?: .*)?$(?:\n.+)*", output, re.M)
+    if found is None:
+        raise ValueError(f"no line of this output begins with {word}:\n{output}")
+    first, *rest = (line.rstrip() for line in found[0].splitlines())
+    labels = {_label(line) for line in shown[1:]}
+    kept = rest[: len(shown) - 1] if None in labels else [line for line in rest if _label(line) in labels]
+    return "\n".join([first, *kept])
+
+
+def _label(line: str) -> str | None:
+    return found[1] if (found := LABEL.match(line)) else None
