@@ -1,64 +1,101 @@
-"""Batch size: large batches are faster to process, and need more epochs.
+"""Batch size: larger batches save steps up to the critical batch size, and beyond it only cost epochs.
 
-Each batch size has the better of two learning rates, since the best one grows with the batch (Shallue et al., JMLR
-2019, measure where that ends).
+A batch of B samples needs about S_min (1 + B_crit / B) steps to the target (McCandlish et al., arXiv:1812.06162). Each
+batch size has the best of four learning rates, since the best one grows with the batch (Shallue et al., JMLR 2019).
 """
 
+import math
 from collections.abc import Sequence
+from functools import partial
+from statistics import fmean
 
+import numpy as np
 import plotly.graph_objects as go
 
 from experiments.lectures.lecture import Lecture, Row, by, clock, where
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
-from harness.compare.plots.style import BLUE, ORANGE, Axis
+from harness.compare.plots.style import BLUE, GREY, ORANGE, Axis
+from harness.compare.statistics import CONFIDENCE, student
+from harness.tuning.critical_batch import FEWEST_BATCHES, CriticalBatch, fitted
 
 SIZE, RATE = "algorithm.batch_size", "algorithm.learning_rate"
+STEPS, EPOCHS, TIME = "stat/steps_to_target", "stat/epochs_to_target", "target/time_s"
+
+
+def _tuned(rows: Sequence[Row], key: str) -> dict[int, list[float]]:
+    """Return a key of each run by batch size, at the learning rate that takes the fewest epochs to the target."""
+    found = {}
+    for size in sorted({row[SIZE] for row in rows}):
+        own = where(rows, SIZE, size)
+        if epochs := by(own, RATE, EPOCHS):  # some learning rate reached the target
+            found[size] = [row[key] for row in where(own, RATE, min(epochs, key=epochs.__getitem__))]
+    return found
+
+
+def _means(rows: Sequence[Row], key: str) -> dict[int, float]:
+    return {size: fmean(values) for size, values in _tuned(rows, key).items()}
+
+
+def _fit(rows: Sequence[Row]) -> CriticalBatch | None:
+    return fitted(_tuned(rows, STEPS), partial(student, CONFIDENCE))
+
+
+def _is_known(fit: CriticalBatch) -> bool:
+    return fit.holds and fit.low > 0 and fit.high < math.inf
 
 
 def best(rows: Sequence[Row]) -> tuple[dict[int, float], dict[int, float]]:
-    """Return epochs and seconds to the target by batch size, at the learning rate that takes the least time."""
-    epochs, times_s = {}, {}
-    for size in sorted({row[SIZE] for row in rows}):
-        own = where(rows, SIZE, size)
-        by_rate = by(own, RATE, "target/time_s")
-        if by_rate:  # some learning rate reached the target
-            rate = min(by_rate, key=by_rate.__getitem__)
-            epochs[size], times_s[size] = by(own, RATE, "stat/epochs_to_target")[rate], by_rate[rate]
-    return epochs, times_s
+    """Return epochs and seconds to the target by batch size, each at its best learning rate."""
+    return _means(rows, EPOCHS), _means(rows, TIME)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
-    """Return epochs and time to the target over the batch size."""
-    epochs, times_s = best(rows)
-    x = Axis("samples of a batch", log=True, ticks=[*epochs])
+    """Return the steps to the target with their fit, the epochs and the time, each over the batch size."""
+    steps, (epochs, times_s) = _means(rows, STEPS), best(rows)
+    drawn = [Line([*steps], [*steps.values()], "runs, mean over seeds", BLUE, "", "filled")]
+    if (fit := _fit(rows)) and _is_known(fit):
+        sizes = np.geomspace(min(*steps, fit.batch), max(*steps, fit.batch), 40)
+        drawn.append(Line(sizes, [fit.steps(size) for size in sizes], "fit", GREY, "dot"))
+        drawn.append(Line([fit.batch], [fit.steps(fit.batch)], "critical batch size", ORANGE, "", "ring"))
+    x = Axis("samples of a batch", log=True, ticks=[*steps])
+
+    def panel(values: dict[int, float], unit: str, title: str) -> go.Figure:
+        line = Line([*values], [*values.values()], marks="filled")
+        return lines([line], x, Axis(f"{unit} to the target", log=True), title)
+
     return side_by_side(
-        lines(
-            [Line([*epochs], [*epochs.values()], colour=ORANGE, marks="filled")],
-            x,
-            Axis("epochs to the target", log=True),
-            "Epochs",
-        ),
-        lines(
-            [Line([*times_s], [*times_s.values()], colour=BLUE, marks="filled")],
-            x,
-            Axis(f"{clock(rows)}seconds to the target", log=True),
-            "Time",
-        ),
+        lines(drawn, x, Axis("steps to the target", log=True), "Steps"),
+        panel(epochs, "epochs", "Epochs"),
+        panel(times_s, f"{clock(rows)}seconds", "Time"),
     )
 
 
 def lesson(rows: Sequence[Row]) -> str:
-    """Return a sentence with the batch sizes that need the fewest epochs and the least time."""
+    """Return the critical batch size, and the batch sizes that need the fewest epochs and the least time."""
     epochs, times_s = best(rows)
     if not epochs:
-        return "No run reached its target: raise budget.epochs."
+        return "No run reached its target: raise budget.steps."
     few, fast = min(epochs, key=epochs.__getitem__), min(times_s, key=times_s.__getitem__)
+    words = f"{_critical(_fit(rows))} Batches of {few} need the fewest epochs ({epochs[few]:.2g})"
     if few == fast:
-        return f"Batches of {few} need the fewest epochs ({epochs[few]:.2g}), and the least time."
+        return f"{words}, and the least time."
     return (
-        f"Batches of {few} need the fewest epochs ({epochs[few]:.2g}); batches of {fast} need {epochs[fast]:.2g} "
-        f"epochs and the least time: they are {times_s[few] / times_s[fast]:.2g} times as fast."
+        f"{words}; batches of {fast} need {epochs[fast]:.2g} epochs and the least time: "
+        f"they are {times_s[few] / times_s[fast]:.2g} times as fast."
+    )
+
+
+def _critical(fit: CriticalBatch | None) -> str:
+    if fit is None:
+        return f"A critical batch size needs {FEWEST_BATCHES} batch sizes that reach the target."
+    if not fit.holds:
+        return f"The steps are up to {fit.error:.0%} off the formula, so they give no critical batch size."
+    if not _is_known(fit):
+        return f"These runs do not bound the critical batch size: add seeds, or widen {SIZE}."
+    return (
+        f"The critical batch size is {fit.batch:.0f} (95% interval: {fit.low:.0f} to {fit.high:.0f}). "
+        f"It needs {fit.steps(fit.batch):.0f} steps, and by the fit no batch needs fewer than {fit.least_steps:.0f}."
     )
 
 
@@ -67,9 +104,12 @@ LECTURE = Lecture(
     sweep=(
         "algorithm=sgd",
         "problem=digits_mlp",
-        f"{SIZE}=4,16,64,256",
-        f"{RATE}=0.2,0.8",
-        "budget.epochs=12",
+        f"{SIZE}=2,8,32,128,512",
+        f"{RATE}=0.125,0.25,0.5,1.0",
+        "budget.steps=600",
+        "budget.until_target=true",
+        "budget.observations=4",
+        "seed=0,1",
     ),
     draw=draw,
     lesson=lesson,

@@ -69,7 +69,7 @@ def test_a_lecture_of_one_run_claims_no_difference(name):
     assert " times as " not in said(name, reached(1.0) | {"checkpoint.every_s": 2.0, "goodput/frac": 0.9})
 
 
-@pytest.mark.parametrize(("name", "advice"), [("batch_size", "budget.epochs"), ("goodput", "checkpoint.every_s")])
+@pytest.mark.parametrize(("name", "advice"), [("batch_size", "budget.steps"), ("goodput", "checkpoint.every_s")])
 def test_a_lecture_without_a_point_names_the_setting_to_change(name, advice):
     lecture = import_module(f"experiments.lectures.{name}").LECTURE
     assert not lecture.draw([ONE]).data and advice in lecture.words([ONE])
@@ -78,7 +78,8 @@ def test_a_lecture_without_a_point_names_the_setting_to_change(name, advice):
 def reached(time_s, **settings):
     """Return a run; None is no time, as the target was missed."""
     times = {"target/time_s": time_s, "stat/epochs_to_target": 10 * time_s} if time_s else {"target/reached": False}
-    return {f"algorithm.{name}": value for name, value in settings.items()} | times
+    steps = {"stat/steps_to_target": 100 * time_s} if time_s else {}
+    return {f"algorithm.{name}": value for name, value in settings.items()} | times | steps
 
 
 def test_stragglers_delay_those_that_wait():
@@ -95,6 +96,25 @@ def test_the_best_batch_is_not_the_one_of_fewest_epochs():
     assert "Batches of 4 need the fewest epochs (2); batches of 64 need 5" in words and "2 times as fast" in words
     assert words.endswith("1 of 4 runs missed their target.")
     assert "Batches of 4 need the fewest epochs (2), and the least time" in said("batch_size", few)
+
+
+def test_the_lecture_finds_a_planted_critical_batch_size_and_claims_none_where_steps_do_not_fit():
+    def rows(steps):
+        return [reached(steps(size) * luck / 100, batch_size=size) for size in (2, 16, 128) for luck in (0.98, 1.02)]
+
+    words = said("batch_size", *rows(lambda size: 30 * (1 + 20 / size)))
+    assert "The critical batch size is 20 (" in words and "60 steps" in words and "fewer than 30." in words
+    assert "they give no critical batch size" in said("batch_size", *rows(lambda size: 30 * size))
+    assert "do not bound the critical batch size" in said("batch_size", *rows(lambda size: 3000 / size))
+
+
+def test_staleness_compares_each_number_of_workers_at_its_best_learning_rate():
+    stale = {"run/num_workers": 8, "async/staleness_mean": 7.0, "perf/samples_per_s": 400.0}
+    rows = [reached(0.4, learning_rate=0.1), reached(0.1, learning_rate=0.4)]
+    rows += [stale | reached(0.05, learning_rate=0.1), stale | reached(None, learning_rate=0.4)]
+    words = said("staleness", *rows)
+    assert "With 8 workers a gradient is 7 updates old" in words and "learning rate is 0.1 against 0.4" in words
+    assert "process samples 4 times as fast, and reach the target 2 times as fast" in words
 
 
 def test_gossip_is_compared_on_each_network():

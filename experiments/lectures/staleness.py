@@ -1,0 +1,103 @@
+"""Staleness: the more workers push gradients without waiting, the older these are, and the lower the learning rate.
+
+An asynchronous server applies each gradient as it arrives (Dean et al., NIPS 2012). With P workers, it has made about
+P - 1 other updates since the weights for that gradient were read. Old gradients overshoot, so the best learning rate
+falls as P grows. Each number of workers has the best of four learning rates.
+"""
+
+from collections.abc import Sequence
+from itertools import cycle
+from typing import NamedTuple
+
+import plotly.graph_objects as go
+
+from experiments.lectures.lecture import Lecture, Row, by, clock, where
+from harness.compare.plots.lines import Line, lines
+from harness.compare.plots.panels import side_by_side
+from harness.compare.plots.style import BLUE, COLOURS, GREY, Axis
+
+WORKERS, RATE = "run/num_workers", "algorithm.learning_rate"
+STALENESS, EPOCHS, TIME = "async/staleness_mean", "stat/epochs_to_target", "target/time_s"
+
+
+class Best(NamedTuple):
+    """The best learning rate of a number of workers, with the means of its runs."""
+
+    rate: float
+    staleness: float
+    epochs: float
+    time_s: float
+    samples_per_s: float
+
+
+def best(rows: Sequence[Row]) -> dict[int, Best]:
+    """Return the fastest learning rate by workers. Workers that reached the target with none are left out."""
+    found = {}
+    for workers in sorted({row[WORKERS] for row in rows}):
+        own = where(rows, WORKERS, workers)
+        if times_s := by(own, RATE, TIME):
+            rate = min(times_s, key=times_s.__getitem__)
+            means = (by(own, RATE, key).get(rate, 0.0) for key in (STALENESS, EPOCHS, TIME, "perf/samples_per_s"))
+            found[workers] = Best(rate, *means)
+    return found
+
+
+def draw(rows: Sequence[Row]) -> go.Figure:
+    """Return the epochs to the target over the learning rate, and both speedups over the workers."""
+    found, curves = best(rows), []
+    for (workers, own), colour in zip(found.items(), cycle(COLOURS)):
+        epochs = dict(sorted(by(where(rows, WORKERS, workers), RATE, EPOCHS).items()))
+        curves.append(Line([*epochs], [*epochs.values()], f"staleness {own.staleness:.0f}", colour, marks="filled"))
+    tuned = [*found.values()]
+    throughput = [each.samples_per_s / tuned[0].samples_per_s for each in tuned]
+    speedups = [
+        Line([*found], throughput, "samples per second", GREY, marks="filled"),
+        Line([*found], [tuned[0].time_s / each.time_s for each in tuned], "time to the target", BLUE, marks="filled"),
+    ]
+    return side_by_side(
+        lines(
+            curves,
+            Axis("learning rate", log=True, ticks=sorted({row[RATE] for row in rows})),
+            Axis("epochs to the target", log=True),
+            "Learning rates that reach the target",
+        ),
+        lines(
+            speedups,
+            Axis("workers", log=True, ticks=[*found]),
+            Axis(f"speedup in {clock(rows)}time", log=True, suffix="x"),
+            "Speedup with the best learning rate",
+        ),
+    )
+
+
+def lesson(rows: Sequence[Row]) -> str:
+    """Return how the most workers that reached the target compare with the fewest."""
+    found = best(rows)
+    if len(found) < 2:
+        return "Fewer than two numbers of workers reached the target: see hardware.num_workers and budget.epochs."
+    few, many = min(found), max(found)
+    fresh, stale = found[few], found[many]
+    return (
+        f"With {many} workers a gradient is {stale.staleness:.0f} updates old, with {few} it is {fresh.staleness:.0f}. "
+        f"The best learning rate is {stale.rate:g} against {fresh.rate:g}, and the target takes {stale.epochs:.2g} "
+        f"epochs against {fresh.epochs:.2g}. So {many} workers process samples "
+        f"{stale.samples_per_s / fresh.samples_per_s:.2g} times as fast, and reach the target "
+        f"{fresh.time_s / stale.time_s:.2g} times as fast."
+    )
+
+
+LECTURE = Lecture(
+    machine=("hardware=sim_ethernet", "hardware/compute=fixed", "hardware.num_workers=1,2,4,8,16"),
+    sweep=(
+        "algorithm=parameter_server",
+        "algorithm.consistency=asynchronous",
+        f"{RATE}=0.05,0.1,0.2,0.4",
+        "problem=digits_mlp",
+        "budget.epochs=10",
+        "budget.until_target=true",
+        "budget.observations=4",
+        "seed=0,1",
+    ),
+    draw=draw,
+    lesson=lesson,
+)
