@@ -6,6 +6,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
+from commands import module
 
 from harness.deprecated.launch_command import main
 
@@ -51,6 +52,18 @@ def test_all_checks_pass_in_all_ranks(script, tmp_path, capsys, monkeypatch):
     failed = [name for name in checks if seen.out.count(f"passed {name}\n") != num_ranks]
     assert (status, failed) == (0, []), seen.out + seen.err
     assert [words for words in REPORTED.get(script, ()) if words not in seen.out + seen.err] == []
+
+
+@pytest.mark.ci
+def test_transformers_and_the_hub_get_the_stand_ins(tmp_path):
+    """The launcher gets its own process, since Transformers remembers which packages it has found."""
+    script = CHECKS.with_name("gpus") / "flash_transformers.py"
+    options = "--hardware", "sim_dgx", "--num-workers", "1", "tracking=none", f"runs_dir={tmp_path}"
+    done = module("harness.commands.launch", *options, script, HF_HUB_OFFLINE="1")
+    seen = done.stdout + done.stderr
+    assert done.returncode != 0 and "all agree" in seen, seen
+    assert "FlashAttention-3 was replaced" in seen and "kernels-community/flash-attn2 was not downloaded" in seen
+    assert "error: the Hub's kernel kernels-community/activation cannot run on a simulated GPU" in seen
 
 
 LOADER = """

@@ -145,6 +145,7 @@ def check_cuda_sources_and_deepspeeds_optimizers_are_refused():
             build()
     (folder := Path(sys.argv[1], "deepspeed/ops/op_builder")).mkdir(parents=True)  # as much as the refusal touches
     (folder / "builder.py").write_text("class OpBuilder:\n    name, load = 'fused_adam', None")
+    (folder.parents[1] / "__init__.py").touch()
     sys.path.insert(0, sys.argv[1])
     with raises(RuntimeError, match='"torch_adam": true'):
         import_module("deepspeed.ops.op_builder.builder").OpBuilder().load()
