@@ -17,7 +17,7 @@ USUAL_S = 2
 LONG_S = {
     "test_larger_than_a_gpu.py": 600,  # more than any slice has
     "test_evaluation_on_workers.py|test_large_models.py": 6,
-    r"\[(locks|goodput)\]$": 250,  # two of the lectures
+    r"\[(locks|goodput|batch_size)\]$": 250,  # three of the lectures
     "test_whole_lectures": 80,
     "test_the_tuning_of_the_readme": 150,
     "test_tune.py": 50,

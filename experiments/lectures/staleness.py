@@ -60,6 +60,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
             Axis("learning rate", log=True, ticks=sorted({row[RATE] for row in rows})),
             Axis("epochs to the target", log=True),
             "Learning rates that reach the target",
+            names="ends",
         ),
         lines(
             speedups,
@@ -78,7 +79,7 @@ def lesson(rows: Sequence[Row]) -> str:
     few, many = min(found), max(found)
     fresh, stale = found[few], found[many]
     return (
-        f"With {many} workers a gradient is {stale.staleness:.0f} updates old, with {few} it is {fresh.staleness:.0f}. "
+        f"A gradient is {stale.staleness:.0f} updates old with {many} workers, and {fresh.staleness:.0f} with {few}. "
         f"The best learning rate is {stale.rate:g} against {fresh.rate:g}, and the target takes {stale.epochs:.2g} "
         f"epochs against {fresh.epochs:.2g}. So {many} workers process samples "
         f"{stale.samples_per_s / fresh.samples_per_s:.2g} times as fast, and reach the target "

@@ -113,7 +113,7 @@ def test_staleness_compares_each_number_of_workers_at_its_best_learning_rate():
     rows = [reached(0.4, learning_rate=0.1), reached(0.1, learning_rate=0.4)]
     rows += [stale | reached(0.05, learning_rate=0.1), stale | reached(None, learning_rate=0.4)]
     words = said("staleness", *rows)
-    assert "With 8 workers a gradient is 7 updates old" in words and "learning rate is 0.1 against 0.4" in words
+    assert "A gradient is 7 updates old with 8 workers" in words and "learning rate is 0.1 against 0.4" in words
     assert "process samples 4 times as fast, and reach the target 2 times as fast" in words
 
 
