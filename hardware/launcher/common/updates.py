@@ -27,7 +27,7 @@ class Updates:
 
     def have_happened(self) -> bool:
         """Return whether parameters were updated since `note`."""
-        seen = [(leaf, *versions) for each, *versions in self._seen if (leaf := each()) is not None]
+        seen = [(leaf, version, old) for each, version, old in self._seen if (leaf := each()) is not None]
         if any(leaf._version != version for leaf, version, _ in seen):
             self._has_versions = True
             return True

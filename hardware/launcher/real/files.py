@@ -110,7 +110,7 @@ def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
 def _spawns(folder: Path, number: int) -> Iterator[Attempt]:
     """Yield an attempt for each spawn of a parent in which a rank has begun."""
     names = [[*map(int, path.name.split(".")[1:3])] for path in folder.glob(f"{number}.*.journal")]
-    for spawn, last in sorted(dict(sorted(each for each in names if each[0])).items()):  # type: ignore[arg-type]
+    for spawn, last in sorted({each[0]: each[1] for each in sorted(names) if each[0]}.items()):
         files = [RankFiles(folder, number, rank, spawn) for rank in range(last + 1)]
         events = [each.events() for each in files]
         if started_s := [time_s for each in events for (time_s,) in each["started"]]:

@@ -63,7 +63,7 @@ class Driver:
         self, gpu: Gpu, memory_bytes: int, num_gpus: int, host: int = 0, counters: IO[bytes] | None = None
     ) -> None:
         self.gpu, self.memory_bytes, self.num_gpus = gpu, memory_bytes, min(num_gpus, _MOST_GPUS - 1)
-        self._host, self._counters = host, counters and mmap.mmap(counters.fileno(), 0)
+        self._host, self._counters = host, mmap.mmap(counters.fileno(), 0) if counters else None
         self._counters_path = counters and f"/proc/{os.getpid()}/fd/{counters.fileno()}"
         self._visible: list[int] | None = None
 

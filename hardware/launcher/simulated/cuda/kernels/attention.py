@@ -1,10 +1,9 @@
 """CUDA's three kernels of `scaled_dot_product_attention`, and that of `varlen_attn`.
 
-Their arguments and results are those of the operators' schemas, which also give the types.
+Their arguments and results are those of the operators' schemas.
 """
-# mypy: allow-untyped-defs
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 from typing import Any
 
@@ -14,6 +13,9 @@ from torch import Tensor
 from hardware.launcher.simulated.cuda.kernels.formula import Attention
 
 _ALIGNED = 32  # the memory-efficient kernel pads its log-sum-exp to a multiple of so many queries
+_Results = tuple[Tensor | int | None, ...]
+# the starts and the longest lengths of queries and keys, dropout, is_causal, and the state of the generator
+_Rest = tuple[Tensor | None, Tensor | None, int, int, float, bool, Tensor, Tensor]
 
 
 def _drawn(query: Tensor, dropout: float) -> Tensor:
@@ -21,19 +23,28 @@ def _drawn(query: Tensor, dropout: float) -> Tensor:
     return torch.randint(2**62, (), device=query.device) if dropout else query.new_zeros((), dtype=torch.int64)
 
 
-def _flash(query, key, value, dropout=0.0, is_causal=False, debug=False, *, scale=None):
+def _flash(
+    query: Tensor, key: Tensor, value: Tensor, dropout: float = 0.0, is_causal: bool = False, debug: bool = False, *,
+    scale: float | None = None,
+) -> _Results:  # fmt: skip
     seed = _drawn(query, dropout)
     call = Attention(query, key, value, None, dropout, False, scale, int(seed)).within(-1, 0 if is_causal else -1)
     return *call.forward(), None, None, query.size(2), key.size(2), seed.repeat(2), seed, query.new_empty(0)
 
 
-def _flash_backward(grad, query, key, value, output, sums, *rest, scale=None):
+def _flash_backward(
+    grad: Tensor, query: Tensor, key: Tensor, value: Tensor, output: Tensor, sums: Tensor, *rest: *_Rest,
+    scale: float | None = None,
+) -> tuple[Tensor, ...]:  # fmt: skip
     dropout, is_causal, seeds, _ = rest[4:]
     call = Attention(query, key, value, None, dropout, False, scale, int(seeds[0]) if dropout else 0)
     return call.within(-1, 0 if is_causal else -1).backward(grad, output, sums)
 
 
-def _efficient(query, key, value, bias, keeps_sums, dropout=0.0, is_causal=False, *, scale=None):
+def _efficient(
+    query: Tensor, key: Tensor, value: Tensor, bias: Tensor | None, keeps_sums: bool, dropout: float = 0.0,
+    is_causal: bool = False, *, scale: float | None = None,
+) -> tuple[Tensor, ...]:  # fmt: skip
     seed = _drawn(query, dropout)
     output, sums = Attention(query, key, value, bias, dropout, is_causal, scale, int(seed)).forward()
     sums = torch.nn.functional.pad(sums, (0, -query.size(2) % _ALIGNED)) if keeps_sums else sums[..., :0]
@@ -41,19 +52,27 @@ def _efficient(query, key, value, bias, keeps_sums, dropout=0.0, is_causal=False
 
 
 def _efficient_backward(
-    grad, query, key, value, bias, output, sums, seed, _, dropout, wanted, is_causal=False, *, scale=None
-):
+    grad: Tensor, query: Tensor, key: Tensor, value: Tensor, bias: Tensor | None, output: Tensor, sums: Tensor,
+    seed: Tensor, _: Tensor, dropout: float, wanted: Sequence[bool], is_causal: bool = False, *,
+    scale: float | None = None,
+) -> tuple[Tensor | None, ...]:  # fmt: skip
     call = Attention(query, key, value, bias, dropout, is_causal, scale, int(seed) if dropout else 0)
     return (*call.backward(grad, output, sums, wanted[3]), None)[:4]
 
 
-def _cudnn(query, key, value, bias, _, dropout=0.0, is_causal=False, debug=False, *, scale=None):
+def _cudnn(
+    query: Tensor, key: Tensor, value: Tensor, bias: Tensor | None, _: bool, dropout: float = 0.0,
+    is_causal: bool = False, debug: bool = False, *, scale: float | None = None,
+) -> _Results:  # fmt: skip
     seed = _drawn(query, dropout)
     output, sums = Attention(query, key, value, bias, dropout, is_causal, scale, int(seed)).forward()
     return output, sums[..., None], None, None, query.size(2), key.size(2), seed, seed, None
 
 
-def _cudnn_backward(grad, query, key, value, output, sums, seed, _, bias, *rest, scale=None):
+def _cudnn_backward(
+    grad: Tensor, query: Tensor, key: Tensor, value: Tensor, output: Tensor, sums: Tensor, seed: Tensor, _: Tensor,
+    bias: Tensor | None, *rest: *_Rest, scale: float | None = None,
+) -> tuple[Tensor, ...]:  # fmt: skip
     dropout, is_causal = rest[4:]
     call = Attention(query, key, value, bias, dropout, is_causal, scale, int(seed) if dropout else 0)
     return call.backward(grad, output, sums)
@@ -80,7 +99,10 @@ def _batch(packed: Tensor) -> Tensor:
     return packed.transpose(0, 1)[None]
 
 
-def _packed(query, key, value, starts, key_starts, _, __, dropout, is_causal, debug, **options):
+def _packed(
+    query: Tensor, key: Tensor, value: Tensor, starts: Tensor | None, key_starts: Tensor | None, _: int, __: int,
+    dropout: float, is_causal: bool, debug: bool, **options: Any,
+) -> tuple[Tensor, ...]:  # fmt: skip
     seed, output = _drawn(query, dropout), torch.zeros_like(query)
     sums = query.new_zeros(query.size(1), len(query), dtype=torch.float32)
     for rows, _, call in _sequences((query, key, value), (starts, key_starts), dropout, is_causal, int(seed), options):
@@ -88,7 +110,10 @@ def _packed(query, key, value, starts, key_starts, _, __, dropout, is_causal, de
     return output, sums, seed.repeat(2), seed, query.new_empty(0)
 
 
-def _packed_backward(grad, query, key, value, output, sums, *rest, **options):
+def _packed_backward(
+    grad: Tensor, query: Tensor, key: Tensor, value: Tensor, output: Tensor, sums: Tensor, *rest: *_Rest,
+    **options: Any,
+) -> tuple[Tensor, ...]:  # fmt: skip
     starts, (dropout, is_causal, seeds, _) = rest[:2], rest[4:]
     grads, seed = tuple(map(torch.zeros_like, (query, key, value))), int(seeds[0]) if dropout else 0
     for rows, columns, call in _sequences((query, key, value), starts, dropout, is_causal, seed, options):

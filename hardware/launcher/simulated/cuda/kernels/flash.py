@@ -3,7 +3,6 @@
 Tensors have the shape (batch, length, heads, features), or (tokens, heads, features) if `starts` packs sequences into
 them. `../stand_ins/` has the package's functions, and `flash_time.py` the time of the operators.
 """
-# mypy: allow-untyped-defs, allow-incomplete-defs
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -37,6 +36,7 @@ class Options(NamedTuple):
     slopes: Tensor | None
 
 
+_Flat = tuple[int, float | None, int, int, float, float, Tensor | None]  # `Options`, as an operator gets them
 _OPTIONS = "int version, float? scale, int before, int after, float softcap, float dropout, Tensor? slopes"
 _GIVEN = "Tensor query, Tensor key, Tensor value, Tensor? starts, Tensor? key_starts, Tensor? key_lengths"
 _CACHE = "Tensor(a!) keys, Tensor(b!) values, Tensor? key, Tensor? value, Tensor? lengths, Tensor? pages"
@@ -73,11 +73,15 @@ def _blind(num_queries: int, num_keys: int, after: int) -> int:
     return 0 if after < 0 else max(0, num_queries - num_keys - after)
 
 
-def _sequences(query, key, value, starts, key_starts, key_lengths, options: Options, seed: int) -> Iterator[tuple]:
+def _sequences(
+    query: Tensor, key: Tensor, value: Tensor, starts: Tensor | None, key_starts: Tensor | None,
+    key_lengths: Tensor | None, options: Options, seed: int,
+) -> Iterator[tuple]:  # fmt: skip
     """Yield the index of the queries, the index of the keys and the call of each sequence."""
     if starts is None:
         bounds = [((sample,), (0, query.size(1)), (0, key.size(1))) for sample in range(len(query))]
     else:
+        assert key_starts is not None, "cu_seqlens_q needs cu_seqlens_k"
         pairs = zip(pairwise(starts.tolist()), pairwise(key_starts.tolist()), strict=True)
         bounds = [((), *pair) for pair in pairs]  # type: ignore[misc]
     for number, (sample, (begin, end), (first, last)) in enumerate(bounds):
@@ -99,7 +103,10 @@ def _write(call: Attention, rows: tuple, output: Tensor, sums: Tensor) -> None:
     output[rows], sums.mT[rows] = (each[0].transpose(0, 1) for each in call.forward())
 
 
-def _forward(query, key, value, starts, key_starts, key_lengths, *rest):
+def _forward(
+    query: Tensor, key: Tensor, value: Tensor, starts: Tensor | None, key_starts: Tensor | None,
+    key_lengths: Tensor | None, *rest: *_Flat,
+) -> tuple[Tensor, Tensor, Tensor]:  # fmt: skip
     options = Options(*rest)
     seed = torch.randint(2**62, (), device=query.device) if options.dropout else query.new_zeros((), dtype=torch.int64)
     output, sums = _results(query, value, options.version)
@@ -108,15 +115,18 @@ def _forward(query, key, value, starts, key_starts, key_lengths, *rest):
     return output, sums, seed
 
 
-def _forward_shapes(query, key, value, *rest):
+def _forward_shapes(query: Tensor, key: Tensor, value: Tensor, *rest: object) -> tuple[Tensor, Tensor, Tensor]:
     return *_results(query, value), query.new_empty((), dtype=torch.int64)
 
 
-def _grads(query, key, value, *rest):
+def _grads(query: Tensor, key: Tensor, value: Tensor, *rest: object) -> tuple[Tensor, ...]:
     return tuple(each.new_zeros(each.shape) for each in (query, key, value))
 
 
-def _backward(query, key, value, starts, key_starts, key_lengths, grad, output, sums, seed, *rest):
+def _backward(
+    query: Tensor, key: Tensor, value: Tensor, starts: Tensor | None, key_starts: Tensor | None,
+    key_lengths: Tensor | None, grad: Tensor, output: Tensor, sums: Tensor, seed: Tensor, *rest: *_Flat,
+) -> tuple[Tensor, ...]:  # fmt: skip
     grads, given = _grads(query, key, value), (query, key, value, starts, key_starts, key_lengths)
     for rows, columns, call in _sequences(*given, Options(*rest), int(seed)):
         found = call.backward(*(_heads_first(each[rows]) for each in (grad, output, sums.mT)))
@@ -125,7 +135,10 @@ def _backward(query, key, value, starts, key_starts, key_lengths, grad, output, 
     return grads
 
 
-def _cached(query, keys, values, key, value, lengths, pages, *rest):
+def _cached(
+    query: Tensor, keys: Tensor, values: Tensor, key: Tensor | None, value: Tensor | None, lengths: Tensor | None,
+    pages: Tensor | None, *rest: *_Flat,
+) -> tuple[Tensor, Tensor]:  # fmt: skip
     """Append key and value to the cache, and attend to it. A row of `pages` lists the entries of one sample."""
     options, page_size, num_new = Options(*rest), keys.size(1), 0 if key is None else key.size(1)
     output, sums = _results(query, values, options.version)
@@ -137,6 +150,7 @@ def _cached(query, keys, values, key, value, lengths, pages, *rest):
         at = torch.arange(length, device=query.device)
         page = torch.full_like(at, sample) if pages is None else pages[sample, at // page_size].long()
         if num_new:
+            assert key is not None and value is not None, "k needs v"
             new = page[-num_new:], at[-num_new:] % page_size
             keys[new], values[new] = key[sample], value[sample]
         if (begin := _blind(query.size(1), length, options.after)) < query.size(1):
@@ -145,7 +159,7 @@ def _cached(query, keys, values, key, value, lengths, pages, *rest):
     return output, sums
 
 
-def _rotary(x, cos, sin, interleaved, inverse):
+def _rotary(x: Tensor, cos: Tensor, sin: Tensor, interleaved: bool, inverse: bool) -> Tensor:
     """Rotate pairs of the first features of x by angles that broadcast over it, or back."""
     half, output = cos.size(-1), x.clone()
     pair = (slice(0, 2 * half, 2), slice(1, 2 * half, 2)) if interleaved else (slice(half), slice(half, 2 * half))

@@ -3,7 +3,6 @@
 Torch calls a higher-order operator, whose arguments are functions. Here it calls two plain operators, which find these
 functions by a number.
 """
-# mypy: allow-untyped-defs, allow-incomplete-defs
 
 import weakref
 from collections.abc import Callable, Iterator, Sequence
@@ -51,7 +50,10 @@ def install() -> None:
     vars(torchs).update(flex_attention_hop=flex_attention, _FLEX_ATTENTION_DISABLE_COMPILE_DEBUG=True)
 
 
-def flex_attention(query, key, value, score_mod, block_mask, scale, kernel_options):
+def flex_attention(
+    query: Tensor, key: Tensor, value: Tensor, score_mod: Callable, block_mask: tuple, scale: float,
+    kernel_options: dict[str, object],
+) -> tuple[Tensor, Tensor, Tensor]:  # fmt: skip
     """Return the output, and the log-sum-exp and the maximum of each query's scores in base 2, as torch's operator."""
     torch_private.require("flex_attention in a simulated script")
     if torch.is_autocast_enabled(kind := query.device.type):
@@ -71,7 +73,9 @@ def density(key: Tensor, blocks: Sequence[Tensor], call: int) -> float:
 
 class _Function(torch.autograd.Function):
     @staticmethod
-    def forward(ctx, call, blocks, query, key, value, *captured):
+    def forward(
+        ctx: Any, call: Call, blocks: Sequence[Tensor], query: Tensor, key: Tensor, value: Tensor, *captured: Tensor
+    ) -> tuple[Tensor, Tensor, Tensor]:
         output, sums, largest = FORWARD(query, key, value, captured, blocks, id(call))
         ctx.call, ctx.blocks = call, blocks
         ctx.save_for_backward(output, sums, query, key, value, *captured)  # a real kernel keeps its results too
@@ -79,7 +83,7 @@ class _Function(torch.autograd.Function):
         return output, sums, largest
 
     @staticmethod
-    def backward(ctx, grad, grad_sums, _):
+    def backward(ctx: Any, grad: Tensor, grad_sums: Tensor, _: Tensor) -> tuple[Tensor | None, ...]:
         _, _, query, key, value, *captured = ctx.saved_tensors
         return None, None, *BACKWARD(query, key, value, captured, ctx.blocks, id(ctx.call), grad, grad_sums)
 
@@ -91,7 +95,9 @@ class _Swapped(TorchFunctionMode):
         self.found: dict[int, Tensor] = {}
         self._swaps, self._made = swaps, dict[int, Any]()
 
-    def __torch_function__(self, func, types, args=(), kwargs=None):
+    def __torch_function__(
+        self, func: Callable, types: Sequence[type], args: tuple = (), kwargs: dict[str, object] | None = None
+    ) -> object:
         args, kwargs = tree_map_only(Tensor, self._seen, (args, kwargs or {}))
         results = func(*args, **kwargs)
         self._made |= {id(each): each for each in tree_leaves(results)}
@@ -128,7 +134,9 @@ def _listed(counts: Tensor, indices: Tensor, columns: int) -> Tensor:
     return listed.scatter_(-1, torch.where(is_used, indices.long(), columns), True)[..., :columns]
 
 
-def _parts(query, key, value, captured, blocks, call: Call) -> Iterator[tuple[tuple, tuple[Tensor, ...]]]:
+def _parts(
+    query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], blocks: Sequence[Tensor], call: Call
+) -> Iterator[tuple[tuple, tuple[Tensor, ...]]]:
     """Yield the index of some queries of one sample, and the three results for them."""
     (height, width), num_keys = call.block_size, key.size(2)
     listed = [_listed(blocks[at], blocks[at + 1], -(-num_keys // width)) for at in range(0, len(blocks), 2)]
@@ -137,11 +145,11 @@ def _parts(query, key, value, captured, blocks, call: Call) -> Iterator[tuple[tu
     step = max(1, _SCORES // (query.size(1) * num_keys))
 
     def part(sample: int, begin: int) -> tuple[tuple, tuple[Tensor, ...]]:
-        def score_mod(score, b, h, q, k):
+        def score_mod(score: Tensor, b: Tensor, h: Tensor, q: Tensor, k: Tensor) -> Tensor:
             with _Swapped(swaps):
                 return call.score_mod(score, b + sample, h, q + begin, k)
 
-        def mask_mod(b, h, q, k):
+        def mask_mod(b: Tensor, h: Tensor, q: Tensor, k: Tensor) -> Tensor:
             block = b + sample, h, (q + begin) // height, k // width
             seen = partial[block] & call.mask_mod(b + sample, h, q + begin, k)
             return seen | full[0][block] if full else seen
@@ -153,7 +161,7 @@ def _parts(query, key, value, captured, blocks, call: Call) -> Iterator[tuple[tu
     return (part(sample, begin) for sample in range(len(query)) for begin in range(0, query.size(2), step))
 
 
-def _results(query, key, value, *rest):
+def _results(query: Tensor, key: Tensor, value: Tensor, *rest: object) -> tuple[Tensor, Tensor, Tensor]:
     output = (
         torch.empty_like(query) if query.size(3) == value.size(3) else query.new_empty(*query.shape[:3], value.size(3))
     )
@@ -161,7 +169,9 @@ def _results(query, key, value, *rest):
     return output, sums, torch.empty_like(sums)
 
 
-def _forward(query, key, value, captured, blocks, call):
+def _forward(
+    query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], blocks: Sequence[Tensor], call: int
+) -> tuple[Tensor, Tensor, Tensor]:
     results = _results(query, key, value)
     with torch.no_grad():
         for index, parts in _parts(query, key, value, captured, blocks, _calls[call]):
@@ -170,11 +180,14 @@ def _forward(query, key, value, captured, blocks, call):
     return results
 
 
-def _grads(query, key, value, captured, *rest):
+def _grads(query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], *rest: object) -> list[Tensor]:
     return [torch.zeros_like(each) for each in (query, key, value, *captured)]
 
 
-def _backward(query, key, value, captured, blocks, call, grad, grad_sums):
+def _backward(
+    query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], blocks: Sequence[Tensor], call: int,
+    grad: Tensor, grad_sums: Tensor,
+) -> list[Tensor]:  # fmt: skip
     given = query, key, value, *captured
     wide = torch.promote_types(query.dtype, torch.float32)  # parts of the gradients are added up
     leaves = [each.detach().to(wide if at < 3 else each.dtype).requires_grad_() for at, each in enumerate(given)]

@@ -1,5 +1,4 @@
 """What the functions of FlashAttention-2 and -3 share: their checks, their gradients, and the note in the summary."""
-# mypy: allow-untyped-defs, allow-incomplete-defs
 
 from collections.abc import Sequence
 from typing import Any
@@ -34,14 +33,21 @@ def refuse_given(instead: str, **arguments: Any) -> None:
             refused(f"flash_attn's argument {name}", instead)()
 
 
-def attend(tensors: Sequence[Tensor], chosen: flash.Options, starts=None, key_starts=None, key_lengths=None):
+def attend(
+    tensors: Sequence[Tensor], chosen: flash.Options, starts: Tensor | None = None, key_starts: Tensor | None = None,
+    key_lengths: Tensor | None = None,
+) -> tuple[Tensor, Tensor]:  # fmt: skip
     """Return the output and the log-sum-exp of attention over query, key and value."""
-    _check(*tensors, chosen.version, 4 if starts is None else 3)  # type: ignore[call-arg]
+    query, key, value = tensors
+    _check(query, key, value, chosen.version, 4 if starts is None else 3)
     _check_integers(cu_seqlens_q=starts, cu_seqlens_k=key_starts, seqused_k=key_lengths)
-    return _Function.apply(*tensors, starts, key_starts, key_lengths, chosen)
+    return _Function.apply(query, key, value, starts, key_starts, key_lengths, chosen)
 
 
-def attend_to_cache(query, keys, values, key, value, lengths, entries, pages, chosen: flash.Options):
+def attend_to_cache(
+    query: Tensor, keys: Tensor, values: Tensor, key: Tensor | None, value: Tensor | None, lengths: Tensor | int | None,
+    entries: Tensor | None, pages: Tensor | None, chosen: flash.Options,
+) -> tuple[Tensor, Tensor]:  # fmt: skip
     """Append key and value to a cache, and return the output and the log-sum-exp of attention over it.
 
     Args:
@@ -86,7 +92,7 @@ def _check_integers(**tensors: Tensor | None) -> None:
 
 class _Function(torch.autograd.Function):
     @staticmethod
-    def forward(ctx, *given):
+    def forward(ctx: Any, *given: Tensor | flash.Options | None) -> tuple[Tensor, Tensor]:
         *tensors, ctx.options = given
         output, sums, seed = flash.FORWARD(*tensors, *ctx.options)
         ctx.save_for_backward(*tensors, output, sums, seed)
@@ -95,6 +101,6 @@ class _Function(torch.autograd.Function):
         return output, sums
 
     @staticmethod
-    def backward(ctx, grad, _):
+    def backward(ctx: Any, grad: Tensor, _: Tensor | None) -> tuple[Tensor | None, ...]:
         *tensors, output, sums, seed = ctx.saved_tensors
         return *flash.BACKWARD(*tensors, grad, output, sums, seed, *ctx.options), None, None, None, None

@@ -1,6 +1,10 @@
 """The attention functions of the package `flash_attn`, with the arguments of its version 2.8."""
-# mypy: allow-untyped-defs
 # fmt: off
+
+from collections.abc import Sequence
+from typing import Any
+
+from torch import Tensor
 
 from hardware.launcher.simulated.cuda.stand_ins.attention import attend, attend_to_cache, options, refuse_given
 
@@ -11,19 +15,21 @@ __all__ = [
 
 
 def flash_attn_func(
-    q, k, v, dropout_p=0.0, softmax_scale=None, causal=False, window_size=(-1, -1), softcap=0.0, alibi_slopes=None,
-    deterministic=False, return_attn_probs=False,
-):
+    q: Tensor, k: Tensor, v: Tensor, dropout_p: float = 0.0, softmax_scale: float | None = None, causal: bool = False,
+    window_size: Sequence[int] = (-1, -1), softcap: float = 0.0, alibi_slopes: Tensor | None = None,
+    deterministic: bool = False, return_attn_probs: bool = False,
+) -> Tensor | tuple[Tensor, ...]:
     """Return attention over tensors of the shape (batch, length, heads, features)."""
     chosen = options(2, softmax_scale, causal, window_size, softcap, dropout_p, alibi_slopes)
     return _returned(*attend((q, k, v), chosen), dropout_p, return_attn_probs)
 
 
 def flash_attn_varlen_func(
-    q, k, v, cu_seqlens_q, cu_seqlens_k, max_seqlen_q, max_seqlen_k, dropout_p=0.0, softmax_scale=None, causal=False,
-    window_size=(-1, -1), softcap=0.0, alibi_slopes=None, deterministic=False, return_attn_probs=False,
-    block_table=None,
-):
+    q: Tensor, k: Tensor, v: Tensor, cu_seqlens_q: Tensor, cu_seqlens_k: Tensor, max_seqlen_q: int, max_seqlen_k: int,
+    dropout_p: float = 0.0, softmax_scale: float | None = None, causal: bool = False,
+    window_size: Sequence[int] = (-1, -1), softcap: float = 0.0, alibi_slopes: Tensor | None = None,
+    deterministic: bool = False, return_attn_probs: bool = False, block_table: Tensor | None = None,
+) -> Tensor | tuple[Tensor, ...]:
     """Return attention within each of the sequences in tensors of the shape (tokens, heads, features)."""
     refuse_given("call flash_attn_with_kvcache", block_table=block_table)
     chosen = options(2, softmax_scale, causal, window_size, softcap, dropout_p, alibi_slopes)
@@ -31,10 +37,13 @@ def flash_attn_varlen_func(
 
 
 def flash_attn_with_kvcache(
-    q, k_cache, v_cache, k=None, v=None, rotary_cos=None, rotary_sin=None, cache_seqlens=None, cache_batch_idx=None,
-    cache_leftpad=None, block_table=None, softmax_scale=None, causal=False, window_size=(-1, -1), softcap=0.0,
-    rotary_interleaved=True, alibi_slopes=None, num_splits=0, return_softmax_lse=False,
-):
+    q: Tensor, k_cache: Tensor, v_cache: Tensor, k: Tensor | None = None, v: Tensor | None = None,
+    rotary_cos: Tensor | None = None, rotary_sin: Tensor | None = None, cache_seqlens: Tensor | int | None = None,
+    cache_batch_idx: Tensor | None = None, cache_leftpad: Tensor | None = None, block_table: Tensor | None = None,
+    softmax_scale: float | None = None, causal: bool = False, window_size: Sequence[int] = (-1, -1),
+    softcap: float = 0.0, rotary_interleaved: bool = True, alibi_slopes: Tensor | None = None, num_splits: int = 0,
+    return_softmax_lse: bool = False,
+) -> Tensor | tuple[Tensor, ...]:
     """Append k and v to a cache, and return attention over it."""
     refuse_given("rotate q and k first, with apply_rotary_emb", rotary_cos=rotary_cos)
     refuse_given("begin each sequence at the start of its cache", cache_leftpad=cache_leftpad)
@@ -43,28 +52,32 @@ def flash_attn_with_kvcache(
     return results if return_softmax_lse else results[0]
 
 
-def flash_attn_qkvpacked_func(qkv, *arguments, **named):
+def flash_attn_qkvpacked_func(qkv: Tensor, *arguments: Any, **named: Any) -> Tensor | tuple[Tensor, ...]:
     """Call `flash_attn_func` with query, key and value stacked before the heads."""
     return flash_attn_func(*qkv.unbind(-3), *arguments, **named)
 
 
-def flash_attn_kvpacked_func(q, kv, *arguments, **named):
+def flash_attn_kvpacked_func(q: Tensor, kv: Tensor, *arguments: Any, **named: Any) -> Tensor | tuple[Tensor, ...]:
     """Call `flash_attn_func` with key and value stacked before the heads."""
     return flash_attn_func(q, *kv.unbind(-3), *arguments, **named)
 
 
-def flash_attn_varlen_qkvpacked_func(qkv, cu_seqlens, max_seqlen, *arguments, **named):
+def flash_attn_varlen_qkvpacked_func(
+    qkv: Tensor, cu_seqlens: Tensor, max_seqlen: int, *arguments: Any, **named: Any
+) -> Tensor | tuple[Tensor, ...]:
     """Call `flash_attn_varlen_func` with query, key and value stacked before the heads."""
     given = *qkv.unbind(-3), cu_seqlens, cu_seqlens, max_seqlen, max_seqlen
     return flash_attn_varlen_func(*given, *arguments, **named)
 
 
-def flash_attn_varlen_kvpacked_func(q, kv, *arguments, **named):
+def flash_attn_varlen_kvpacked_func(
+    q: Tensor, kv: Tensor, *arguments: Any, **named: Any
+) -> Tensor | tuple[Tensor, ...]:
     """Call `flash_attn_varlen_func` with key and value stacked before the heads."""
     return flash_attn_varlen_func(q, *kv.unbind(-3), *arguments, **named)
 
 
-def _returned(output, sums, dropout, with_probabilities):
+def _returned(output: Tensor, sums: Tensor, dropout: float, with_probabilities: bool) -> Tensor | tuple[Tensor, ...]:
     """Return the results. Without dropout the package, too, returns an empty tensor for the probabilities."""
     refuse_given("leave it out, or set dropout_p=0", return_attn_probs=with_probabilities and dropout)
     return (output, sums, output.new_empty(0)) if with_probabilities else output

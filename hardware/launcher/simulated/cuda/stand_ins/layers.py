@@ -1,18 +1,24 @@
 """The rotary embedding of `flash_attn.layers.rotary` and the norms of `flash_attn.ops.triton.layer_norm`."""
-# mypy: allow-untyped-defs
 # fmt: off
+
+from typing import Any
 
 import torch
 import torch.nn.functional as F
+from torch import Tensor
 
 from hardware.launcher.simulated.cuda.kernels.flash import ROTARY
 from hardware.launcher.simulated.cuda.stand_ins.attention import refuse_given
 from hardware.launcher.simulated.timing.notes import note
 
 
-def apply_rotary_emb(x, cos, sin, interleaved=False, inplace=False, seqlen_offsets=0, cu_seqlens=None, max_seqlen=None):
+def apply_rotary_emb(
+    x: Tensor, cos: Tensor, sin: Tensor, interleaved: bool = False, inplace: bool = False,
+    seqlen_offsets: Tensor | int = 0, cu_seqlens: Tensor | None = None, max_seqlen: int | None = None,
+) -> Tensor:
     """Rotate the first features of x, (batch, length, heads, features), by the angles of their positions."""
     note("flash_attn's apply_rotary_emb was replaced by a stand-in, timed as one pass over its tensors")
+    positions: Tensor | slice
     if cu_seqlens is not None:
         tokens = torch.arange(len(x), device=x.device)
         sequence = torch.bucketize(tokens, cu_seqlens[1:-1], right=True)
@@ -31,21 +37,23 @@ def apply_rotary_emb(x, cos, sin, interleaved=False, inplace=False, seqlen_offse
 
 class _Rotary(torch.autograd.Function):
     @staticmethod
-    def forward(ctx, x, cos, sin, interleaved):
+    def forward(ctx: Any, x: Tensor, cos: Tensor, sin: Tensor, interleaved: bool) -> Tensor:
         ctx.save_for_backward(cos, sin)
         ctx.interleaved = interleaved
         return ROTARY(x, cos, sin, interleaved, False)
 
     @staticmethod
-    def backward(ctx, grad):
+    def backward(ctx: Any, grad: Tensor) -> tuple[Tensor | None, ...]:
         return ROTARY(grad, *ctx.saved_tensors, ctx.interleaved, True), None, None, None
 
 
 def layer_norm_fn(
-    x, weight, bias, residual=None, x1=None, weight1=None, bias1=None, eps=1e-6, dropout_p=0.0, rowscale=None,
-    prenorm=False, residual_in_fp32=False, zero_centered_weight=False, is_rms_norm=False, return_dropout_mask=False,
-    out_dtype=None, out=None, residual_out=None,
-):
+    x: Tensor, weight: Tensor | None, bias: Tensor | None, residual: Tensor | None = None, x1: Tensor | None = None,
+    weight1: Tensor | None = None, bias1: Tensor | None = None, eps: float = 1e-6, dropout_p: float = 0.0,
+    rowscale: Tensor | None = None, prenorm: bool = False, residual_in_fp32: bool = False,
+    zero_centered_weight: bool = False, is_rms_norm: bool = False, return_dropout_mask: bool = False,
+    out_dtype: torch.dtype | None = None, out: Tensor | None = None, residual_out: Tensor | None = None,
+) -> Tensor | tuple[Tensor, Tensor]:
     """Return the norm of `dropout(x) + residual`, and with `prenorm` also that sum."""
     others = {"x1": x1, "weight1": weight1, "rowscale": rowscale, "out": out, "residual_out": residual_out}
     refuse_given("use torch's layer_norm or rms_norm", **others, return_dropout_mask=return_dropout_mask)
@@ -55,7 +63,9 @@ def layer_norm_fn(
         total = total + residual
     elif residual_in_fp32:
         total = total.float()
-    weight = weight + 1.0 if zero_centered_weight else weight
+    if zero_centered_weight:
+        assert weight is not None, "zero_centered_weight needs a weight"
+        weight = weight + 1.0
     with torch.autocast("cuda", enabled=False):
         if is_rms_norm:
             output = torch.ops.aten._fused_rms_norm(total, x.shape[-1:], weight, eps)[0]  # it takes mixed dtypes
@@ -67,26 +77,31 @@ def layer_norm_fn(
     return (output, total) if prenorm else output
 
 
-def rms_norm_fn(*arguments, **named):
+def rms_norm_fn(*arguments: Any, **named: Any) -> Tensor | tuple[Tensor, Tensor]:
     """Call `layer_norm_fn` for the root mean square."""
-    return layer_norm_fn(*arguments, **named, is_rms_norm=True)
+    return layer_norm_fn(*arguments, **named, is_rms_norm=True)  # type: ignore[misc]
 
 
 class RMSNorm(torch.nn.Module):
     """The module that calls `rms_norm_fn`."""
 
-    def __init__(self, hidden_size, eps=1e-5, dropout_p=0.0, zero_centered_weight=False, device=None, dtype=None):
+    def __init__(
+        self, hidden_size: int, eps: float = 1e-5, dropout_p: float = 0.0, zero_centered_weight: bool = False,
+        device: torch.device | str | int | None = None, dtype: torch.dtype | None = None,
+    ) -> None:
         super().__init__()
         self.eps, self.dropout_p, self.zero_centered_weight = eps, dropout_p, zero_centered_weight
         self.weight = torch.nn.Parameter(torch.empty(hidden_size, device=device, dtype=dtype))
         self.register_parameter("bias", None)
         self.reset_parameters()
 
-    def reset_parameters(self):
+    def reset_parameters(self) -> None:
         """Let the norm scale by 1."""
         torch.nn.init.constant_(self.weight, 0.0 if self.zero_centered_weight else 1.0)
 
-    def forward(self, x, residual=None, prenorm=False, residual_in_fp32=False):
+    def forward(
+        self, x: Tensor, residual: Tensor | None = None, prenorm: bool = False, residual_in_fp32: bool = False
+    ) -> Tensor | tuple[Tensor, Tensor]:
         """Return the norm of x, after the residual is added."""
         return rms_norm_fn(
             x, self.weight, None, residual, eps=self.eps, dropout_p=self.dropout_p * self.training, prenorm=prenorm,

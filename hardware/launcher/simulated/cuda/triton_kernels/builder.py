@@ -3,10 +3,10 @@
 The interpreter holds bfloat16 and float8 as integers, and would add and multiply their bits. Here they are rounded
 float32 values, which become bits only in memory.
 """
-# mypy: allow-untyped-defs
 # ruff: noqa: D102 - the methods are those of triton's builder
 
 from collections import Counter
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -19,7 +19,7 @@ from triton.runtime.interpreter import InterpreterBuilder, TensorHandle
 from hardware.launcher.simulated.cuda.refusals import refused
 from hardware.launcher.simulated.cuda.triton_kernels import floats, libdevice
 from hardware.launcher.simulated.cuda.triton_kernels.floats import NARROW
-from hardware.launcher.simulated.cuda.triton_kernels.traffic import Traffic
+from hardware.launcher.simulated.cuda.triton_kernels.traffic import Region, Traffic
 from hardware.launcher.simulated.fake import values
 
 ELEMENTWISE = "elementwise"  # the key of flops outside matmuls
@@ -57,6 +57,8 @@ class Builder(InterpreterBuilder):
         reads_integers: whether the launch has loaded integers that have values, on which its work may depend.
     """
 
+    options: Any
+
     def __init__(self) -> None:
         super().__init__()
         self.options = replace(self.options, sanitize_overflow=False, supported_fp8_dtypes=("fp8e4nv", "fp8e5"))
@@ -76,41 +78,45 @@ class Builder(InterpreterBuilder):
     def __getattr__(self, name: str) -> Any:
         refused(f"Triton's operation {name.removeprefix('create_')}", _INSTEAD)()
 
-    def get_bf16(self, value):
+    def get_bf16(self, value: float) -> TensorHandle:
         return TensorHandle(np.array([value]), tl.bfloat16)
 
-    def cast_impl(self, source, dtype):
+    def cast_impl(self, source: TensorHandle, dtype: Any) -> TensorHandle:
         return TensorHandle(source.data.astype(_held_as(dtype)), dtype.scalar)
 
-    def create_fp_to_fp(self, source, dtype, rounding):
+    def create_fp_to_fp(self, source: TensorHandle, dtype: Any, rounding: Any) -> TensorHandle:
         if rounding == interpreter._ir.ROUNDING_MODE.RTZ:
             source = TensorHandle(floats.truncated(source.data, dtype.scalar.name), tl.float32)
         return self.cast_impl(source, dtype)
 
-    def create_bitcast(self, source, dtype):
+    def create_bitcast(self, source: TensorHandle, dtype: Any) -> TensorHandle:
         return _of_bits(_bits(source).view(_stored_as(dtype)), dtype.scalar)
 
-    def create_int_to_ptr(self, source, dtype):
+    def create_int_to_ptr(self, source: TensorHandle, dtype: Any) -> TensorHandle:
         self.traffic.makes_pointers = True
         return self.create_bitcast(source, dtype)
 
-    def binary_op(self, left, right, operation):
+    def binary_op(self, left: TensorHandle, right: TensorHandle, operation: Callable[..., np.ndarray]) -> TensorHandle:
         result = operation(left.data, right.data)
         self.flops[ELEMENTWISE] += result.size if result.dtype.kind == "f" else 0
         is_wider = result.itemsize > left.data.itemsize
         return TensorHandle(result.astype(left.data.dtype) if is_wider else result, left.dtype.scalar)
 
-    def unary_op(self, argument, operation):
+    def unary_op(self, argument: TensorHandle, operation: Callable[..., np.ndarray]) -> TensorHandle:
         self.flops[ELEMENTWISE] += argument.data.size
         return super().unary_op(argument, operation)
 
-    def ternary_op(self, first, second, third, operation):
+    def ternary_op(
+        self, first: TensorHandle, second: TensorHandle, third: TensorHandle, operation: Callable[..., np.ndarray]
+    ) -> TensorHandle:
         return TensorHandle(operation(first.data, second.data, third.data).astype(third.data.dtype), third.dtype.scalar)
 
-    def create_fabs(self, argument):
+    def create_fabs(self, argument: TensorHandle) -> TensorHandle:
         return self.unary_op(argument, np.abs)
 
-    def create_dot(self, left, right, total, precision, _):
+    def create_dot(
+        self, left: TensorHandle, right: TensorHandle, total: TensorHandle, precision: Any, _: int
+    ) -> TensorHandle:
         name = left.dtype.scalar.name
         is_tf32 = name == "fp32" and precision == interpreter._ir.INPUT_PRECISION.TF32
         self.flops["tf32" if is_tf32 else _RATES.get(name, "float8")] += 2 * total.data.size * left.data.shape[-1]
@@ -118,18 +124,23 @@ class Builder(InterpreterBuilder):
         result = left.data.astype(wide, copy=False) @ right.data.astype(wide, copy=False) + total.data
         return TensorHandle(result.astype(total.data.dtype, copy=False), total.dtype.scalar)
 
-    def create_dot_scaled(self, *arguments):
+    def create_dot_scaled(self, *arguments: object) -> None:
         refused("tl.dot_scaled", "scale the operands, and call tl.dot")()
 
-    def create_extern_elementwise(self, library, path, symbol, arguments, dtype, is_pure):
+    def create_extern_elementwise(
+        self, library: str, path: str, symbol: str, arguments: Sequence[TensorHandle], dtype: Any, is_pure: bool
+    ) -> TensorHandle:
         result = libdevice.computed(symbol, [each.data for each in arguments])
         self.flops[ELEMENTWISE] += result.size
         return TensorHandle(result.astype(_held_as(dtype)), dtype.scalar)
 
-    def create_inline_asm(self, *arguments):
+    def create_inline_asm(self, *arguments: object) -> None:
         refused("inline assembly in a Triton kernel", _INSTEAD)()
 
-    def create_masked_load(self, pointers, mask, other, *arguments, **named):
+    def create_masked_load(
+        self, pointers: TensorHandle, mask: TensorHandle | np.ndarray, other: TensorHandle | None, *arguments: object,
+        **named: object,
+    ) -> TensorHandle:  # fmt: skip
         dtype = pointers.get_element_ty()
         stored = _stored_as(dtype)
         region, seen = self._touch(pointers, mask, writes=False)
@@ -141,17 +152,23 @@ class Builder(InterpreterBuilder):
         self.reads_integers |= not dtype.is_floating()
         return _of_bits(interpreter._interpreter.load(pointers.data, seen, rest, stored), dtype)
 
-    def create_masked_store(self, pointers, value, mask, *arguments):
+    def create_masked_store(
+        self, pointers: TensorHandle, value: TensorHandle, mask: TensorHandle | np.ndarray, *arguments: object
+    ) -> None:
         _, seen = self._touch(pointers, mask, writes=True)
         if self.traffic.has_values:
             interpreter._interpreter.store(pointers.data, _bits(value), seen)
 
-    def create_atomic_cas(self, pointers, expected, value, *arguments):
+    def create_atomic_cas(
+        self, pointers: TensorHandle, expected: TensorHandle, value: TensorHandle, *arguments: object
+    ) -> TensorHandle:
         old = self.create_load(pointers, None, None, False)
         self.create_masked_store(pointers, value, TensorHandle(_bits(old) == _bits(expected), tl.int1))
         return old
 
-    def create_atomic_rmw(self, operation, pointers, value, mask, *arguments):
+    def create_atomic_rmw(
+        self, operation: Any, pointers: TensorHandle, value: TensorHandle, mask: TensorHandle, *arguments: object
+    ) -> TensorHandle:
         old = self.create_masked_load(pointers, mask, None)
         self._touch(pointers, mask, writes=True)
         if not self.traffic.has_values:
@@ -162,7 +179,9 @@ class Builder(InterpreterBuilder):
             refused(f"an atomic operation on {name} other than tl.atomic_add", "use float32")()
         return self._add_atomically(pointers, value, mask.data.copy(), old)
 
-    def _add_atomically(self, pointers, value, left, old):
+    def _add_atomically(
+        self, pointers: TensorHandle, value: TensorHandle, left: np.ndarray, old: TensorHandle
+    ) -> TensorHandle:
         """Add in rounds, in each of which an address occurs once. `left` is the mask of what has yet to be added."""
         native, name, stored = interpreter._interpreter, value.dtype.scalar.name, _stored_as(value.dtype)
         while (places := np.flatnonzero(left)).size:
@@ -173,7 +192,9 @@ class Builder(InterpreterBuilder):
             old.data[now], left = before[now], left & ~now
         return old
 
-    def _touch(self, pointers, mask, writes):
+    def _touch(
+        self, pointers: TensorHandle, mask: TensorHandle | np.ndarray, writes: bool
+    ) -> tuple[Region, np.ndarray]:
         """Count an access, and refuse a loop that waits for a value: no other program runs meanwhile."""
         seen = mask.data if isinstance(mask, TensorHandle) else mask  # that of a tensor descriptor is an array
         place = hash((self.grid_idx, pointers.data.item())) if pointers.data.size == 1 else 0

@@ -141,7 +141,7 @@ def _converted(value: Any, annotation: Any) -> Any:
 
 def _sample(sizes: tuple[int, ...]) -> Iterator[tuple[int, ...]]:
     """Yield the indices of programs that are spread over a grid."""
-    done, works = 0, set()
+    done, works = 0, set[float]()
     for number in range(_MOST):
         if number == _FEWEST and len(works) == 1:
             return

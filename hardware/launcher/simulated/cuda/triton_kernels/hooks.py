@@ -1,7 +1,6 @@
 """Let the package triton find the simulated GPU, and interpret its kernels instead of compiling them."""
-# mypy: allow-untyped-defs
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from types import MethodType, ModuleType
 from typing import Any
@@ -27,12 +26,14 @@ def _change(costs: Costs, triton: Any) -> None:
     if not hasattr(triton, "JITFunction"):  # a module of the script has this name
         return
 
-    def run(kernel, *arguments, grid, warmup, **named):
+    def run(
+        kernel: Any, *arguments: object, grid: tuple[int, ...] | Callable, warmup: bool, **named: object
+    ) -> _Compiled:
         if not warmup:
             _grid(triton).launch(costs, kernel, grid, arguments, named)
         return _Compiled()
 
-    def bind(function, owner, kind=None):
+    def bind(function: Any, owner: object, kind: type | None = None) -> Any:
         return MethodType(function, owner) if isinstance(owner, triton.language.core.base_value) else function
 
     def replace_in(kind: Any) -> None:
@@ -82,8 +83,10 @@ def _equally_fast(*arguments: Any, **named: Any) -> list[float]:
 
 
 def _bench(
-    costs: Costs, summary: Callable, fn, warmup=25, rep=100, grad_to_none=None, quantiles=None, return_mode="mean"
-):
+    costs: Costs, summary: Callable, fn: Callable[[], object], warmup: float = 25, rep: float = 100,
+    grad_to_none: Sequence[torch.Tensor] | None = None, quantiles: Sequence[float] | None = None,
+    return_mode: str = "mean",
+) -> float | list[float]:  # fmt: skip
     """Return the virtual milliseconds of a function's second call. Thousands of equal calls would add nothing."""
     start, end = torch.cuda.Event(enable_timing=True), torch.cuda.Event(enable_timing=True)
     fn()

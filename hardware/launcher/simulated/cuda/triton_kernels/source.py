@@ -3,7 +3,6 @@
 The compiler makes tensors of assigned numbers and of loop variables, and applies `and`, `or`, `not`, `min` and `max`
 to each element. Triton's own interpreter does only the first.
 """
-# mypy: allow-untyped-defs
 
 import ast
 import inspect
@@ -64,19 +63,19 @@ def _call(name: str, *arguments: ast.expr) -> ast.Call:
 
 
 class _Rewriter(ast.NodeTransformer):
-    def visit_Assign(self, node):
+    def visit_Assign(self, node: ast.Assign) -> ast.AST:
         node.value = _call("assigned", self.visit(node.value))
         return node
 
-    def visit_BoolOp(self, node):
+    def visit_BoolOp(self, node: ast.BoolOp) -> ast.AST:
         nothing = ast.arguments([], [], None, [], [], None, [])
         later = [ast.Lambda(nothing, self.visit(each)) for each in node.values]
         return _call("logical", ast.Constant(isinstance(node.op, ast.Or)), *later)
 
-    def visit_UnaryOp(self, node):
+    def visit_UnaryOp(self, node: ast.UnaryOp) -> ast.AST:
         return _call("not", self.visit(node.operand)) if isinstance(node.op, ast.Not) else self.generic_visit(node)
 
-    def visit_For(self, node):
+    def visit_For(self, node: ast.For) -> ast.AST:
         if isinstance(node.iter, ast.Call) and ast.unparse(node.iter.func).rpartition(".")[2] == "range":
             node.iter.func = _call("range").func
         return self.generic_visit(node)
