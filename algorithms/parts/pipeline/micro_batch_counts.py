@@ -18,8 +18,8 @@ def check_micro_batches(order: PipelineSchedule, num_workers: int, micro_batches
     >>> check_micro_batches(Interleaved(2), num_workers=4, micro_batches=2, batch_size=3)
     Traceback (most recent call last):
     ...
-    harness.errors.UserError: algorithm.micro_batches must be a multiple of 4, the workers of the pipeline, with \
-algorithm/pipeline_schedule=interleaved, and at most algorithm.batch_size=3, got 2: set algorithm.micro_batches=4 \
+    harness.errors.UserError: algorithm.micro_batches must be a multiple of 4, the number of workers in the pipeline, \
+with algorithm/pipeline_schedule=interleaved, and at most algorithm.batch_size=3, got 2: set algorithm.micro_batches=4 \
 algorithm.batch_size=4
     """
     if order.fits(num_workers, micro_batches) and micro_batches <= batch_size:

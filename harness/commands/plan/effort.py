@@ -15,7 +15,7 @@ _BUDGET, _GPUS, _TOP = 60.0, 64, 5  # the effort of a search for this many layou
 _TENSOR, _FSDP_TENSOR = 0.005, 0.016  # of a parameter tensor
 _RANK = 0.4  # of a simulated rank, which builds its model
 _STAGE_PASS = 0.006  # of a micro-batch in a pipeline's stage
-_COLLECTIVE, _COLLECTIVE_ALONE = 0.0012, 0.0001
+_COLLECTIVE, _COLLECTIVE_ALONE = 0.0008, 0.0001
 _RUN_PASSES = 3  # the first of each step, and one that is recorded
 
 

@@ -20,7 +20,7 @@ from harness.rules import Component, NonNegative, Positive, optional
 TILE = 128  # rows and columns of a matmul's tile; queries of a tile of attention
 UNFUSED = "unfused"
 _IDLE_WAVES = 0.25  # of a matmul, at its end; less than half a wave, as libraries choose tiles that fit
-_IDLE_TILES = 0.7  # of attention at its end, in units of its longest tile
+_IDLE_TILES = 0.7  # at the end of attention whose tiles differ in length, in units of the longest tile
 _HEAD_SIZE, _HEAD_STEP = 128, 32  # the head size to which rates refer; heads are padded to a multiple of the step
 _VECTOR_BYTES = 16  # of the loads and stores of fast matmuls
 _NORM_PASSES = {"native_layer_norm": 1, "_fused_rms_norm": 1}
@@ -85,9 +85,12 @@ class Kernels(Component):
         )
         width = 3 * key_size + 2 * value_size if attention.is_backward else key_size + value_size
         key_s = 2 * TILE * width * multiprocessors / reached  # of one key in one tile
-        waves = attention.heads * _tiles(attention.queries) / multiprocessors
-        longest = min(attention.keys, 2 * attention.visible) * min(1.0, _tiles(attention.queries))
-        return key_s * (waves * (attention.visible + self.attention_tile_keys[kernel]) + _IDLE_TILES * longest)
+        tiles, tile_keys = _tiles(attention.queries), attention.visible + self.attention_tile_keys[kernel]
+        waves = attention.heads * tiles / multiprocessors
+        if attention.visible == attention.keys and waves > 1 and tiles >= 1:  # equal tiles end in whole waves
+            return key_s * ceil(waves) * tile_keys
+        longest = min(attention.keys, 2 * attention.visible) * min(1.0, tiles)
+        return key_s * (waves * tile_keys + _IDLE_TILES * longest)
 
     def strided_s(self, name: str, is_elementwise: bool, operands: Collection[torch.Tensor]) -> float:
         """Return the least seconds of an eager kernel that handles one element at a time; 0 for other kernels."""
