@@ -1,12 +1,16 @@
 """Inspects a sweep's command line, and selects the arguments that Hydra needs to compose the sweep itself."""
 
 from collections.abc import Sequence
+from typing import Any
 
+from hydra._internal import defaults_list
 from hydra.core.override_parser.types import Override
 
 from harness.settings.varied import parsed
 
 FLAGS = ("-m", "--multirun", "hydra.mode=MULTIRUN")
+
+_create_defaults_list = defaults_list._create_defaults_list
 
 
 def is_override(argument: str) -> bool:
@@ -46,6 +50,24 @@ def without_settings_of_swept(arguments: Sequence[str]) -> list[str]:
         return "." in place and (varies_any or any(place.startswith(f"{choice}.") for choice in varied))
 
     return [each for each in arguments if each not in overrides or not depends(overrides[each])]
+
+
+def leave_presets_to_jobs() -> None:
+    """Let the sweep itself ignore a preset's `override` of a group that it lacks. Each job still checks it.
+
+    With `algorithm=ddp,diloco`, Hydra composes the sweep with the default algorithm, which has no algorithm/optimizer.
+    """
+    defaults_list._create_defaults_list = _defaults_without_unused  # type: ignore[assignment]
+
+
+def _defaults_without_unused(
+    repo: Any, config_name: str | None, overrides: defaults_list.Overrides, prepend_hydra: bool, skip_missing: bool
+) -> Any:
+    defaults = _create_defaults_list(repo, config_name, overrides, prepend_hydra, skip_missing)
+    if skip_missing:  # Hydra sets this for a sweep, and not for its jobs
+        for each in overrides.override_metadata.values():
+            each.used = each.used or not each.external_override
+    return defaults
 
 
 def _place(choice: Override) -> str:

@@ -13,7 +13,7 @@ from hydra import compose, initialize_config_dir
 from omegaconf import DictConfig
 
 from harness.errors import require
-from harness.settings import hydra_cache, hydra_parser, nesting, omegaconf_speed, precedence, resolvers
+from harness.settings import arguments, hydra_cache, hydra_parser, nesting, omegaconf_speed, precedence, resolvers
 from harness.settings.folders import CONF
 from harness.settings.invocation import make_current
 
@@ -81,6 +81,7 @@ HYDRA_FUNCTIONS = "choice|range|interval|glob|shuffle|sort|tag|int|float|str|boo
 hydra_parser.allow_lazy_help()
 resolvers.register()
 precedence.prefer_users_options()
+arguments.leave_presets_to_jobs()
 hydra_cache.cache_compositions()
 omegaconf_speed.speed_up()
 nesting.limit_nesting()

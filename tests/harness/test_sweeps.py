@@ -84,6 +84,17 @@ def test_jobs_that_lack_a_given_setting_are_refused_by_name(tmp_path):
     assert refused["run/error"] in told
 
 
+def test_a_preset_may_choose_an_optimizer_for_the_swept_algorithms(tmp_path):
+    (tmp_path / "experiment").mkdir()
+    preset = "# @package _global_\ndefaults: [smallest, {override /algorithm/optimizer: adamw}]\n"
+    (tmp_path / "experiment/mine.yaml").write_text(preset)
+    own = ["--config-dir", str(tmp_path), *SIMULATED[1:], "experiment=mine", "algorithm=all_reduce,hogwild"]
+    done = command("-m", *own, runs_dir=tmp_path)
+    finished, refused = records(tmp_path).values()
+    assert finished["run/status"] == "finished" and "optimizer=adamw" in finished["run/name"], done.stderr
+    assert refused["run/error"].startswith("algorithm=hogwild has no algorithm/optimizer")
+
+
 def test_a_setting_that_no_job_has_is_refused_before_the_first_one_starts(tmp_path):
     swept = ["algorithm=gossip,all_reduce", "algorithm.learning_rat=1"]
     done = command("-m", *SIMULATED, *swept, runs_dir=tmp_path)
