@@ -6,10 +6,12 @@ from dataclasses import dataclass, replace
 from harness.compare.baselines import against
 from harness.compare.cells import Cell, Twins
 from harness.compare.quantities import QUANTITIES, SHARES, Measure, by_seed, period, shares
+from harness.compare.runs import Run
 from harness.compare.statistics import MANY, Interval, missing_runs, ratio, spread
 
 TOLERANCE = 0.05
 COUNTED = ("bytes", "memory")  # quantities that do not depend on timing
+SAME_LENGTH = 0.01  # asynchronous runs with one budget may differ by a few batches
 
 
 @dataclass(frozen=True)
@@ -79,12 +81,28 @@ def undisturbed(cell: Cell, baselines_too: bool = False) -> Cell:
 def _error_of(real: Cell, simulated: Cell, name: str) -> Error | None:
     if name == "throughput_speedup":
         real, simulated = _against_own_baselines(real), _against_own_baselines(simulated)
+    if name == "bytes" and period(real) == "epoch":
+        real = _as_long_as(simulated, real)
     if name not in COUNTED:
         real = undisturbed(real, baselines_too=name == "throughput_speedup")
     first = next((found for measure in QUANTITIES[name] if (found := error(real, simulated, measure))), None)
     if first and name in COUNTED and (first.ratio.size == 1 or first.ratio.low == first.ratio.high):
         return replace(first, is_exact=True)
     return first
+
+
+def _as_long_as(simulated: Cell, real: Cell) -> Cell:
+    """Return the real runs that processed as many samples as the simulated ones of their seed.
+
+    Runs that end at a time or at the target differ in length. Their bytes per sample would differ too, since each may
+    end at another point between two exchanges.
+    """
+    samples = {run.seed: run.summary.get("progress/sample", 0) for run in simulated.runs}
+
+    def is_as_long(run: Run) -> bool:
+        return math.isclose(run.summary.get("progress/sample", 0), samples.get(run.seed, 0), rel_tol=SAME_LENGTH)
+
+    return Cell([*filter(is_as_long, real.runs)])
 
 
 def _against_own_baselines(cell: Cell) -> Cell:

@@ -56,6 +56,14 @@ def test_throughputs_over_different_spans_of_a_run_are_not_compared(tmp_path):
     assert "throughput_speedup" not in errors(pair(tmp_path))
 
 
+@pytest.mark.parametrize(("real_samples", "error"), [(600, 0.0), (1000, None)])
+def test_bytes_are_compared_only_between_runs_of_the_same_length(tmp_path, real_samples, error):
+    for kind, samples in (("real", real_samples), ("simulated", 600)):
+        write_run(tmp_path / kind, kind, progress__sample=samples, comm__bytes_total=8 * samples)
+    found = errors(pair(tmp_path)).get("bytes")
+    assert (found and found.signed) == error
+
+
 def test_a_quantity_that_one_twin_lacks_has_no_error(tmp_path):
     write_run(tmp_path / "real", comm__bytes_total=5)
     write_run(tmp_path / "simulated", "simulated")
