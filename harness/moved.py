@@ -208,6 +208,7 @@ MOVED = {
     "hardware.simulated.optimizers": "hardware.simulated.torch_backend.optimizers",
     "hardware.simulated.pace": "hardware.simulated.devices.pace",
     "hardware.simulated.phases": "hardware.simulated.costs.phases",
+    "hardware.simulated.place:SharedTensor": "hardware.simulated.execution.run_state:SharedTensor",
     "hardware.simulated.prediction:*": "hardware.simulated.prediction.steps",
     "hardware.simulated.pricing": "hardware.simulated.costs.gpu",
     "hardware.simulated.pricing.gpu_meter": "hardware.simulated.costs.gpu.meter",
