@@ -14,8 +14,9 @@ from hardware.launcher.simulated.cuda.kernels.formula import Attention
 
 _ALIGNED = 32  # the memory-efficient kernel pads its log-sum-exp to a multiple of so many queries
 _Results = tuple[Tensor | int | None, ...]
-# the starts and the longest lengths of queries and keys, dropout, is_causal, and the state of the generator
-_Rest = tuple[Tensor | None, Tensor | None, int, int, float, bool, Tensor, Tensor]
+# the starts and the longest lengths of queries and keys, dropout and is_causal
+_Rest = tuple[Tensor | None, Tensor | None, int, int, float, bool]
+_Seeded = tuple[*_Rest, Tensor, Tensor]  # and the state of the generator
 
 
 def _drawn(query: Tensor, dropout: float) -> Tensor:
@@ -33,7 +34,7 @@ def _flash(
 
 
 def _flash_backward(
-    grad: Tensor, query: Tensor, key: Tensor, value: Tensor, output: Tensor, sums: Tensor, *rest: *_Rest,
+    grad: Tensor, query: Tensor, key: Tensor, value: Tensor, output: Tensor, sums: Tensor, *rest: *_Seeded,
     scale: float | None = None,
 ) -> tuple[Tensor, ...]:  # fmt: skip
     dropout, is_causal, seeds, _ = rest[4:]
@@ -111,7 +112,7 @@ def _packed(
 
 
 def _packed_backward(
-    grad: Tensor, query: Tensor, key: Tensor, value: Tensor, output: Tensor, sums: Tensor, *rest: *_Rest,
+    grad: Tensor, query: Tensor, key: Tensor, value: Tensor, output: Tensor, sums: Tensor, *rest: *_Seeded,
     **options: Any,
 ) -> tuple[Tensor, ...]:  # fmt: skip
     starts, (dropout, is_causal, seeds, _) = rest[:2], rest[4:]

@@ -54,27 +54,30 @@ def flash_attn_with_kvcache(
 
 def flash_attn_qkvpacked_func(qkv: Tensor, *arguments: Any, **named: Any) -> Tensor | tuple[Tensor, ...]:
     """Call `flash_attn_func` with query, key and value stacked before the heads."""
-    return flash_attn_func(*qkv.unbind(-3), *arguments, **named)
+    q, k, v = qkv.unbind(-3)
+    return flash_attn_func(q, k, v, *arguments, **named)
 
 
 def flash_attn_kvpacked_func(q: Tensor, kv: Tensor, *arguments: Any, **named: Any) -> Tensor | tuple[Tensor, ...]:
     """Call `flash_attn_func` with key and value stacked before the heads."""
-    return flash_attn_func(q, *kv.unbind(-3), *arguments, **named)
+    k, v = kv.unbind(-3)
+    return flash_attn_func(q, k, v, *arguments, **named)
 
 
 def flash_attn_varlen_qkvpacked_func(
     qkv: Tensor, cu_seqlens: Tensor, max_seqlen: int, *arguments: Any, **named: Any
 ) -> Tensor | tuple[Tensor, ...]:
     """Call `flash_attn_varlen_func` with query, key and value stacked before the heads."""
-    given = *qkv.unbind(-3), cu_seqlens, cu_seqlens, max_seqlen, max_seqlen
-    return flash_attn_varlen_func(*given, *arguments, **named)
+    q, k, v = qkv.unbind(-3)
+    return flash_attn_varlen_func(q, k, v, cu_seqlens, cu_seqlens, max_seqlen, max_seqlen, *arguments, **named)
 
 
 def flash_attn_varlen_kvpacked_func(
     q: Tensor, kv: Tensor, *arguments: Any, **named: Any
 ) -> Tensor | tuple[Tensor, ...]:
     """Call `flash_attn_varlen_func` with key and value stacked before the heads."""
-    return flash_attn_varlen_func(q, *kv.unbind(-3), *arguments, **named)
+    k, v = kv.unbind(-3)
+    return flash_attn_varlen_func(q, k, v, *arguments, **named)
 
 
 def _returned(output: Tensor, sums: Tensor, dropout: float, with_probabilities: bool) -> Tensor | tuple[Tensor, ...]:
