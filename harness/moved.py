@@ -167,6 +167,7 @@ MOVED = {
     "hardware.simulated.counts.products": "hardware.simulated.costs.counts.matmuls",
     "hardware.simulated.cuda": "hardware.launcher.simulated.cuda",
     "hardware.simulated.cuda.costs": "hardware.launcher.simulated.cuda.metering",
+    "hardware.simulated.cuda.driver:shared_counters": "the counters are in a file now, which make_counters prepares",
     "hardware.simulated.cuda.library:TRIED": "harness.environment.torch_versions:TRIED",
     "hardware.simulated.device": "hardware.simulated.devices.device",
     "hardware.simulated.device_memory": "hardware.simulated.devices.device_memory",
