@@ -57,7 +57,7 @@ def leave_presets_to_jobs() -> None:
 
     With `algorithm=ddp,diloco`, Hydra composes the sweep with the default algorithm, which has no algorithm/optimizer.
     """
-    defaults_list._create_defaults_list = _defaults_without_unused  # type: ignore[assignment]
+    defaults_list._create_defaults_list = _defaults_without_unused
 
 
 def _defaults_without_unused(
