@@ -77,14 +77,19 @@ def test_reads_of_fake_values_are_reported_and_those_of_real_values_are_not(laun
 def test_a_block_mask_too_large_to_compute_has_its_true_blocks(launch):
     text = """\
     import torch
-    from torch.nn.attention.flex_attention import create_block_mask
+    from torch.nn.attention.flex_attention import BlockMask, create_block_mask, flex_attention
     documents = torch.arange(2**15, device="cuda") // 2048
     mask = create_block_mask(lambda b, h, q, k: (q >= k) & (documents[q] == documents[k]), None, None, 2**15, 2**15)
     print(mask.kv_num_blocks.sum().item(), mask.full_kv_num_blocks.sum().item(), mask.full_q_num_blocks.sum().item())
+    query = torch.ones(1, 1, 2**15, 64, device="cuda")
+    flex_attention(query, query, query, block_mask=mask)
+    counts = torch.rand_like(query)[0, 0, ::128, 0].int()[None, None]
+    flex_attention(query, query, query, block_mask=BlockMask.from_kv_blocks(counts, mask.kv_indices))
     """
     done = launch(text, f"{GPUS} 1 --fake")
     below_diagonals = 16 * (16 * 15 // 2)  # 16 documents of 16 blocks
     assert done.lines == [f"[rank0] 256 {below_diagonals} {below_diagonals}"], done.words
+    assert done.words.count("BlockMask without true values") == 1 and "timed for 100.0% of all blocks" in done.words
 
 
 @pytest.mark.ci

@@ -9,6 +9,7 @@ import torch
 
 from hardware.launcher.simulated.cuda.allocator import FusedMemory
 from hardware.launcher.simulated.cuda.kernels import flash_time, flex
+from hardware.launcher.simulated.fake import block_masks
 from hardware.launcher.simulated.ranks.device import RankAccelerator
 from hardware.launcher.simulated.timing.compiling import Regions
 from hardware.launcher.simulated.timing.notes import note
@@ -168,6 +169,11 @@ class Costs(Operators):
             given = args[6], *given, args[6], args[7], None, None, query.size(2), key.size(2), 0.0, False, None, None
         whole_s = self.roofline.operator_s(_FLASH[func], given, {}, tuple(output[:3]))
         density = flex.density(key, blocks, call) or 1.0  # a mask of fake tensors lists no blocks
+        if any(map(block_masks.is_made_up, blocks[::2])):
+            note(
+                f"flex_attention got a BlockMask without true values, and is timed for {density:.1%} of all blocks: "
+                "make the mask with create_block_mask on the GPU, or from tensors that have values under --fake"
+            )
         self._device.charge(self._launch_s, self._latency_s + density * (whole_s - self._latency_s))
         note("flex_attention is timed as torch.compile fuses it: as flash attention over the blocks of its mask")
         return output

@@ -17,6 +17,7 @@ from hardware.launcher.simulated.fake import values
 from hardware.launcher.simulated.fake.reads import Reads
 
 _GRID = 4  # positions along each side of a block
+_SAMPLED = "_twinclock_sampled"  # an attribute of the storages that hold sampled blocks
 
 
 def sample(reads: Reads) -> None:
@@ -36,6 +37,11 @@ def sample(reads: Reads) -> None:
     flex_attention.create_block_mask = created
 
 
+def is_made_up(listed: torch.Tensor) -> bool:
+    """Return whether a tensor of a `BlockMask` has neither true nor sampled values."""
+    return values.state(listed) != values.TRUE and not hasattr(listed.untyped_storage(), _SAMPLED)
+
+
 def _list_blocks(mask: flex_attention.BlockMask, create: Callable[..., Any], given: dict[str, Any]) -> None:
     """Write the blocks of a smaller mask, whose blocks are the grids, into a mask."""
     device = mask.kv_num_blocks.device
@@ -45,6 +51,7 @@ def _list_blocks(mask: flex_attention.BlockMask, create: Callable[..., Any], giv
     for name, listed in vars(create(**given | smaller)).items():
         if isinstance(listed, torch.Tensor):
             values.written(getattr(mask, name).data.copy_(listed))
+            setattr(getattr(mask, name).untyped_storage(), _SAMPLED, True)
 
 
 def _grid(length: int, block: int, device: torch.device) -> torch.Tensor:

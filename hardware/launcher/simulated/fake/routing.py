@@ -36,7 +36,7 @@ def spread(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any], result
 
 def prepare(operator: Any, args: Sequence[Any], tensors: Sequence[torch.Tensor]) -> bool:
     """Give values to the inputs of a call that derives something from indices; return whether it is such a call."""
-    if not any(map(_is_derived, tensors)):
+    if operator.namespace == "twinclock" or not any(map(_is_derived, tensors)):  # attention derives no indices
         return False
     weights = args[3] if operator in _SCATTER and args[2].is_contiguous() else None  # the scores that were chosen
     if not all(each is weights or _is_at_hand(each) for each in tensors):
