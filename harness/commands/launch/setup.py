@@ -155,7 +155,7 @@ def _info(options: Options, hardware: Hardware, config: DictConfig, sweep: str |
         pair_id=digest({"script": script, "num_workers": num_ranks, "seed": options.seed}),
         problem_id=digest({"script": script, "seed": options.seed}),
         group=sweep,
-        tags=[name, options.hardware, PROBLEM, *["fake"] * options.fake],
+        tags=[name, options.hardware, PROBLEM, *(["fake"] if options.fake else [])],
         config=recorded_config(plain, with_types(settings_from_environment(config), {"hardware": hardware})),
         varied={"hardware": options.hardware, "hardware.num_workers": num_ranks, "seed": options.seed} if sweep else {},
     )

@@ -7,6 +7,7 @@ from rich.table import Table
 from rich.text import Text
 
 from harness.commands.launch.step_time import MEAN_OF, PERIOD, STEP
+from harness.compare.sentences import counted
 from harness.compare.table import BYTES
 from harness.records.metrics import Summary
 from harness.terminal.summary import is_disturbed, seconds, show_lines, time_fractions, written
@@ -77,7 +78,7 @@ def _steps(summary: Summary) -> str:
     if summary["time/clock"] == "virtual":
         whole += f" ({summary['time/wall_s']:.3g} s of this machine)"
     if STEP not in summary:
-        return f"{count or 'no'} optimizer step{'s' * (count != 1)} in {whole}"
+        return f"{count or 'no'} optimizer step{'' if count == 1 else 's'} in {whole}"
     kind = "median, without the first"
     if PERIOD in summary:
         kind = f"mean of {summary[MEAN_OF] // summary[PERIOD]} periods of {summary[PERIOD]} steps"
@@ -90,8 +91,8 @@ def _spawns(summary: Summary) -> str:
     spawns = summary.get("run/spawns", ())
     if len(spawns) < 2:
         return ""
-    ranks = spawns[-1]["ranks"]
-    return f"{len(spawns)}; step time, shares and memory are those of the last, with {ranks} rank{'s' * (ranks > 1)}"
+    ranks = counted(spawns[-1]["ranks"], "rank")
+    return f"{len(spawns)}; step time, shares and memory are those of the last, with {ranks}"
 
 
 def _sent(summary: Summary) -> str:
@@ -119,7 +120,8 @@ def _memory(summary: Summary) -> str:
 def _reads(summary: Summary) -> Iterator[str]:
     reads = summary.get("predicted/reads", ())
     for read in reads[:LISTED]:
-        yield f"{read['place']} was given {read['given']} ({read['count']:,} time{'s' * (read['count'] > 1)})"
+        noun = "time" if read["count"] == 1 else "times"
+        yield f"{read['place']} was given {read['given']} ({read['count']:,} {noun})"
     if reads[LISTED:]:
         yield f"{len(reads) - LISTED} more places: see predicted/reads in summary.json"
 

@@ -89,5 +89,6 @@ def _number(flag: str, text: str | None, default: float) -> float:
         value = default if text is None else type(default)(text)
     except ValueError:
         value = math.nan
-    require(0 <= value < 1e9, flag, f"must be a {'whole ' * isinstance(default, int)}number >= 0", text)
+    kind = "whole number" if isinstance(default, int) else "number"
+    require(0 <= value < 1e9, flag, f"must be a {kind} >= 0", text)
     return value

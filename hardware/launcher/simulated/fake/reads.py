@@ -76,7 +76,8 @@ class Reads:
                     filled = torch.full(tensor.shape, values.stand_in(tensor.dtype), dtype=tensor.dtype)
                     tensor = filled.requires_grad_(tensor.requires_grad)
                 first = tensor.detach().flatten()[:1]
-                self.note(f"{tensor.numel():,} value{'s' * (tensor.numel() != 1)} such as {first.sum().item()!r}")
+                noun = "value" if tensor.numel() == 1 else "values"
+                self.note(f"{tensor.numel():,} {noun} such as {first.sum().item()!r}")
                 return method(tensor, **options)
 
         return read

@@ -63,7 +63,8 @@ def _table(gpus: list[dict[str, Any]], fields: list[str], style: list[str]) -> l
         return f"{gpu.get(field, _NOT_KNOWN)}{unit}"
 
     header = ", ".join(f"{field} [MiB]" if field.startswith("memory.") else field for field in fields)
-    return [header] * ("noheader" not in style) + [", ".join(cell(gpu, field) for field in fields) for gpu in gpus]
+    rows = [", ".join(cell(gpu, field) for field in fields) for gpu in gpus]
+    return rows if "noheader" in style else [header, *rows]
 
 
 def main() -> None:
