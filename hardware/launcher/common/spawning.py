@@ -1,7 +1,8 @@
 """Tell a script that starts its own ranks, a parent, from one that torchrun starts in every rank.
 
 Only running a script shows which it is. So if it may be a parent, rank 0 begins alone. When rank 0 makes a process
-group or a store, or ends, the other ranks begin. When it starts ranks first, it is the parent, and they never begin.
+group or a store, sleeps in a loop, or ends, the other ranks begin. When it starts ranks first, it is the parent, and
+they never begin.
 """
 # mypy: disable-error-code="attr-defined"
 
@@ -13,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from multiprocessing.process import BaseProcess
 from pathlib import Path
-from types import CellType, CodeType, FunctionType, MethodType, ModuleType
+from types import CellType, CodeType, FrameType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 import torch.distributed as dist
@@ -26,6 +27,10 @@ RAN_IN_EVERY_RANK = (
     "the script ran in every rank until it started its own, and from there on once: write the word spawn anywhere in "
     "the script, such as in a comment, so that all of it runs once"
 )
+SLEPT_FIRST = (
+    "the script slept in a loop, as a rank does that waits for others, so it ran in every rank until it started its "
+    "own, and from there on once: if that matters, move the loop behind the first spawn"
+)
 PARENT_JOINS = (
     "init_process_group in a script that has started ranks itself: a parent cannot be a rank too, so let it start all "
     "ranks, or none"
@@ -34,6 +39,7 @@ _STARTS = re.compile(r"\bspawn\b|\bstart_processes\b|(?<!psutil\.)\bProcess[()]"
 _IMPORTS = re.compile(r"^\s*(?:from\s+(\.*)([\w.]*)\s+import\s+\(?\s*(\w+)|import\s+([\w.]+))", re.M)
 _TEST_RUNNERS = ("pytest", "py.test", "unittest")
 _MAKE_GROUPS = {"init_process_group", "init_device_mesh"}
+_OURS = os.path.join(Path(__file__).parents[2], "")
 
 
 def may_spawn(options: Options) -> bool:
@@ -58,6 +64,31 @@ def _imported(text: str, file: Path, folder: Path) -> Iterator[Path]:
         for each in (f"{path}.py", path / "__init__.py", path / f"{name}.py"):
             if os.path.isfile(each) and os.access(each, os.R_OK):
                 yield Path(each).resolve()
+
+
+class Sleeps:
+    """Notices a loop in which the script sleeps, since it may be waiting there for a file of another rank.
+
+    Attributes:
+        has_looped: whether a line of the user's has slept twice outside a process group.
+    """
+
+    def __init__(self) -> None:
+        self.has_looped, self._lines = False, set[tuple[str, int]]()
+
+    def add(self) -> None:
+        """Add the sleep that the calling code has asked for."""
+        frame: FrameType = sys._getframe()
+        while frame.f_code.co_filename.startswith(_OURS) and frame.f_back is not None:
+            frame = frame.f_back
+        line = frame.f_code.co_filename, frame.f_lineno
+        if not line[0].startswith(LIBRARIES) and not dist.is_initialized():
+            self.has_looped |= line in self._lines
+            self._lines.add(line)
+
+    def note(self) -> str:
+        """Return the note for a script that has run in every rank, and then started its own."""
+        return SLEPT_FIRST if self.has_looped else RAN_IN_EVERY_RANK
 
 
 def is_a_rank(process: BaseProcess) -> bool:

@@ -6,6 +6,7 @@ import multiprocessing.spawn
 import os
 import signal
 import socket
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -61,7 +62,7 @@ class Parent:
         self._environment = dict(os.environ)
         self._processes: list[BaseProcess] = []  # those of the last spawn
         self._size: int | None = None  # that of the last spawn; None if its processes were started one by one
-        self._number, self._port = 0, ""
+        self._number, self._port, self._sleeps = 0, "", spawning.Sleeps()
 
     def is_needed(self) -> bool:
         """Return whether this rank runs the script, after waiting for rank 0 if that begins alone."""
@@ -75,7 +76,7 @@ class Parent:
         return True
 
     def install(self, seated: Callable[[Seat], None], note: Callable[[str], None]) -> None:
-        """Replace the calls that start processes, and in a rank 0 that begins alone those that make groups.
+        """Replace the calls that start processes, and in a rank 0 that begins alone those that make groups or sleep.
 
         Args:
             seated: makes a forked process a rank.
@@ -89,6 +90,21 @@ class Parent:
             dist.FileStore.__init__ = self._meeting(dist.FileStore.__init__, 2)
             c10d.rendezvous = self._meeting(c10d.rendezvous, 2, is_group=True)
             c10d._new_process_group_helper = self._meeting(c10d._new_process_group_helper, 0, is_group=True)
+            time.sleep = self._sleeping(time.sleep)
+
+    def _sleeping(self, sleep: Callable[[float], None]) -> Callable[..., None]:
+        """Return a function that first lets the other ranks begin, if the script may be waiting for them."""
+        owner = os.getpid(), threading.get_ident()
+
+        @wraps(sleep)
+        def call(seconds: float) -> None:
+            if self._is_alone and (os.getpid(), threading.get_ident()) == owner:
+                self._sleeps.add()
+                if self._sleeps.has_looped:
+                    self.become_rank()
+            sleep(seconds)
+
+        return call
 
     def _meeting(self, function: Callable[..., Any], size_at: int, is_group: bool = False) -> Callable[..., Any]:
         """Return a function that first lets the other ranks begin, unless its argument of the world size is 1."""
@@ -121,7 +137,7 @@ class Parent:
             os._exit(0)
         if not self._is_parent:
             if not self._is_alone and self._environment["WORLD_SIZE"] != "1":
-                self._note(spawning.RAN_IN_EVERY_RANK)
+                self._note(self._sleeps.note())
             self._is_parent, self._is_alone = True, False
             self._say(_PARENT)
         with socket.create_server(("127.0.0.1", 0)) as free:

@@ -163,8 +163,8 @@ def _joined(rank: int, size: int) -> tuple[int, int]:
         if _here.parent is not None:
             raise UserError(f"{asked} the launcher: {own}: leave both out, or read RANK and WORLD_SIZE")
         raise UserError(
-            f"{asked} the order and the number of the processes that were started together: {own}; a script that "
-            "runs once on each node needs --nnodes"
+            f"{asked} the order and the number of the processes that were started together: {own}; --nnodes says "
+            "on how many nodes the script starts ranks"
         )
     _meet_others()
     return _here.rank, _here.num_ranks

@@ -94,15 +94,16 @@ class Life:
         engine = RankEngine(rank, machine.engine.named(rank), machine.engine.deaths.get(rank, inf), wire)
         if self.may_spawn and rank and not engine.ask("admission"):
             os._exit(0)
-        parent = None
+        parent, clock = None, RankClock(engine, self.began_s)
         if self.server is not None:
             parent = Parent(engine, self.server, self.options, self.environments, self.may_spawn, self.began_s)
+            clock = RankClock(engine, self.began_s, parent.before_sleep)
         device = self._device(rank, engine)
         library = machine.fabric.protocol.library
         torch_world.belong_to(
             torch_world.RankWorld(RankFabric(engine, Arena(memory, self.options.fake), library), device)
         )
-        patches.become(rank, RankClock(engine, self.began_s), RankStore(engine), machine.num_ranks, parent)
+        patches.become(rank, clock, RankStore(engine), machine.num_ranks, parent)
         _forget_the_launcher()
         _fork_by_default()
         allow_gpus()
@@ -149,9 +150,8 @@ class Life:
         activity.pay, activity.measure = partial(device.charge, 0.0), self.simulation.machine.compute.meter()
         dtensor_speed.speed_up()
         Steps(partial(_end_step, engine), options.steps)
-        marks = wandb_calls.Marks(
-            ["simulated", *["fake"] * options.fake], self.identity, lambda: self.start_s + engine.now_s()
-        )
+        tags = ["simulated", "fake"] if options.fake else ["simulated"]
+        marks = wandb_calls.Marks(tags, self.identity, lambda: self.start_s + engine.now_s())
         wandb_calls.listen(lambda values: engine.tell("logged", engine.now_s(), values), marks)
         with costs.watch():
             arguments, explained = options.arguments_of_rank(), lambda error: advice(error) or reads.advice(error)

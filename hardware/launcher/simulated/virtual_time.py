@@ -71,10 +71,12 @@ class RankClock:
     Args:
         engine: the engine of the rank.
         began_s: what `time.time` says at virtual time 0.
+        before_sleep: is called with the seconds when the main thread is about to sleep.
     """
 
     engine: RankEngine
     began_s: float
+    before_sleep: Callable[[float], None] = lambda seconds: None
 
     def now_s(self) -> float:
         """Return the virtual time of the rank."""
@@ -89,6 +91,7 @@ class RankClock:
         if seconds < 0:
             raise ValueError("sleep length must be non-negative")
         if in_main_thread():
+            self.before_sleep(seconds)
             self.engine.sleep(seconds)
         else:
             time.sleep(seconds)
@@ -151,7 +154,8 @@ def _imported(functions: Mapping[str, Callable]) -> list[tuple[dict[str, Any], s
         For each function: the names of the module, the name there, the name in `time`, and the function.
     """
     called = {id(function): name for name, function in functions.items()}
-    modules = [vars(it) for it in [*sys.modules.values()] if has_virtual_time(getattr(it, "__file__", None) or "<")]
+    loaded = [it for it in [*sys.modules.values()] if hasattr(it, "__dict__")]  # None blocks an import
+    modules = [vars(it) for it in loaded if has_virtual_time(getattr(it, "__file__", None) or "<")]
     return [
         (names, here, called[id(value)], value)
         for names in modules

@@ -1,5 +1,6 @@
 """Scripts that start their own ranks: the parent runs once, and each spawn is simulated or measured."""
 
+import sys
 from functools import partial
 from multiprocessing import Process
 from textwrap import dedent
@@ -195,7 +196,8 @@ def test_steps_stop_the_ranks_and_their_parent(launch, tmp_path, hardware):
     assert {(each["progress/update"], each["comm/bytes_per_update"]) for each in found} == {(3, 2 * 1024)}
 
 
-def test_each_node_has_a_parent_if_nodes_were_asked_for(launch):
+@pytest.mark.parametrize("flags", ["sim_dgx --nnodes 2 --nproc-per-node 2", "sim_edges"])
+def test_each_node_has_a_parent_if_the_command_or_the_script_names_nodes(launch, flags):
     script = """
     def work(index, node):
         train(2 * node + index, 4, 2)
@@ -204,9 +206,10 @@ def test_each_node_has_a_parent_if_nodes_were_asked_for(launch):
     if __name__ == "__main__":
         mp.spawn(work, (int(os.environ["NODE_RANK"]),), nprocs=2)
     """
-    done = launch(HEAD + script, "--hardware sim_dgx --nnodes 2 --nproc-per-node 2 --log-rank all")
+    done = launch(HEAD + script, f"--hardware {flags} --log-rank all")
     assert sorted(done.lines) == ["[rank0] 0 0", "[rank1] 0 1", "[rank2] 1 0", "[rank3] 1 1"]
-    assert done.summary["run/num_workers"] == 4 and done.summary["sim/busiest_link"].startswith("card")
+    assert done.summary["run/num_workers"] == 4
+    assert flags == "sim_edges" or done.summary["sim/busiest_link"].startswith("card")
 
 
 @pytest.mark.parametrize("hardware", ["sim_ethernet", pytest.param("cpu", marks=pytest.mark.slow)])
@@ -218,6 +221,29 @@ def test_a_script_that_could_spawn_but_makes_a_group_runs_in_every_rank(launch, 
     """
     summary = launch(HEAD + script, f"--hardware {hardware} --num-workers 2").summary
     assert summary["comm/bytes_per_update"] == 2 * 1024 and "run/spawns" not in summary
+
+
+@pytest.mark.parametrize("hardware", ["sim_ethernet", pytest.param("cpu", marks=pytest.mark.slow)])
+def test_a_script_that_could_spawn_may_wait_for_the_file_of_another_rank(launch, hardware, monkeypatch):
+    script = """
+    open(f"ready{os.environ['RANK']}", "w").close()  # it does not spawn
+    while not os.path.exists("ready1"):
+        time.sleep(0.01)
+    train(int(os.environ["RANK"]), 2, 3)
+    """
+    monkeypatch.setitem(sys.modules, "blocked", None)
+    assert launch(HEAD + script, f"--hardware {hardware} --num-workers 2").summary["progress/update"] == 3
+
+
+def test_a_parent_that_sleeps_beside_its_ranks_does_not_run_ahead_of_them(launch):
+    script = """
+    if __name__ == "__main__":
+        context = mp.spawn(train, (2, 3), nprocs=2, join=False)
+        time.sleep(600)
+        print(context.join(timeout=0))
+    """
+    done = launch(HEAD + script, "--num-workers 2")
+    assert done.lines == ["[rank0] True"] and "note: the parent slept while its ranks ran" in done.words
 
 
 def test_a_spawn_that_the_text_does_not_show_is_simulated_with_a_note(launch):

@@ -4,11 +4,13 @@
 import multiprocessing
 import multiprocessing.spawn
 import os
+import re
 import signal
 import sys
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from multiprocessing.connection import wait
 from multiprocessing.process import BaseProcess
 from typing import Any, NoReturn
 
@@ -29,6 +31,10 @@ _LOOKS, _LOOK_S = 20, 0.05  # a spawn begins at the latest when no process has b
 NOT_A_RANK = (
     "init_process_group in a process that is not a rank: only they are simulated, so start it with "
     "torch.multiprocessing.spawn, from a script that has made no process group"
+)
+_SLEPT = (
+    "the parent slept while its ranks ran, so the times that it reads include time of this machine: wait with join(), "
+    "or read the time in a rank"
 )
 _REFUSES = f"""
 from torch.distributed import distributed_c10d
@@ -63,6 +69,7 @@ class Parent:
         self._gathering: Spawn | None = None
         self._count, self._spawned_s, self._looks, self._is_starting = 0, 0.0, 0, False
         self._environment: dict[str, str] = {}
+        self._sleeps = spawning.Sleeps()
 
     @property
     def has_spawned(self) -> bool:
@@ -86,6 +93,16 @@ class Parent:
         if self._is_alone:
             self._is_alone = False
             self._engine.ask("decide", None)
+
+    def before_sleep(self, seconds: float) -> None:
+        """Give the ranks for which the script may be waiting their turn: spawned ones get as many host seconds."""
+        if self._running:
+            note(_SLEPT)
+            wait([spawn.connection for spawn in self._running], seconds)
+        elif self._is_alone:
+            self._sleeps.add()
+            if self._sleeps.has_looped:
+                self.become_rank()
 
     def finish(self) -> None:
         """Wait for the ranks that are still running, as Python does at its end."""
@@ -160,12 +177,12 @@ class Parent:
         if self._parents:
             return
         options, nodes = self._options, self._nodes
-        fills_node = options.num_workers is not None and nprocs == nodes.count(0)
+        fills_node = nprocs == nodes.count(0) and _is_for_all_nodes(options)
         self._parents = [*map(nodes.index, dict.fromkeys(nodes))] if options.num_nodes or fills_node else [0]
         if self._engine.current.rank not in self._parents:
             os._exit(0)
         if self._engine.current.rank == 0 and not self._is_alone and len(nodes) > len(self._parents):
-            note(spawning.RAN_IN_EVERY_RANK)
+            note(self._sleeps.note())
         self._is_alone, self._engine.current.dies_s = False, float("inf")
         self._engine.ask("decide", self._parents)
 
@@ -194,6 +211,14 @@ class Parent:
         if ending.failure is not None:
             _, message, details, _ = ending.failure
             print(details or message, file=sys.stderr)
+
+
+def _is_for_all_nodes(options: Options) -> bool:
+    """Return whether the command line sets the number of ranks, or the script names the variable of its node."""
+    if options.num_workers is not None or any("hardware.num_workers=" in each for each in options.overrides):
+        return True
+    source = options.source()
+    return source is not None and re.search(rb"\b(NODE|GROUP)_RANK\b", source.read_bytes()) is not None
 
 
 def _stop(*_: object) -> NoReturn:
