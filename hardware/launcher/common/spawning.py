@@ -33,9 +33,9 @@ SLEPT_FIRST = (
 )
 PARENT_JOINS = (
     "init_process_group in a script that has started ranks itself: a parent cannot be a rank too, so let it start all "
-    "ranks, or none"
+    "ranks, or none, and start other work with multiprocessing.Process"
 )
-_STARTS = re.compile(r"\bspawn\b|\bstart_processes\b|(?<!psutil\.)\bProcess[()]")
+_STARTS = re.compile(r"\b(ddp_)?spawn\b|\bstart_processes\b|(?<!psutil\.)\bProcess[()]")
 _IMPORTS = re.compile(r"^\s*(?:from\s+(\.*)([\w.]*)\s+import\s+\(?\s*(\w+)|import\s+([\w.]+))", re.M)
 _TEST_RUNNERS = ("pytest", "py.test", "unittest")
 _MAKE_GROUPS = {"init_process_group", "init_device_mesh"}

@@ -28,6 +28,18 @@ def matmul(left, right, out, size, IS_LOWER: tl.constexpr, BLOCK: tl.constexpr):
     tl.store(out + rows * size + columns, total)
 
 
+@triton.jit
+def first(source, target):
+    if tl.program_id(0) == 0:
+        tl.store(target, tl.load(source))
+
+
+def check_what_only_the_first_program_stores_is_a_placeholder():
+    result = torch.zeros((), device="cuda")
+    first[(1024,)](torch.randn(2**20, device="cuda"), result)
+    assert result.item() == 1
+
+
 def check_an_elementwise_kernel_takes_the_time_of_torchs():
     x = torch.randn(2**30, device="cuda")
     kernel_s = seconds(lambda: double[(2**20,)](x, x, 2**10))

@@ -98,14 +98,18 @@ def _run(roofline: Roofline, function: Any, bound: inspect.BoundArguments, sizes
     _builder.set_grid_dim(*sizes)
     program, count, parameters = source.rewritten(function), 0, bound.signature.parameters
     arguments = {name: _converted(value, parameters[name].annotation) for name, value in bound.arguments.items()}
+    runs_all = traffic.has_values or prod(sizes) <= _MOST
     try:
-        for index in product(*map(range, sizes)) if traffic.has_values or prod(sizes) <= _MOST else _sample(sizes):
+        for index in product(*map(range, sizes)) if runs_all else _sample(sizes):
             _builder.set_grid_idx(*index)
             program(**arguments)
             count += 1
+        run_s = _seconds(roofline, prod(sizes), prod(sizes) / count)
+        for index in () if runs_all else ((0, 0, 0), tuple(size - 1 for size in sizes)):
+            _builder.set_grid_idx(*index)  # the first or the last program may store a result that no other does
+            program(**arguments)
     finally:
         _builder.grid_idx = None
-    run_s = _seconds(roofline, prod(sizes), prod(sizes) / count)
     if key is not None and not _builder.reads_integers:
         _sampled[key] = _Sampled(run_s, [region.written_bytes for region in traffic.regions])
     traffic.mark_results()
