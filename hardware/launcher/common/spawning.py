@@ -70,7 +70,7 @@ class Sleeps:
     """Notices a loop in which the script sleeps, since it may be waiting there for a file of another rank.
 
     Attributes:
-        has_looped: whether a line of the user's has slept twice outside a process group.
+        has_looped: whether a line of the user's has slept twice, outside a process group and a test runner.
     """
 
     def __init__(self) -> None:
@@ -82,7 +82,8 @@ class Sleeps:
         while frame.f_code.co_filename.startswith(_OURS) and frame.f_back is not None:
             frame = frame.f_back
         line = frame.f_code.co_filename, frame.f_lineno
-        if not line[0].startswith(LIBRARIES) and not dist.is_initialized():
+        runs_tests = any(part in _TEST_RUNNERS for part in Path(sys.argv[0]).parts[-2:])
+        if not (line[0].startswith(LIBRARIES) or dist.is_initialized() or runs_tests):
             self.has_looped |= line in self._lines
             self._lines.add(line)
 

@@ -265,6 +265,8 @@ def test_a_suite_of_tests_runs_once_and_shows_the_assertion_that_fails(tmp_path)
         assert total == expected, f"the sum is {total}"
 
     def test_alone():
+        for _ in range(2):
+            time.sleep(0.01)
         setup(0, 1)
         dist.destroy_process_group()
 
