@@ -50,7 +50,7 @@ def launched_s(num_ranks: int, num_calls: int) -> tuple[float, float]:
         script.write_text(SCRIPT)
         command = [sys.executable, "-m", "hardware.simulated.launch", "--num-workers", str(num_ranks), "tracking=none"]
         done = subprocess.run([*command, str(script), str(num_calls)], capture_output=True, text=True, check=True)
-        (total_s,) = re.findall(r"(\S+) s of this machine", done.stderr)
+        (total_s,) = re.findall(r"([\d.]+) s of this machine", done.stderr)
         return float(total_s), float(done.stdout.split()[-1])
 
 
