@@ -31,13 +31,12 @@ def _between(low: float, high: float, median: float, basis: str) -> KnownError:
     return KnownError(median, max(-low, high), basis, low, high)
 
 
-# The slow ends are estimates: the large samples have only their worst errors, which were too fast.
-DATA_PARALLEL = _between(-0.20, 0.10, 0.05, "an estimate from published steps of FSDP on A100s")
-MODEL_PARALLEL = _between(-0.50, 0.10, 0.05, "an estimate from published steps of split models on A100s")
+DATA_PARALLEL = _between(-0.25, 0.11, 0.04, "published steps of FSDP on A100s")
+MODEL_PARALLEL = _between(-0.50, 0.11, 0.04, "published steps of split models on A100s")
 HOST_BOUND = _between(-0.53, 0.26, 0.27, "small models whose H200 waited for its host")
-_HOPPER = _between(-0.60, 0.10, 0.11, "an estimate from published steps on H100s")
-_BLACKWELL = _between(-0.33, 0.10, 0.10, "an estimate from published steps and from matmuls on B200s")
-_BEYOND_DENSE = _between(-0.38, 0.50, 0.24, "a few published steps")  # with float8, context parallelism or experts
+_HOPPER = _between(-0.60, 0.06, 0.10, "published steps on H100s")
+_BLACKWELL = _between(-0.33, 0.10, 0.16, "an estimate from published steps and from matmuls on B200s")
+_BEYOND_DENSE = _between(-0.35, 0.25, 0.14, "a few published steps")  # with float8, context parallelism or experts
 _BY_GPU = {"H100": _HOPPER, "H200": _HOPPER, "B200": _BLACKWELL}  # by a part of the GPU's name
 _HOST_FRAC = 0.2  # of a step in which the device waits for its host, from which the host's speed decides
 _SLOW_BYTES_PER_S, _SLOW_LATENCY_S = 1e10, 1e-4  # the measured runs had the links of a cluster for training
