@@ -49,7 +49,7 @@ class _Here:
 _here = _Here()
 
 
-def become(rank: int, clock: RankClock, store: RankStore, num_ranks: int, parent: Parent | None) -> None:
+def become(rank: int, clock: RankClock, store: RankStore, num_ranks: int = 0, parent: Parent | None = None) -> None:
     """Turn this process, which was forked within `patched`, into a rank."""
     vars(_here).update(vars(_Here(rank, clock, store, num_ranks, parent)))
 

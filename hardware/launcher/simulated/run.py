@@ -230,8 +230,10 @@ def _stop(ranks: Sequence[RankProcess], timeout_s: float) -> None:
 class Watch:
     """Shows the output of ranks, notices failures and a lack of memory, and names a rank that keeps others waiting."""
 
-    def __init__(self, engine: Engine, ranks: Sequence[RankProcess], shown: Sequence[int], gate: Gate) -> None:
-        self._engine, self._ranks, self._shown, self._gate = engine, ranks, shown, gate
+    def __init__(
+        self, engine: Engine, ranks: Sequence[RankProcess], shown: Sequence[int], gate: Gate | None = None
+    ) -> None:
+        self._engine, self._ranks, self._shown, self._gate = engine, ranks, shown, gate or Gate(engine)
         self._memory = MemoryGuard(PREDICT)
         self._events, self._since_s, self._told = -1, 0.0, False
 

@@ -144,7 +144,7 @@ class Opening:
         if in_main_thread():
             self._until_open.close()
         use = costs.use = driver.flag("is_used")
-        costs.explain = partial(patches.cudas_error, driver.native)
+        costs.explain = partial(patches.as_on_cuda, driver.native)
         costs.memory = FusedMemory(driver.native)
         self._device.is_apart = lambda: use.value
         functions.install(streams.of_the_accelerator())

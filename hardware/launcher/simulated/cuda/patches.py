@@ -42,7 +42,7 @@ def apply(native: ctypes.CDLL, capability: tuple[int, int] = (9, 0)) -> None:
         torch._C._set_sdp_priority_order([first, *(each for each in order if each != first)])
 
 
-def cudas_error(native: ctypes.CDLL, operator: Any, error: Exception) -> Exception:
+def as_on_cuda(native: ctypes.CDLL, operator: Any, error: Exception) -> Exception:
     """Return the exception that CUDA raises where the CPU's kernel has raised `error`; often it is the same one."""
     name, words = operator.overloadpacket.__name__, str(error)
     if (lack := shortage(native, words)) is not None:

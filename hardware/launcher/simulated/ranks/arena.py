@@ -130,7 +130,7 @@ class Parcel:
         """Return the positions of these tensors in `specs`."""
         return [self._places[id(tensor)] for tensor in tensors]
 
-    def unpack(self, sparse: dict[int, bytes] | None, is_made_up: bool) -> None:
+    def unpack(self, sparse: dict[int, bytes] | None, is_made_up: bool = False) -> None:
         """Copy out what the operation has written, and free the memory.
 
         Args:
