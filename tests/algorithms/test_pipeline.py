@@ -163,11 +163,11 @@ REFUSED = [
     ),
     (
         ["algorithm.micro_batches=7", "algorithm/pipeline_schedule=interleaved"],
-        "must be a multiple of 2, the workers",
+        "must be a multiple of 2, the number of workers",
     ),
     (
         ["hardware.num_workers=5", "algorithm/pipeline_schedule=zero_bubble_v"],
-        "needs 10 layers with parameters, 2 a worker",
+        "needs 10 layers with parameters, 2 per worker",
     ),
     (["hardware/compute=fixed"], "hardware/compute=fixed charges a worker for whole samples"),
     (["algorithm.balance=height"], "algorithm.balance must be one of layers, blocks, parameters, flops, measured"),

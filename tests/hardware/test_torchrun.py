@@ -159,7 +159,7 @@ MESH = [
 @pytest.mark.parametrize(
     ("ranks", "arguments", "sentence"),
     [
-        (2, ["algorithm=sgd"], r"torchrun.* 2 .* 1\b.*per-node 1 run"),
+        (2, ["algorithm=sgd"], r"torchrun.* 2 .* 1\b.*per-node 1 .*run"),
         (1, ["algorithm=parameter_server"], r"torchrun.* 1 .* 2\b"),
         (
             2,

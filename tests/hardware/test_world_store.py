@@ -179,7 +179,7 @@ def test_a_rank_exits_with_one_sentence_if_rank_0_never_joins(monkeypatch, capfd
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     assert follower.follow(find_world(by_hand(2, free_port(), rank=1)), None) == 1
     assert re.fullmatch(
-        r"error: rank 1 cannot meet .* rank 0 has not answered within 0\.1 s.*\n", capfd.readouterr().err
+        r"error: rank 1 cannot join the rendezvous .* rank 0 has not answered within 0\.1 s.*\n", capfd.readouterr().err
     )
 
 

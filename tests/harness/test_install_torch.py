@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 import zipfile
+from importlib.metadata import distributions
 from pathlib import Path
 
 import pytest
@@ -102,7 +103,8 @@ def add_wheel(folder, version):
 @pytest.fixture
 def install(tmp_path, monkeypatch):
     """Runs the command where pip's own source has torch 0.1, and returns the source and version that it installed."""
-    pytest.importorskip("pip", reason="needs pip")
+    if not [*distributions(name="pip")]:  # importing pip would break later imports of setuptools in this process
+        pytest.skip("needs pip")
     for name in [name for name in os.environ if name.startswith("PIP_")]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("PIP_CONFIG_FILE", os.devnull)
