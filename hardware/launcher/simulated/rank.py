@@ -106,7 +106,8 @@ class Life:
         patches.become(rank, clock, RankStore(engine), machine.num_ranks, parent)
         _forget_the_launcher()
         _fork_by_default()
-        allow_gpus()
+        if has_gpus(machine.compute):
+            allow_gpus()
         _begin_anew(self.environments[rank], has_gpus(self.simulation.machine.compute))
         seed_rank(self.options.seed, rank, self.spawn)
         debugger.prepare(engine, self.terminal if rank == self.debugged else None)

@@ -7,6 +7,7 @@ import io
 import pickle
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from multiprocessing import context, reduction, resource_sharer, spawn
@@ -19,7 +20,7 @@ import torch
 from torch.multiprocessing.reductions import reduce_tensor
 
 from hardware.launcher.common.spawning import apply_changes
-from hardware.launcher.simulated.cuda.library import library
+from hardware.launcher.simulated.cuda.library import NoGpus, library
 from hardware.launcher.simulated.fake import values
 from hardware.launcher.simulated.timing.notes import note
 from harness.environment.torch_private import _disable_current_modes
@@ -103,7 +104,8 @@ def _unpickled(data: bytes) -> BaseProcess:
 def allow_gpus() -> None:
     """Let a rank that is a fork of its parent use GPUs, unless the parent has done more than count them."""
     if torch.cuda._is_in_bad_fork() and not torch.cuda.is_initialized():
-        ctypes.c_bool.in_dll(library(), "twinclock_is_forked").value = False
+        with suppress(NoGpus):  # the script gets this error when it asks for a GPU
+            ctypes.c_bool.in_dll(library(), "twinclock_is_forked").value = False
 
 
 def send_any_tensor() -> None:
