@@ -13,7 +13,7 @@ from harness.errors import UserError
 
 
 class Launcher(NamedTuple):
-    """What is known about the command line of a launcher.
+    """Describes the command line of another launcher.
 
     Args:
         name: how users call it.

@@ -32,7 +32,7 @@ _LOOK_S, _END_S = 0.005, 30.0  # between two looks at rank 0's decision; for sto
 
 
 class Seat(NamedTuple):
-    """What a spawned process needs to know to become a rank.
+    """The arguments with which a spawned process becomes a rank.
 
     Args:
         folder: the launcher's folder.

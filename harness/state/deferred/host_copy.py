@@ -24,6 +24,8 @@ def can_be_shared(model: nn.Module) -> bool:
     """Return whether other processes can load this model from a file: it can be pickled, and has no gradient hooks."""
 
     class WithoutTensors(pickle.Pickler):
+        """Pickles a model without the values of its tensors."""
+
         def persistent_id(self, value: Any) -> int | None:
             return 0 if isinstance(value, torch.Tensor) else None
 

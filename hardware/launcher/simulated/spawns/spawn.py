@@ -110,7 +110,7 @@ class Handle:
 
 
 class Context(ProcessContext):
-    """What `torch.multiprocessing.spawn` returns with `join=False`."""
+    """Stands in for the `ProcessContext` that `torch.multiprocessing.spawn` returns with `join=False`."""
 
     def __init__(self, processes: list[BaseProcess], spawn: Spawn) -> None:
         super().__init__(processes, [])

@@ -57,7 +57,7 @@ def _grid(triton: ModuleType) -> Any:
 
 
 class _Compiled:
-    """What a launch returns in place of the compiled kernel."""
+    """Stands in for the compiled kernel that a launch of Triton returns."""
 
     def __getattr__(self, name: str) -> Any:
         refused(f"the attribute {name} of a compiled Triton kernel", "launch it as kernel[grid](...)")()
