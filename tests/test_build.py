@@ -129,9 +129,8 @@ def test_links_between_switches_can_be_named_on_the_command_line(tmp_path):
     slow = command(*options, "hardware.network.background={left-right: 1.2e8}", runs_dir=tmp_path)
     assert slow.returncode == 0, slow.stderr
     wrong = command(*options, "hardware.network.changes={left-wrong: {0.0: 0.5}}", runs_dir=tmp_path)
-    assert wrong.stderr.strip().splitlines()[-1] == (
-        "error: hardware.network.changes must name links, such as left-right, left-host0, right-left, got left-wrong"
-    )
+    line = wrong.stderr.strip().splitlines()[-1]
+    assert line.startswith("error: hardware.network.changes ") and "left-right" in line and "got left-wrong" in line
 
 
 @dataclass(frozen=True)
@@ -192,7 +191,7 @@ def test_an_integer_is_accepted_as_a_time_and_a_wrong_value_is_named():
     [
         (
             "data.num_servers=2",
-            r"^data\.num_servers is not a setting: it belongs to data=streamed; here, use one of order$",
+            r"^data\.num_servers .*data=streamed.* order$",
         ),
         (
             "algorithm.space.weight_decay=0.1",

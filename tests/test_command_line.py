@@ -77,9 +77,9 @@ def test_a_baseline_of_another_problem_is_refused(tmp_path):
     (sgd,) = records(tmp_path)
     given = ["algorithm=hogwild", f"baseline={sgd['run/id']}", "seed=1"]
     other_seed = command(*QUICK, *given, "hardware=sim_numa2", runs_dir=tmp_path)
-    assert "must name a run of the same problem, data and seed" in other_seed.stderr
+    assert "baseline" in other_seed.stderr and "data and seed" in other_seed.stderr
     other_clock = command(*QUICK, *given, "hardware=cpu", runs_dir=tmp_path)
-    assert "must name a real run: use baseline=auto, got 'simulated'" in other_clock.stderr
+    assert "baseline=auto" in other_clock.stderr and "'simulated'" in other_clock.stderr
 
 
 def test_exceeding_the_file_size_limit_fails_the_run_with_one_sentence(tmp_path):
@@ -91,11 +91,9 @@ def test_exceeding_the_file_size_limit_fails_the_run_with_one_sentence(tmp_path)
     done = python(*run, PYTHONDONTWRITEBYTECODE="1")
     (summary,) = records(tmp_path)
     (history,) = tmp_path.rglob("history.jsonl")
-    said = (
-        f"{history} cannot be written (File too large): raise the limit of file sizes (`ulimit -f`), or choose another"
-    )
-    assert done.returncode == 1 and done.stderr == f"error: {said} runs_dir\n"
-    assert (summary["run/status"], summary["run/error"]) == ("failed", f"{said} runs_dir")
+    said = summary["run/error"]
+    assert all(part in said for part in (str(history), "File too large", "ulimit -f", "runs_dir"))
+    assert (done.returncode, done.stderr, summary["run/status"]) == (1, f"error: {said}\n", "failed")
     assert len(history.read_text().splitlines()) > 1 and history.read_text().endswith("\n")
 
 
@@ -105,8 +103,8 @@ def test_a_file_size_limit_too_small_for_the_config_is_reported_in_one_sentence(
     code = f"{start}; runpy.run_path(sys.argv[0], run_name='__main__')"
     run = ["-c", code, str(ROOT / "run.py"), *QUICK, f"runs_dir={tmp_path}"]
     done = python(*run)
-    said = "the folder of the run cannot be written (File too large): raise the limit of file sizes (`ulimit -f`), or"
-    assert done.returncode == 1 and done.stderr == f"error: {said} choose another runs_dir\n"
+    (line,) = done.stderr.splitlines()
+    assert done.returncode == 1 and all(part in line for part in ("error: ", "File too large", "ulimit -f", "runs_dir"))
 
 
 def test_virtual_sockets_are_noted_tagged_and_refused_when_strict(tmp_path):

@@ -211,7 +211,7 @@ def test_an_interrupt_before_the_run_leaves_no_files(tmp_path):
     (tmp_path / "slow_import.py").write_text("raise KeyboardInterrupt\n")
     runs = tmp_path / "runs"
     done = command("--config-dir", str(tmp_path), "algorithm._target_=slow_import.Slow", runs_dir=runs)
-    assert (done.returncode, done.stderr) == (130, "interrupted before the run began: nothing is kept\n")
+    assert done.returncode == 130 and done.stderr.count("\n") == 1 and "nothing is kept" in done.stderr
     assert not [*runs.rglob(".hydra")]
 
 

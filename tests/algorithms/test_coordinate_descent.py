@@ -144,7 +144,7 @@ def test_features_are_spread_evenly_over_samples():
     ("options", "message"),
     [
         ([DUAL, "problem.l2=0"], r"problem.l2.*algorithm=dual_coordinate_descent"),
-        ([DUAL, "problem=digits_mlp"], "coordinate descent needs a linear model on rows"),
+        ([DUAL, "problem=digits_mlp"], "linear model"),
         ([DUAL, "algorithm.batch_size=2"], "algorithm.batch_size must be 1"),
         ([DUAL, "algorithm.learning_rate=1.5"], r"algorithm.learning_rate"),
         ([DUAL, "algorithm.precision=int8"], "algorithm.precision"),

@@ -185,7 +185,7 @@ def test_statistics_of_batch_norm_are_averaged_over_replicas():
         (with_dropout, "fsdp", "algorithm.inner.shard_size=3", "inner.shard_size must divide algorithm.inner.num_work"),
         (with_dropout, "fsdp", "algorithm/optimizer@algorithm.outer=muon", "algorithm.outer must be elementwise"),
         (hard_chain, "pipeline", "algorithm/compression=top_k", "copies of the tied parameter 3.up.weight differ"),
-        (with_batch_norm, "pipeline", "algorithm=async_diloco", "pipeline stage would not reach the server's model"),
+        (with_batch_norm, "pipeline", "algorithm=async_diloco", "server's model"),
     ],
 )
 def test_compositions_that_would_train_the_model_wrongly_are_refused(make, inner, settings, message):

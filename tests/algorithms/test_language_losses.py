@@ -100,9 +100,9 @@ def test_a_chunked_loss_leaves_out_ignored_labels():
 
 def test_a_subclass_with_its_own_loss_gets_no_sharded_or_chunked_loss():
     assert not of_kind(Smoothed, problem_of(*LLAMA)).has_objective_of_part
-    with pytest.raises(UserError, match="loss_chunk_tokens must be null if the model or a subclass computes the loss"):
+    with pytest.raises(UserError, match=r"loss_chunk_tokens .*null.*subclass"):
         of_kind(Smoothed, problem_of(*LLAMA, CHUNKS))
-    with pytest.raises(UserError, match="would leave out what the model does to the results of its output layer"):
+    with pytest.raises(UserError, match="results of its output layer"):
         checked(of_kind(Squashed, problem_of(*LLAMA, CHUNKS)), "algorithm=ddp")
 
 

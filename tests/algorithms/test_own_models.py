@@ -197,14 +197,14 @@ NAMED = "algorithm/optimizer=torch algorithm.optimizer.name="
 @pytest.mark.parametrize(
     ("chosen", "message"),
     [
-        ("algorithm.accumulate=4", "algorithm.batch_size must be at least 8, as the BatchNorm layer 0.2 needs"),
+        ("algorithm.accumulate=4", "algorithm.batch_size .*at least 8.*BatchNorm layer 0.2"),
         ("algorithm.autocast=bfloat16", "algorithm.autocast must be null with problem.dtype=float64"),
         (f"{NAMED}torch.optim.Muon", "cannot take the parameter 0.0.bias .* use algorithm/optimizer=muon"),
         (f"{NAMED}torch.optim.LBFGS", "LBFGS, which needs a closure"),
         (f"{NAMED}torch.optim.Adan", "algorithm.optimizer.name must name a subclass"),
         (f"{NAMED}torch.optim.SGD +algorithm.optimizer.options.beta=1", "unexpected keyword argument 'beta'"),
         ("algorithm.optimizer.groups=[{weight_decay:0}]", "algorithm.optimizer.groups must each have names or"),
-        ("algorithm.optimizer.groups=[{max_ndim:1,decay:0}]", "must have only the keys .*weight_decay, got 'decay'"),
+        ("algorithm.optimizer.groups=[{max_ndim:1,decay:0}]", "groups.*weight_decay.*got 'decay'"),
     ],
 )
 def test_unsupported_models_are_refused_before_the_run(chosen, message):

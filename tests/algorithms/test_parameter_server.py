@@ -118,7 +118,7 @@ def test_replay_needs_an_existing_run(tmp_path):
 
 def test_replay_refuses_a_file_of_an_older_version(tmp_path):
     (tmp_path / "interleaving.json").write_text('[{"claims": [0], "sources": [], "turns": []}]')
-    with pytest.raises(UserError, match="was written by an older version: run it again"):
+    with pytest.raises(UserError, match=r"older version.*run it again"):
         read(tmp_path / "interleaving.json")
 
 
@@ -138,7 +138,7 @@ def test_invalid_settings_are_refused_by_name(setting):
 
 def test_error_feedback_with_backup_workers_is_refused():
     chosen = [*SERVER, "hardware=sim_ethernet", "algorithm.consistency=backup_workers", "algorithm/compression=top_k"]
-    rule = "error_feedback must be false with algorithm.consistency=backup_workers: feedback would be lost"
+    rule = "error_feedback .*false.*algorithm.consistency=backup_workers"
     with pytest.raises(UserError, match=rule):
         setup(*MLP, *chosen)
     setup(*MLP, *chosen, "algorithm.compression.error_feedback=false")

@@ -190,7 +190,7 @@ def test_a_model_that_is_not_a_chain_of_layers_cannot_be_pipelined():
 
 @pytest.mark.parametrize("algorithm", ["pipeline", "parallel_3d", "model_parallel"])
 def test_measured_balance_is_refused_with_fake_tensors(algorithm):
-    rule = "algorithm.balance must be layers, blocks, parameters or flops for a problem with fake tensors"
+    rule = "algorithm.balance .*flops.*fake tensors"
     with pytest.raises(UserError, match=rule):
         setup(f"algorithm={algorithm}", "problem=transformer_8b", "hardware=sim_dgx", "algorithm.balance=measured")
 

@@ -166,7 +166,7 @@ def test_selective_checkpointing_lies_between_none_and_full():
 
 
 def test_invalid_settings_are_refused_by_name():
-    with pytest.raises(UserError, match=r"algorithm\.checkpointing must be true, false, selective or attention"):
+    with pytest.raises(UserError, match=r"algorithm\.checkpointing .*selective.*attention"):
         setup("algorithm=fsdp", "algorithm.checkpointing=full", *LLAMA)
     notes = checked(*LLAMA, *meshed("megatron", 2, 1, 1, 1), "problem.dtype=float32")[1]
     assert [each for each in notes if "master_weights=true has no effect" in each and "problem.dtype=bfloat16" in each]

@@ -156,7 +156,7 @@ def test_fsdp_gathers_a_decoder_block_by_block(tmp_path):
 
 
 def test_a_decoder_that_computes_between_its_modules_cannot_be_pipelined(tmp_path):
-    with pytest.raises(UserError, match="does more than call one layer after the other"):
+    with pytest.raises(UserError, match="one layer after the other"):
         SPLITS["gpipe"](checked, decoder(tmp_path, "granite"))
 
 

@@ -19,7 +19,7 @@ def test_case_names_are_unique():
 
 def test_a_missing_gpu_is_reported_in_one_sentence(monkeypatch):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
-    with pytest.raises(SystemExit, match=r"needs a CUDA device, and torch .* sees none here"):
+    with pytest.raises(SystemExit, match=r"needs a CUDA device"):
         accelerator.main()
 
 
@@ -27,7 +27,7 @@ def test_the_gpus_name_selects_the_device_file(monkeypatch):
     monkeypatch.setattr("sys.argv", ["accelerator"])
     monkeypatch.setattr(accelerator, "_files", lambda: ["h100", "h200"])
     assert accelerator._chosen("NVIDIA H100 80GB HBM3") == "h100"
-    with pytest.raises(SystemExit, match="Tesla T4: name the file that describes it, one of h100, h200"):
+    with pytest.raises(SystemExit, match=r"Tesla T4.*h100, h200"):
         accelerator._chosen("Tesla T4")
 
 

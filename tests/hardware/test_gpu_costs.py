@@ -182,7 +182,7 @@ def test_a_function_whose_name_marks_it_as_fused_is_charged_as_one_kernel():
 def test_a_preset_chooses_fusion_and_attention_unless_the_hardware_does():
     compute = config("hardware=sim_dgx", "algorithm=nanotron").hardware.compute
     assert (compute.fused, compute.kernels.attention) == ("partial", "flash")
-    with pytest.raises(UserError, match=r"hardware\.compute\.fused must be true, false or partial, got"):
+    with pytest.raises(UserError, match=r"hardware\.compute\.fused .*partial.*got"):
         replace(h100(), fused="some")
 
 

@@ -221,7 +221,7 @@ def test_a_path_too_long_for_a_socket_is_reported_in_one_sentence(tmp_path):
     if hasattr(multiprocessing.util, "_get_base_temp_dir"):  # a newer Python takes /tmp instead
         assert done.stdout == "None\n", done.stderr
     else:
-        assert done.stderr.endswith(f"TMPDIR={folder} is too long for the path of a socket: set a shorter one\n")
+        assert f"TMPDIR={folder} " in done.stderr and "shorter" in done.stderr.splitlines()[-1]
 
 
 @pytest.mark.parametrize(

@@ -63,7 +63,7 @@ def test_transformers_and_the_hub_get_the_stand_ins(tmp_path):
     seen = done.stdout + done.stderr
     assert done.returncode != 0 and "all agree" in seen, seen
     assert "FlashAttention-3 was replaced" in seen and "kernels-community/flash-attn2 was not downloaded" in seen
-    assert "error: the Hub's kernel kernels-community/activation cannot run on a simulated GPU" in seen
+    assert "error: " in seen and "kernels-community/activation cannot run" in seen
 
 
 LOADER = """

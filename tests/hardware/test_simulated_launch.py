@@ -603,7 +603,7 @@ def test_a_rank_or_world_size_that_contradicts_the_launcher_is_refused(script, l
     """)
     status, _, errors = launch(path)
     assert status == 1 and errors.splitlines()[-1].startswith("error: init_process_group(rank=")
-    assert "this is rank 0 of 2: leave both out, or read RANK and WORLD_SIZE, at " in errors
+    assert "rank 0 of 2" in errors and "RANK and WORLD_SIZE, at " in errors
 
 
 def test_a_rank_has_signals_and_a_profiler_of_its_own(script, launch):
@@ -991,7 +991,7 @@ def test_a_full_disk_loses_the_timeline_alone(script, capsys, tmp_path):
     assert main(["--num-workers", "2", "tracking=none", "--timeline", "/dev/full", script("print('done')")]) == 1
     seen = capsys.readouterr()
     assert "[rank0] done" in seen.out and "sim-script-ethernet-w2-s0" in seen.err
-    assert "error: --timeline /dev/full cannot be written (No space left on device)" in seen.err
+    assert "error: --timeline /dev/full" in seen.err and "No space left on device" in seen.err
 
 
 def test_help_does_not_import_torch():

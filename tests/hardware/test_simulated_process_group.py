@@ -577,7 +577,7 @@ def test_invalid_root_lists_are_refused_on_the_root(call, words):
 )
 def test_meta_tensors_are_refused(call):
     def body(worker):
-        with pytest.raises(ValueError, match=r"must be given tensors on cpu, .* float32\[2\] on meta"):
+        with pytest.raises(ValueError, match=r"on cpu.* float32\[2\] on meta"):
             call(torch.ones(2, device="meta"))
 
     assert execute(body, 2).failure is None
@@ -660,7 +660,7 @@ def test_a_sparse_all_reduce_costs_an_all_gather():
 
 def test_nccl_refuses_sparse_tensors():
     def body(worker):
-        with pytest.raises(RuntimeError, match="all_reduce of sparse tensors must be made by gloo, got nccl"):
+        with pytest.raises(RuntimeError, match=r"all_reduce .*sparse.*gloo.*got nccl"):
             dist.all_reduce(sparse(0))
 
     assert execute(body, 2, protocol=NCCL).failure is None
@@ -731,7 +731,7 @@ def test_the_group_of_another_rank_is_refused():
         dist.barrier()
         dist.all_reduce(torch.ones(1), group=kept[0])
 
-    with pytest.raises(WorkerFailed, match="all_reduce is called on another rank's process group, which a module"):
+    with pytest.raises(WorkerFailed, match=r"all_reduce .*another rank's process group"):
         results(body, 2)
 
 

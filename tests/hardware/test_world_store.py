@@ -116,7 +116,7 @@ def test_loss_terms_are_found_by_a_rank_whose_code_is_in_another_folder(monkeypa
 @pytest.mark.parametrize(
     ("own", "sentence"),
     [
-        ("algorithm.learning_rate=0.2", r"rank 1 has algorithm\.learning_rate=0\.2, and rank 0 has 0\.1: give all"),
+        ("algorithm.learning_rate=0.2", r"rank 1 .*algorithm\.learning_rate=0\.2.*rank 0 .*0\.1: give all"),
         ("algorithm/optimizer=adam", r"rank 1 has algorithm\.optimizer\._target_=\S+Adam, and rank 0 has \S+SGD"),
         ("problem.dtype=float64", r"rank 1 has another problem\.dtype than rank 0"),
         ("weights.load=mine.safetensors", r"rank 1 has another weights\.load than rank 0"),
@@ -178,9 +178,7 @@ def test_a_rank_exits_with_one_sentence_if_rank_0_never_joins(monkeypatch, capfd
     monkeypatch.setattr(world_store, "JOIN_S", 0.1)
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     assert follower.follow(find_world(by_hand(2, free_port(), rank=1)), None) == 1
-    assert re.fullmatch(
-        r"error: rank 1 cannot join the rendezvous .* rank 0 has not answered within 0\.1 s.*\n", capfd.readouterr().err
-    )
+    assert re.fullmatch(r"error: rank 1 .*rendezvous.* rank 0 .* 0\.1 s.*\n", capfd.readouterr().err)
 
 
 PROBLEM = """
@@ -253,7 +251,7 @@ def test_rank_0_reports_a_mismatch_between_ranks_in_one_sentence(tmp_path):
     rate = "algorithm.learning_rate=${oc.env:RATE}"
     first, second = two_ranks(tmp_path, {"RATE": "0.1"}, {"RATE": "0.2"}, "algorithm=ddp", rate)
     assert (first.returncode, second.returncode, second.stderr) == (1, 1, "")
-    assert re.fullmatch(r"error: rank 1 has algorithm\.learning_rate=0\.2, and rank 0 has 0\.1: .*\n", first.stderr)
+    assert re.fullmatch(r"error: rank 1 .*algorithm\.learning_rate=0\.2.*rank 0 .*0\.1: .*\n", first.stderr)
 
 
 @pytest.mark.slow

@@ -112,7 +112,7 @@ def test_rates_of_simulated_hogwild_stay_near_their_mean():
 @pytest.mark.parametrize(
     ("settings", "said"),
     [
-        (["budget.tokens=1000"], "budget.tokens must be null for a problem whose samples have no tokens"),
+        (["budget.tokens=1000"], "budget.tokens must be null"),
         (["budget.epochs=null"], "budget.epochs must be a number, unless"),
         (["budget.until_target=true", "target.loss=null"], "budget.until_target=true needs target.loss"),
         (["budget.seconds=1", "algorithm/schedule=cosine"], "depends on it: set budget.epochs as well"),

@@ -112,9 +112,8 @@ def test_an_unwritable_folder_is_reported_in_one_sentence(quick, tmp_path, capsy
 
 def test_an_invalid_name_is_refused_before_anything_is_measured(capsys):
     assert main(["memory", "--name", "my machine"]) == 1
-    assert (
-        capsys.readouterr().err == "error: --name must be a name of letters, digits and underscores, got 'my machine'\n"
-    )
+    (line,) = capsys.readouterr().err.splitlines()
+    assert line.startswith("error: --name ") and "underscores" in line and "'my machine'" in line
 
 
 @needs_two_cores

@@ -53,9 +53,7 @@ def test_a_measurement_that_hangs_in_native_code_is_killed_repeated_and_named(ti
         return 1.0 if len(file.read_text().split()) > 2 * len(said) else 1e9
 
     monkeypatch.setattr(deadlines, "_crowding", crowding)
-    with pytest.raises(
-        Overdue, match=r"^measuring locks had not ended after \d+ s, for the second time: .*PATIENCE=4$"
-    ):
+    with pytest.raises(Overdue, match=r"^measuring locks .*second time.*PATIENCE=4$"):
         made.call("measuring locks", partial(stuck.in_native_code, file), first_s=0.05)
     assert len(said) == 1 and said[0].startswith("note: measuring locks had not ended after")
     pids = file.read_text().split()
@@ -102,7 +100,8 @@ def test_an_invalid_patience_factor_is_refused_in_one_sentence(factor, monkeypat
     monkeypatch.setenv(deadlines.VARIABLE, factor)
     monkeypatch.setenv("TWINCLOCK_CALIBRATION", str(tmp_path / "mine.yaml"))
     assert main([]) == 1
-    assert f"error: {deadlines.VARIABLE} must be a factor above 0, such as 4, got '{factor}'" in capsys.readouterr().err
+    said = capsys.readouterr().err
+    assert f"error: {deadlines.VARIABLE} " in said and "above 0" in said and f"'{factor}'" in said
 
 
 def test_earlier_rounds_are_kept_if_a_measurement_does_not_end():

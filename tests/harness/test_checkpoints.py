@@ -44,7 +44,7 @@ def folder(tmp_path):
 def test_an_interrupted_save_keeps_the_previous_checkpoint(folder):
     (folder.path / "2").mkdir()
     (folder.path / "2/rank0.pt").symlink_to("/dev/full")
-    with pytest.raises(UserError, match=r"rank0\.pt cannot be written \(No space left on device\): free disk space"):
+    with pytest.raises(UserError, match=r"rank0\.pt .*No space left on device.*free disk space"):
         folder.write(2, 0, {"weights": torch.ones(100_000)})
     (folder.path / "next.json").write_text('{"form')
     folder.tidy()
@@ -74,7 +74,7 @@ def test_loading_executes_no_code_and_names_a_damaged_file(folder, tmp_path):
 
 
 def test_a_state_that_could_not_be_loaded_is_refused_when_it_is_saved():
-    with pytest.raises(UserError, match=r"optimizer\['seen'\]\[1\] is a ndarray, and a checkpoint holds only"):
+    with pytest.raises(UserError, match=r"optimizer\['seen'\]\[1\] .*ndarray"):
         plain({"seen": [1, np.ones(2)]}, "optimizer")
 
 

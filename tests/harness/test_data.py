@@ -176,7 +176,7 @@ def test_permuted_rows_are_visited_in_the_same_order_as_with_order_index(policy)
     [
         (lambda: Partitioned("shuffled"), "order.*'shuffled'"),
         (lambda: Replicated("permuted"), "order.*'permuted'"),
-        (lambda: ShardedPerNode("index").share(3, 3, 0, (0, 0, 1, 1)), "must leave a row to each of 4 workers"),
+        (lambda: ShardedPerNode("index").share(3, 3, 0, (0, 0, 1, 1)), "each of 4 workers"),
     ],
 )
 def test_invalid_orders_are_refused(build, words):

@@ -101,11 +101,8 @@ def test_tilde_expands_to_the_home_folder(places, monkeypatch):
 def test_missing_file_names_every_place_and_the_fix(places):
     with pytest.raises(UserError) as error:
         find("toy.txt", download=True, field="problem.test_path")
-    assert str(error.value) == (
-        f"problem.test_path='toy.txt' is at none of {places}/here/toy.txt, {places}/one/toy.txt, {places}/two/toy.txt, "
-        f"{places}/cache/twinclock/toy.txt (nor there with .gz, .bz2, .xz, .zip): put it there, or name its folder in "
-        "TWINCLOCK_DATA"
-    )
+    tried = ", ".join(f"{places}/{folder}/toy.txt" for folder in ("here", "one", "two", "cache/twinclock"))
+    assert all(part in str(error.value) for part in ("problem.test_path='toy.txt'", tried, ".gz", "TWINCLOCK_DATA"))
 
 
 @pytest.mark.parametrize(

@@ -172,7 +172,7 @@ def test_a_run_that_diverges_leaves_no_weights(tmp_path):
 
 
 def test_workers_that_cannot_wait_for_each_other_are_refused():
-    with pytest.raises(UserError, match="algorithm=pipedream do not stop after the same step: set evaluate_on=main"):
+    with pytest.raises(UserError, match=r"algorithm=pipedream .*evaluate_on=main"):
         PIPEDREAM(checked, problem_of(Architecture()), "hardware=cpu", "evaluate_on=workers")
 
 

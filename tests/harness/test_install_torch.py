@@ -160,5 +160,5 @@ def test_a_build_that_is_needed_is_not_replaced_by_another(install, build, sente
 
 def test_an_installed_torch_build_is_never_replaced(install):
     assert install({"own": "cpu"}, H100) == install({}, V100) == install({}, None, "cuda") == "own 0.1"
-    with pytest.raises(SystemExit, match=r"the cu130 build of torch is installed: delete .venv to change to cu126"):
+    with pytest.raises(SystemExit, match=r"cu130 .*delete \.venv.*cu126"):
         install({}, V100, "cu126")

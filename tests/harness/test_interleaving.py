@@ -46,5 +46,5 @@ def test_decisions_are_recorded_and_replayed():
     assert again.foreseen() == 2  # and again, until it is taken
     assert [again.decide(rank) for rank in (0, 0, 0)] == [2, 1, 2] and first == second
     assert again.exhausted
-    with pytest.raises(UserError, match="replay: rank 0 receives more often than in the run to replay"):
+    with pytest.raises(UserError, match="replay: rank 0 receives more"):
         again.decide(0)

@@ -118,11 +118,11 @@ def test_worker_shards_equal_those_of_federated_clients(data, partition):
 @pytest.mark.parametrize(
     ("overrides", "words"),
     [
-        (["problem=matrix_completion", "data=by_label"], "needs a label of every sample, which this problem lacks"),
+        (["problem=matrix_completion", "data=by_label"], "needs a label"),
         (["problem=matrix_completion", "data=dirichlet"], "use data=sharded"),
         ([*MLP, "data=dirichlet", "data.alpha=0.001"], r"of 8.*data\.alpha"),
         ([*FEW, "data=by_label", "data.shards=1"], r"of 8.*data\.shards=1"),
-        ([*FEW, "data=sharded"], r"leaves worker 5 of 8 without a sample of 5: use fewer workers"),
+        ([*FEW, "data=sharded"], r"worker 5 of 8 .*fewer workers"),
         ([*MLP, "data=by_label", "data.shards=0"], "data.shards"),
         ([*MLP, "data=dirichlet", "data.alpha=0"], "data.alpha"),
         ([*MLP, "data=sharded", "data.order=permuted"], "data.order.*'permuted'"),

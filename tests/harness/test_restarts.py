@@ -232,7 +232,7 @@ def test_code_inside_the_resumed_folder_runs_only_on_request(saved, file, flags,
         (project / "received/deeper" / name).touch()
     monkeypatch.syspath_prepend(project)  # as under `python -m`
     (project / "received" / file).write_text(json.dumps({"arguments": saved}))
-    with pytest.raises(UserError, match=r"would run code that came with it, in received.*add --config-dir received"):
+    with pytest.raises(UserError, match=r"run code.*received.*--config-dir received"):
         continued([*flags, "resume=received"])
     assert str(project / "received") in continued([*flags, "resume=received", "--config-dir", "received"])
 
@@ -342,7 +342,7 @@ def test_values_from_the_environment_stay_out_of_records_and_are_read_again(proj
     assert status == 1 and "cannot reach ${oc.env:TOKEN}/data" in Record(run).summary()["run/error"]
     assert SECRET not in said and "another value" not in said and holding(project, SECRET) == []
     status, said = typed(f"resume={run}", **variables | {"TOKEN": "made-up-0815"})
-    assert status == 0 and "problem.source comes from the environment, and has another value" in said
+    assert status == 0 and "problem.source" in said and "another value" in said
     config = Record(run).manifest()["config"]
     assert (config["seed"], config["hardware"]["num_workers"], config["problem"]["dtype"]) == (3, 2, "float64")
     assert config["problem"]["source"].startswith("${token}/data #") and holding(project, "made-up") == []

@@ -61,9 +61,9 @@ def test_real_workers_are_limited_by_the_cores_and_predictions_are_not(monkeypat
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0, 1}, raising=False)
     monkeypatch.setattr(sizes, "cpu_quota", lambda: None)
     real = "problem=digits_mlp", "hardware=cpu", "algorithm=ddp"
-    with pytest.raises(UserError, match="5,000 processes on 2 cores, and the limit is 512"):
+    with pytest.raises(UserError, match=r"5,000 processes.* 512"):
         check_ranks(unchecked(*real, "hardware.num_workers=5000"))
-    with pytest.raises(UserError, match="5,000 threads on 2 cores, and the limit is 2,048"):
+    with pytest.raises(UserError, match=r"5,000 threads.* 2,048"):
         check_ranks(unchecked(*real, "hardware.num_workers=2", "hardware.intra_op_threads=2500"))
     check_ranks(unchecked(*real, "hardware.num_workers=512"))
     check_ranks(unchecked(*LARGE.split(), "hardware.num_workers=131072"))

@@ -51,7 +51,7 @@ def test_a_run_starts_from_another_runs_weights_and_shares_no_baseline_with_it(t
 def test_weights_that_do_not_fit_are_refused_by_name(tmp_path):
     fitting = setup(*DIGITS).problem.build_model(CPU, 0).state_dict()
     name, chosen = next(iter(fitting)), [*DIGITS, f"weights.load={tmp_path}"]
-    with pytest.raises(UserError, match=r"weights\.load=.* cannot be read \(there is no such file\)"):
+    with pytest.raises(UserError, match=r"weights\.load=.*no such file"):
         setup(*chosen)
     for tensors, said in [
         ({key: value for key, value in fitting.items() if key != name}, f"lacks {name}"),

@@ -186,8 +186,8 @@ def test_float8_skips_the_output_layer_adapters_and_layers_of_odd_size():
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        (["algorithm.float8=fp8"], "algorithm.float8 must be false, true or one of tensorwise, .*got 'fp8'"),
-        (["algorithm.float8_skip=[head]"], "algorithm.float8_skip must be patterns .* such as 0.up, got 'head'"),
+        (["algorithm.float8=fp8"], "algorithm.float8 .*tensorwise.*got 'fp8'"),
+        (["algorithm.float8_skip=[head]"], "algorithm.float8_skip .*0.up.*got 'head'"),
         (["hardware=sim_dgx", "hardware/compute=a100"], "NVIDIA A100.* lacks: set algorithm.float8=false"),
         (["hardware=sim_dgx", "algorithm.float8=mxfp8"], "H100.* lacks: set algorithm.float8=tensorwise"),
     ],

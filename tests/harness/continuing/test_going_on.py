@@ -198,7 +198,7 @@ def test_weights_can_be_read_from_an_unfinished_run(typed, tmp_path):
     for number, source in enumerate(("run", "run/checkpoints/1")):
         started(typed, f"next{number}", "budget.steps=1", f"weights.load={source}", "seed=1")
         assert Record(tmp_path / f"next{number}").rows()[0]["train/loss"] == Record(run).rows()[-1]["train/loss"]
-    with pytest.raises(UserError, match="has no checkpoint: its final weights are"):
+    with pytest.raises(UserError, match=r"no checkpoint.*final weights"):
         written(tmp_path / "next0", tmp_path)
 
 

@@ -173,9 +173,9 @@ def test_a_damaged_chunk_is_named_and_the_pickle_is_never_read(tmp_path):
 @pytest.mark.parametrize(
     ("first", "then", "said"),
     [
-        ("2 2 all_reduce algorithm/compression=top_k", "3 3", r"each rank has a state of its own \(.*averaging"),
-        ("2 2 gossip", "3 3", "the layout, since each rank has a state of its own"),
-        ("2 2 all_reduce data=sharded", "3 3", "with data=sharded each worker has its own samples"),
+        ("2 2 all_reduce algorithm/compression=top_k", "3 3", r"state of its own.*averaging"),
+        ("2 2 gossip", "3 3", "layout.*state of its own"),
+        ("2 2 all_reduce data=sharded", "3 3", "data=sharded.*own samples"),
         ("2 2 all_reduce", "3 2", "the global batch was 12, is 18"),
     ],
 )

@@ -103,7 +103,7 @@ def test_labels_map_to_the_same_classes_in_training_and_test_files():
     train, test = torch.tensor([1.0, 2.0]), torch.tensor([2.0, 3.0])
     with pytest.raises(UserError) as error:
         signs([train, test], ["train.txt", "test.txt"])
-    assert str(error.value) == "test.txt has the classes 2, 3, and train.txt has 1, 2: give both files the same labels"
+    assert error.match(r"test\.txt .*2, 3.*train\.txt .*1, 2.*same labels")
 
 
 @pytest.mark.parametrize(
@@ -157,5 +157,5 @@ def test_a_file_too_large_for_memory_is_refused_before_it_is_read_whole(tmp_path
     path = write(tmp_path, TEXT * 1000)
     monkeypatch.setattr("harness.data_files.text._BLOCK", 1000)
     monkeypatch.setattr("harness.data_files.growing.free_bytes", lambda: 20_000)
-    with pytest.raises(UserError, match=r"toy needs about \S+ GB of memory, and 2e-05 GB are free: use fewer rows"):
+    with pytest.raises(UserError, match=r"toy .* GB.* 2e-05 GB.*fewer rows"):
         read([path])

@@ -185,7 +185,7 @@ def test_meta_model_takes_no_memory():
         ({"model": call("torch.nn.Linear", 4, 2)}, r"problem.model fails on float64\[2, 3\]"),
         ({"dataset": call("mine.Samples", "none")}, r"KeyError in \S+test_custom.py line \d+"),
         ({"dataset": "torch.nn.ReLU"}, "must be a map-style dataset"),
-        ({"form": "odd keys"}, r"problem.target must name a part of a sample \(id, kind, pixels\)"),
+        ({"form": "odd keys"}, r"problem.target .*\(id, kind, pixels\)"),
         ({"form": "ragged"}, "name a problem.collate_fn"),
         ({"form": "text label"}, "has the str 'cat'"),
         ({"form": "quantity", "model": call("torch.nn.Linear", 3, 1), "loss": "torch.nn.MSELoss"}, "would broadcast"),

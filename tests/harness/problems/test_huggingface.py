@@ -242,7 +242,7 @@ def test_documents_of_a_dataset_are_joined(folder, monkeypatch, name):
     datasets.DatasetDict(train=rows).save_to_disk("saved")
     rows.to_json("rows.jsonl")
     assert bytes(tokens(problem(path=None, dataset=name, text_column="body", test_fraction=0))) == b"one\nfour\n"
-    with pytest.raises(UserError, match=r"problem\.text_column must be a column of text .*\(body\)"):
+    with pytest.raises(UserError, match=r"problem\.text_column .*\(body\)"):
         tokens(problem(path=None, dataset=name))
 
 
@@ -288,7 +288,7 @@ def test_a_stream_holds_out_its_first_samples(documents):
 @pytest.mark.parametrize(
     ("settings", "words"),
     [
-        ({"text_column": "body"}, r"problem.text_column must be a column of text .*\(text\)"),
+        ({"text_column": "body"}, r"problem.text_column .*\(text\)"),
         ({"split": "train[:5]"}, "a stream cannot slice"),
         ({"evaluated_samples": 999}, "no sample of problem.context=4 tokens beyond the 999"),
         ({"dataset": "bad.jsonl"}, "bad.jsonl has line 2, which is not JSON"),

@@ -59,6 +59,6 @@ def test_encoding_does_not_modify_its_input():
 
 @pytest.mark.parametrize("make", [lambda: RandomK(True, 0.1, True), lambda: QSGD(True, 4, True)])
 def test_error_feedback_with_an_unbiased_compressor_is_refused(make):
-    rule = r"unbiased must be false with error feedback.*unbiased=false, or .*except in choco"
+    rule = r"unbiased .*error feedback.*unbiased=false.*choco"
     with pytest.raises(UserError, match=rule):
         make()

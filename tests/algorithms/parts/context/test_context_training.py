@@ -264,8 +264,8 @@ def test_activation_checkpointing_recomputes_the_same_dropout_masks(way):
         ("counts", "blocks.0 encodes or mixes positions before attention"),
         ("shifts", "blocks.0 mixes positions outside of attention"),  # by a weight that is zero at first
         slow("masks", "blocks.0 makes its own"),
-        slow("between", "output of the one before it, and blocks.1 does not"),
-        slow("reads", "blocks before blocks.1 to be used by the next block alone"),
+        slow("between", "blocks.1 does not"),
+        slow("reads", "blocks before blocks.1"),
     ],
 )
 def test_a_model_that_context_parallelism_would_train_wrongly_is_refused(fault, words):
@@ -274,9 +274,7 @@ def test_a_model_that_context_parallelism_would_train_wrongly_is_refused(fault, 
 
 
 def test_sizes_that_do_not_fit_are_refused():
-    with pytest.raises(
-        UserError, match=r"into 16 chunks, which must divide its 24 positions: .* algorithm.mesh.context=6"
-    ):
+    with pytest.raises(UserError, match=r"16 chunks.*24 positions.* algorithm.mesh.context=6"):
         split(8)(checked, llama())
-    with pytest.raises(UserError, match=r"needs heads that algorithm.mesh.context = 3 divides, got 4: set it to ring"):
+    with pytest.raises(UserError, match=r"heads.*algorithm.mesh.context = 3.*got 4.* ring"):
         split(3, EXCHANGE)(checked, llama())

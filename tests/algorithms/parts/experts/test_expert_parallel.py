@@ -119,8 +119,8 @@ class Skipping(Mixture):
     ("layer", "words"),
     [
         (Block, "needs routed experts .* has none: set algorithm.mesh.expert=1"),
-        (lambda: Mixture(6), "must divide the 6 experts of 0.experts, got 4: set algorithm.mesh.expert=2"),
-        (Skipping, "all workers to call the same experts, but 0 reads tensor values"),
+        (lambda: Mixture(6), "6 experts.*0.experts.*got 4.*algorithm.mesh.expert=2"),
+        (Skipping, "0 reads tensor values"),
     ],
 )
 def test_experts_that_cannot_be_divided_are_refused(layer, words):

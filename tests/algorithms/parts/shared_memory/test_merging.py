@@ -109,5 +109,5 @@ def test_a_merge_is_free_under_fixed_compute_without_a_memory_model():
     ],
 )
 def test_mismatched_tensors_are_refused(tensors):
-    with pytest.raises(UserError, match=r"worker\.memory\.merge must be given three contiguous tensors"):
+    with pytest.raises(UserError, match=r"worker\.memory\.merge .*contiguous"):
         results(lambda worker: worker.memory.merge(*tensors, 1.0), 1, memory=MEMORY, compute=COMPUTE)

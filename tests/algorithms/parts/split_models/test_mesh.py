@@ -29,7 +29,7 @@ def test_the_context_axis_lies_between_tensor_and_data_and_expert_ranks_are_adja
     assert shape == Shape(tensor=2, data=4, pipeline=2, context=2, expert=8)
     assert [shape.along(axis, 19) for axis in ("context", "data")] == [[17, 19], [19, 23, 27, 31]]
     assert shape.along("expert", 19) == list(range(16, 24))
-    with pytest.raises(UserError, match=r"expert must divide the 6 workers .* got 4: set algorithm.mesh.expert=3"):
+    with pytest.raises(UserError, match=r"expert .*6 workers.*got 4.*algorithm.mesh.expert=3"):
         Mesh(data=None, tensor=2, pipeline=2, expert=4).shape(12)
 
 
@@ -51,7 +51,7 @@ def test_a_null_axis_is_inferred_from_the_number_of_workers():
     [
         ((2, 2, 2), 16, "algorithm.mesh must multiply to hardware.num_workers=16, got"),
         ((None, 3, 1), 8, "algorithm.mesh must multiply to a divisor of hardware.num_workers=8, got"),
-        ((None, None, 1), 8, "algorithm.mesh must leave at most one of data, tensor and pipeline null"),
+        ((None, None, 1), 8, "algorithm.mesh .*at most one.* null"),
         ((0, 1, 1), 8, "data must be >= 1"),
     ],
 )

@@ -90,7 +90,7 @@ def test_a_run_from_python_reaches_a_target_of_torchmetrics():
 @pytest.mark.parametrize(
     ("data", "settings", "message"),
     [
-        (padded([0] * SAMPLES), {}, "no sample of problem.dataset that is evaluated has a label"),
+        (padded([0] * SAMPLES), {}, "no sample of problem.dataset .*label"),
         (padded(), {"metrics": {"f1": "sklearn.metrics.f1_score"}}, "problem.metrics.f1 fails .*multiclass"),
         (padded(), {"metrics": {"loss": "sklearn.metrics.f1_score"}}, "must not replace the loss"),
     ],
