@@ -81,15 +81,18 @@ class Ensemble(GradientAlgorithm):
         for each, row in zip(members, weights, strict=True):
             each.begin(row)
         worker.state.track(weights=weights, **{f"member{index}": each for index, each in enumerate(members)})
+        has_observed = False
         for _ in worker.state.intervals():
             for batches in zip_longest(*(each.batches() for each in members)):
                 own_batches = [(each, batch) for each, batch in zip(members, batches, strict=True) if batch is not None]
                 for each, batch in own_batches:
                     each.step(batch)
                 worker.observe(weights, sum(len(batch) for _, batch in own_batches), updates=len(own_batches))
+                has_observed = True
                 if worker.state.is_due():
                     break
-        if worker.state.is_resumed:  # this worker's members may have finished before the checkpoint
+        # This worker's members may have finished before the checkpoint, or a tiny budget may leave them no sample.
+        if worker.state.is_resumed or not has_observed:
             worker.observe(weights, samples=0, updates=0)
 
 

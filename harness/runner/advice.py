@@ -52,6 +52,9 @@ def advice(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_wo
     curve = [(row["progress/epoch"], row["train/loss"]) for row in rows if "train/loss" in row]
     epochs = curve[-1][0]
     half = [(epoch, loss) for epoch, loss in curve if epoch >= epochs / 2]
+    # A straggler's own model may be observed so late that all evaluation points have the same epoch.
+    if half[0][0] == epochs:
+        return ""
     if len(half) < FEWEST or not rows[-2]["progress/update"] or min(target_loss, *(loss for _, loss in half)) <= 0:
         return ""
     needed = epochs_to(half, target_loss)

@@ -30,7 +30,7 @@ from harness.runner.setup import Setup
 from harness.runner.stream_check import for_epochs
 from harness.runner.timed_as import entries, why_untimed
 from harness.runner.warning import warning
-from harness.state.weights import delete_weights
+from harness.state.weights import delete_weights, file_in
 from harness.target import Target
 from harness.terminal.progress import Progress
 
@@ -99,6 +99,7 @@ def execute(
     silence = (_silence(execution) or missing(execution.observations, setup.num_workers)) if trains else None
     diverged = _divergence(live.diverged, problem.num_samples) or _fruitless(setup, summary)
     failure = execution.failure or unsaved or cut or silence or diverged or _without_loss(setup, rows, target)
+    failure = failure or _unwritten(home, is_due=trains)
     if isinstance(failure, Diverged):  # the last finite losses would mislead
         summary = {key: value for key, value in summary.items() if not key.startswith(("train/", "eval/"))}
         diverged_at = live.diverged.samples if live.diverged else math.inf
@@ -182,13 +183,24 @@ def _without_loss(setup: Setup, rows: Sequence[Row], target: Target) -> WorkerFa
 
 
 def missing(observations: Sequence[Observation], num_workers: int) -> WorkerFailed | None:
-    """Return an error if the final model of some worker is missing, because the worker died and no other noticed."""
-    last = max((seen.milestone for seen in observations), default=0)
-    there = {seen.member for seen in observations if seen.milestone == last}
+    """Return an error if the final model of some worker is missing, as when the worker died and no other noticed."""
+    # Probes are numbered separately, and a worker that finishes early does not take the last ones.
+    snapshots = [seen for seen in observations if not seen.is_probe]
+    last = max((seen.milestone for seen in snapshots), default=0)
+    there = {seen.member for seen in snapshots if seen.milestone == last}
     gone = sorted({*range(num_workers)} - there)
     if None in there or not gone:
         return None
-    return WorkerFailed(f"worker {gone[0]} died before the end, and the result needs every worker's final model")
+    cause = f"worker {gone[0]} died before the end, or never called worker.observe"
+    return WorkerFailed(f"{cause}, and the result needs every worker's final model")
+
+
+def _unwritten(home: Path | None, is_due: bool) -> WorkerFailed | None:
+    """Return an error if a trained model should be in the run's folder and is not, so that no loss of it is silent."""
+    if home is None or not is_due or file_in(home).exists():
+        return None
+    fix = "every worker must call worker.observe after each update; weights.save=false runs without saving"
+    return WorkerFailed(f"the final model was not saved in {home}, since the workers did not report it: {fix}")
 
 
 def _divergence(found: Observation | None, num_samples: int) -> Diverged | None:
