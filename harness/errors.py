@@ -5,6 +5,7 @@
     │   └── Unfit                a problem that an algorithm cannot train; the command line lists those it can
     ├── Diverged                 the loss or the model is no longer finite
     └── WorkerFailed             a worker raised, was killed or hung; what was observed until then is kept
+        ├── TooManyFaults        injected faults killed workers more often than faults.max_restarts allows
         ├── WaitedInVain         it timed out waiting for other workers, or lost the connection to one
         └── Unexpected           any other error: a bug in this project or in a user's own component
 
@@ -61,6 +62,10 @@ class WorkerFailed(TwinclockError):
 
     def __reduce__(self) -> tuple:
         return type(self), (str(self), self.details)
+
+
+class TooManyFaults(WorkerFailed):
+    """Injected faults have killed workers more often than `faults.max_restarts` allows."""
 
 
 class WaitedInVain(WorkerFailed):

@@ -12,7 +12,7 @@ from harness.core.checkpoints.attempt import LOAD_S, SAVE_S, Attempt, Killed, St
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.core.checkpoints.spent import PARTS, Spent
 from harness.core.worker.program import Program
-from harness.errors import UserError, WorkerFailed, unwritable
+from harness.errors import TooManyFaults, UserError, unwritable
 from harness.records.metrics import Summary
 from harness.runner.carried import add_counts_, with_counts
 from harness.runner.live import Live
@@ -109,8 +109,8 @@ class Attempts:
         self._wait_for_restart()
         if len(self.spent.faults) > self._settings.max_restarts:
             limit = f"faults.max_restarts={self._settings.max_restarts}"
-            fix = "raise it or faults.mtbf_s, or lower checkpoint.every_s"
-            return WorkerFailed(f"the run has had more faults than {limit} after {self.spent.total_s:.4g} s: {fix}")
+            fix = "raise it or faults.mtbf_s, or lower checkpoint.every_s" if self._settings.mtbf_s else "raise it"
+            return TooManyFaults(f"the run has had more faults than {limit} after {self.spent.total_s:.4g} s: {fix}")
         if self._folder is not None:
             self._folder.tidy()
         if self.was_told_to_stop:

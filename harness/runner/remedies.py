@@ -31,6 +31,7 @@ Kind = Literal[
 REPLICAS = 2  # the most replicas to suggest, since the summed changes of more can overshoot
 MERGED = 6  # how many parameters a replica can merge per sample at little cost
 FAULTS = ("stragglers", "slowdowns", "deaths")  # the settings of simulated hardware that name ranks
+EARLIER_RUN = ("replay", "resume(?!=auto)", r"checkpoint\.resume_from")  # patterns of settings that name one run
 REPLICATED = ("algorithms.all_reduce.AllReduce", "algorithms.ddp.DDP")
 SHARDED = ("algorithms.fsdp", "algorithms.zero1")
 
@@ -50,10 +51,12 @@ def remedy(kind: Kind, setup: Setup, reached: bool, is_faster_alone: bool) -> li
 def overrides(before: Sequence[str], settings: Sequence[str]) -> list[str]:
     """Return a run's overrides with new settings. A new algorithm drops the settings of the old one.
 
+    The result starts a new run, so it lacks what only replays or resumes the earlier one.
+
     >>> overrides(["algorithm=fsdp", "+algorithm.prefetch=1", "seed=1", "replay=runs/a"], ["algorithm=ddp"])
     ['seed=1', 'algorithm=ddp']
     """
-    keys = "|".join(["replay", *(re.escape(each.partition("=")[0]) for each in settings)])
+    keys = "|".join([*EARLIER_RUN, *(re.escape(each.partition("=")[0]) for each in settings)])
     return [*(each for each in before if not of_hydra(each) and not re.match(rf"[+~]*({keys})\b", each)), *settings]
 
 

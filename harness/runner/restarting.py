@@ -15,7 +15,7 @@ from typing_extensions import override
 from hardware.real.world.world import SRUN, find_world
 from harness.core.checkpoints.folder import CheckpointFolder
 from harness.data_files import reads
-from harness.errors import UserError, require
+from harness.errors import TooManyFaults, UserError, require
 from harness.records import users_code
 from harness.records.canonical import differences, plain
 from harness.records.jobs import AUTO, Command, Job, jobs_of
@@ -180,8 +180,8 @@ def resumable_entries(setup: Setup, config: Mapping[str, Any], directory: Path, 
     return {"arguments": _without_resume(setup.invocation.arguments), "code": users_code.hashes(earlier)} | places
 
 
-def how_to_resume(setup: Setup, directory: Path) -> str:
-    """Return a sentence with the command that continues a run; "" if it has no checkpoint."""
+def how_to_resume(setup: Setup, directory: Path, failure: BaseException | None = None) -> str:
+    """Return a sentence with the command that continues a run after this failure; "" if it has no checkpoint."""
     if not setup.settings.checkpoint.is_on or (latest := CheckpointFolder(directory).latest()) is None:
         return ""
     command = typed("run")
@@ -189,7 +189,11 @@ def how_to_resume(setup: Setup, directory: Path) -> str:
         script = "run.py" if command.endswith("run.py") else f"--no-python {command}"
         command = f"srun -n {world.size} {command}" if world.launcher == SRUN else f"torchrun ... {script}"
     epoch = latest.samples / setup.problem.num_samples
-    return f"to continue from epoch {epoch:.3g}: {command} {shlex.quote(f'resume={shown(directory)}')}"
+    words = [f"resume={shown(directory)}"]
+    if isinstance(failure, TooManyFaults):  # the same faults come again, and would end the run at the same time
+        faults = setup.settings.faults
+        words.append(f"faults.max_restarts={max(10 * faults.max_restarts, len(faults.times_s), 10)}")
+    return f"to continue from epoch {epoch:.3g}: {command} {shlex.join(words)}"
 
 
 def _own(invocation: Invocation) -> list[Path]:

@@ -145,7 +145,7 @@ def _run(config: DictConfig, composed: Setup, screen: Console | None, resumes: b
             outcome.report(tracker)
         except KeyboardInterrupt as interrupt:
             raise KeyboardInterrupt(_interrupted(outcome, _when(outcome) or LATE, place)) from interrupt
-    way_on = how_to_resume(setup, directory) if outcome.status in ("failed", "interrupted") else ""
+    way_on = how_to_resume(setup, directory, outcome.failure) if outcome.status in ("failed", "interrupted") else ""
     if isinstance(outcome.failure, KeyboardInterrupt) or (outcome.was_told_to_stop and outcome.failure is None):
         when = _when(outcome, has_checkpoint=bool(way_on)) or LATE
         raise KeyboardInterrupt(f"{_interrupted(outcome, when, place)}\n{way_on}".strip())
