@@ -115,8 +115,9 @@ class HyperparameterSearch(GradientAlgorithm):
         numbers = [name for name, value in vars(self.optimizer).items() if isinstance(value, float)]
         for name, values in self._ranges():
             field, text = f"algorithm.space.{name}", self.space[name]
-            rule = f"must name settings of a trial ({', '.join([*OWN, *numbers])})"
-            require(name in (*OWN, *numbers), "algorithm.space", rule, name)
+            if name not in (*OWN, *numbers):
+                rule = f"must name settings of a trial ({', '.join([*OWN, *numbers])}), got {name!r}"
+                raise UserError(f"algorithm.space {rule}: set {field}=null", "algorithm.space")
             if name == "batch_size":
                 whole = values.kind == "one_of" and all(isinstance(each, int) and each >= 1 for each in values.numbers)
                 require(whole, field, "must be one_of(...) integers >= 1", text)

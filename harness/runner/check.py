@@ -18,6 +18,7 @@ from harness.records.canonical import first_difference, plain
 from harness.records.record import Record
 from harness.runner.budget_check import check_budget
 from harness.runner.float8_check import check_float8
+from harness.runner.kernel_check import name_kernel_obstacle
 from harness.runner.loader_check import check_loader
 from harness.runner.model_check import check_model, with_embeddings_named
 from harness.runner.resuming import check_lasting
@@ -334,7 +335,7 @@ def _why_rows_stay(setup: Setup) -> str:
     if not algorithm.releases_gil(problem):
         if algorithm.takes in KERNELS and algorithm.batch_size != 1:
             return f"{name} runs one only with algorithm.batch_size=1, got {algorithm.batch_size}"
-        return f"{name} has none" + (f" for {on}" if algorithm.takes in KERNELS else "")
+        return f"{name} has none" + (f" {name_kernel_obstacle(setup)}" if algorithm.takes in KERNELS else "")
     if algorithm.takes != "rows":
         return f"{name} keeps a value for each sample, which cannot be moved with its row"
     kernel = problem.kernel
@@ -386,7 +387,5 @@ def _notices_of_kernels(setup: Setup) -> list[str]:
         return [f"algorithm.batch_size=1 is slow on GPUs, where autograd takes a step for each sample: try {faster}"]
     if algorithm.takes not in KERNELS or algorithm.batch_size != 1 or algorithm.releases_gil(problem):
         return []
-    name, on = setup.choices["algorithm"], setup.choices["problem"]
-    return [
-        f"algorithm={name} has no native kernel for problem={on}: it uses torch's autograd, hundreds of times slower"
-    ]
+    lacks = f"algorithm={setup.choices['algorithm']} has no native kernel {name_kernel_obstacle(setup)}"
+    return [f"{lacks}: it uses torch's autograd, hundreds of times slower"]

@@ -94,7 +94,8 @@ class ByLabel(LocalData):
     @property
     @override
     def remedy(self) -> str:  # type: ignore[override]
-        return f"lower data.shards={self.shards}, or use fewer workers (hardware.num_workers)"
+        fewer = "use fewer workers (hardware.num_workers)"
+        return f"set data.shards=1, or {fewer}" if self.shards > 1 else f"{fewer}, since data.shards=1 is the least"
 
 
 @dataclass(frozen=True)
@@ -117,4 +118,5 @@ class Dirichlet(LocalData):
     @property
     @override
     def remedy(self) -> str:  # type: ignore[override]
-        return f"raise data.alpha={self.alpha:g}, take another seed, or use fewer workers (hardware.num_workers)"
+        alpha = max(1, 10 * self.alpha)
+        return f"set data.alpha={alpha:g}, take another seed, or use fewer workers (hardware.num_workers)"

@@ -25,7 +25,7 @@ import torch.distributed as dist
 from algorithms.parts.step.sums import FEW, round_into_, widened
 from harness.core.contract.preflight import Preflight
 from harness.environment.sizes import MIXED_WORKERS
-from harness.errors import require
+from harness.errors import UserError, require
 from harness.rules import Component
 
 ZERO = 1e-12  # smaller eigenvalues are rounding errors
@@ -113,9 +113,10 @@ def require_symmetric(mixing: Mixing, num_workers: int) -> None:
     Raises:
         UserError: if the matrix is unsuitable. The message names graphs that work.
     """
-    rule = "must be symmetric and the same at every step: use ring, torus, random_regular, complete or star, "
-    rule += "with algorithm.mixing.weighting=metropolis"
-    require(mixing.is_symmetric(num_workers), "algorithm/mixing", rule, mixing)
+    if not mixing.is_symmetric(num_workers):
+        rule = f"must be symmetric and the same at every step, got {mixing}"
+        fix = "algorithm/mixing=ring|torus|random_regular|complete|star algorithm.mixing.weighting=metropolis"
+        raise UserError(f"algorithm/mixing {rule}: use {fix}", "algorithm/mixing")
 
 
 def require_doubly_stochastic(mixing: Mixing, num_workers: int) -> None:

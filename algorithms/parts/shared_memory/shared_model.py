@@ -16,7 +16,7 @@ from algorithms.parts.shared_memory.layout import Layout, LayoutName, hottest, l
 from algorithms.parts.shared_memory.precision import Precision, encode
 from algorithms.parts.shared_memory.replicas import HotReplica, Merged, Merging, Replica, Shared, Sharing, as_it_is
 from harness.core.worker import Worker
-from harness.errors import require
+from harness.errors import UserError, require
 from harness.kernels.access import Access, Locking, lock_words, open_mutex
 from harness.kernels.base import Kernel, Model, SplitModel
 from harness.problems.base import Problem
@@ -84,12 +84,17 @@ class SharedModelAlgorithm(Algorithm):
             )
             return Preflight(notes=self._notes(problem.kernel), unused=self._unused())
         rule = "needs a native kernel (algorithm.batch_size=1, and a problem that has one, on CPUs)"
-        require(self.sharing != "hot_replica", "algorithm.sharing", f"hot_replica {rule}", self.sharing)
-        require(self.precision == "full", "algorithm.precision", f"{self.precision} {rule}", self.precision)
-        require(self.gradient_delay_s == 0, "algorithm.gradient_delay_s", rule, self.gradient_delay_s)
-        require(self.layout == "as_given", "algorithm.layout", f"{self.layout} {rule}", self.layout)
-        known = self.locking in ("none", "global_mutex")
-        require(known, "algorithm.locking", f"{self.locking} {rule}; use none or global_mutex", self.locking)
+        without_kernel: dict[str, tuple] = {
+            "sharing": ("shared", "replica_per_worker", "replica_per_node"),
+            "precision": ("full",),
+            "gradient_delay_s": (0,),
+            "layout": ("as_given",),
+            "locking": ("none", "global_mutex"),
+        }
+        for name, able in without_kernel.items():
+            if (value := getattr(self, name)) not in able:
+                field = f"algorithm.{name}"
+                raise UserError(f"{field}={value} {rule}: set {field}={'|'.join(map(str, able))}", field)
         return Preflight(unused=self._unused())
 
     def _can_renumber(self, kernel: Kernel) -> bool:
