@@ -4,6 +4,9 @@ An operator reads a shared model if it takes a tensor of its storage, and writes
 a list or as `out=`. Reading fetches the lines that the rank lacks; then writing makes the rank their only holder. Lines
 that are written without being read (`copy_`, `zero_`) are fetched all the same, as cores do; those of `out=` are only
 claimed. Views read nothing, nor do operators that use only a tensor's shape.
+
+Autocast casts a parameter while it holds the lock of its cache, which all threads share, so a rank must not be
+suspended there. Such a cast returns at once. It is timed and gets its values before the rank's next other operator.
 """
 
 from collections.abc import Callable, Iterator
@@ -14,7 +17,9 @@ import torch
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.shared_memory.shared_models import SharedModels
 from hardware.simulated.torch_backend.operators import LIKE, NEW, Operators, effects
-from harness.environment.torch_private import tree_leaves
+from harness.environment.torch_private import _disable_current_modes, tree_leaves
+
+_CAST = torch.ops.aten._to_copy.default
 
 
 class Landing(Operators):
@@ -30,9 +35,37 @@ class Landing(Operators):
     def __init__(self, engine: Engine, models: SharedModels, rank: int, charge: Callable[[float], None]) -> None:
         super().__init__()
         self._engine, self._models, self._rank, self._charge = engine, models, rank, charge
+        self._casts: list[tuple[torch.Tensor, tuple, dict]] = []  # the result and the arguments of each postponed cast
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         kwargs = kwargs or {}
+        if func is _CAST and _is_cached_by_autocast(args[0]):
+            return self._postpone_cast(args, kwargs)
+        if self._casts:
+            self._complete_casts()
+        return self._run_operator(func, args, kwargs)
+
+    def _postpone_cast(self, args: tuple, kwargs: dict) -> torch.Tensor:
+        """Return a cast without suspending the rank. If it reads a shared model or follows one that does, it is due."""
+        is_due = any(self._casts or self._models.shares_storage(each) for each in _plain_tensors(args[0]))
+        if self._engine.current.uncharged or not is_due:
+            return _CAST(*args, **kwargs)
+        with _disable_current_modes():
+            result = _CAST(*args, **kwargs)
+        self._casts.append((result, args, kwargs))
+        return result
+
+    def _complete_casts(self) -> None:
+        """Charge the postponed casts in their order, and give each the values that it reads at its virtual time."""
+        casts = self._casts
+        self._casts = []
+        for result, args, kwargs in casts:
+            values = self._run_operator(_CAST, args, kwargs)
+            with _disable_current_modes():
+                result.copy_(values)
+
+    def _run_operator(self, func: Any, args: tuple, kwargs: dict) -> Any:
+        """Run an operator at its virtual time, and charge the cache lines of the shared models that it touches."""
         if self._engine.current.uncharged or self._models.is_empty or not _touches_memory(func):
             return func(*args, **kwargs)
         read, written = self._shared(func, args, kwargs)
@@ -58,6 +91,15 @@ class Landing(Operators):
                     if name not in fills:
                         read.append(tensor)
         return read, written
+
+
+def _is_cached_by_autocast(tensor: torch.Tensor) -> bool:
+    """Return whether autocast would cast this tensor under the lock of its cache."""
+    if not (tensor.requires_grad and tensor.is_leaf and torch.is_autocast_cache_enabled()):
+        return False
+    # Inside a dispatch mode autocast always seems to be off, but the depth of its blocks is still counted.
+    torch.autocast_increment_nesting()
+    return torch.autocast_decrement_nesting() > 0
 
 
 def _touches_memory(func: Any) -> bool:
