@@ -80,6 +80,7 @@ class Execution:
         interleavings: the recorded decisions that depended on timing, by rank.
         failure: why the run did not finish, or None; what was observed until then is kept.
         measures: what the ranks have measured; `metrics` has its statistics.
+        may_hold_locks: whether a failed run has left a lock held in this process, which an evaluation might wait for.
     """
 
     observations: list[Observation] = field(default_factory=list)
@@ -91,6 +92,7 @@ class Execution:
     interleavings: list[Interleaving] = field(default_factory=list)
     failure: BaseException | None = None
     measures: list[Measures] = field(default_factory=list)
+    may_hold_locks: bool = False
 
     @property
     def run_s(self) -> float:

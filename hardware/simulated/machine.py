@@ -258,6 +258,7 @@ class Simulated(Hardware):
         with eager(), replay.installed(machine), kill_at(simulation, program.attempt):
             simulation.run(body, look, peers)
         execution.failure = simulation.failure
+        execution.may_hold_locks = any(not each.finished for each in machine.engine.stuck)
         if execution.failure is None:
             execution.workers = simulation.reports()
         execution.observations = sorted(machine.observations, key=lambda seen: seen.samples)

@@ -64,6 +64,7 @@ class Live(Monitor):
         self._cancelling, self._is_stopping = Cancelling(), False
         device = setup.problem.trial_device if self.trains and not setup.evaluates_on_workers else CPU
         self.evaluator = Evaluator(setup.problem, setup.settings.seed, device, self._cancelling.possible)
+        self._can_evaluate = True
         self._start_host_s = time.perf_counter()
         self._initial = [Observation(0.0, self._start_host_s, 0, 0, _NOTHING, milestone=-1)]
         self.rows: list[Row] = []
@@ -81,6 +82,11 @@ class Live(Monitor):
     @override
     def probes_from(self) -> float:
         return self.probes.wanted_from
+
+    @property
+    @override
+    def is_stopping(self) -> bool:
+        return self._is_stopping
 
     @property
     def knows_initial_metrics(self) -> bool:
@@ -200,7 +206,15 @@ class Live(Monitor):
     @override
     def give_up_pauses(self, reason: str) -> None:
         self._due_s = math.inf
-        self._console.say(f"note: further losses are evaluated after the run, since {reason}")
+        self.show_note(f"further losses are evaluated after the run, since {reason}")
+
+    @override
+    def show_note(self, text: str) -> None:
+        self._console.say(f"note: {text}")
+
+    def forgo_evaluations(self) -> None:
+        """Leave the snapshots that are still waiting without losses, since evaluating them might never end."""
+        self._can_evaluate = False
 
     def rewind(self, observations: Sequence[Observation], samples: int) -> BaseException | None:
         """Finish an execution's rows up to the checkpoint that the run restarts from. Return any error, or None."""
@@ -230,7 +244,8 @@ class Live(Monitor):
             self._probing.shutdown(wait=False)
             self._probing = None
         self._waiting.sort(key=_key)
-        failure = self._evaluate_rest(label) if self.trains and (self._waiting or self.probes.are_waiting) else None
+        has_rest = self.trains and self._can_evaluate and (self._waiting or self.probes.are_waiting)
+        failure = self._evaluate_rest(label) if has_rest else None
         self.probes.conclude([seen for seen in observations if seen.is_probe])
         observations, self._rates = [seen for seen in observations if not seen.is_probe], self._new_rates()
         found = [*([] if self.rows else [self._initial]), *points(observations, self._setup.num_workers)]

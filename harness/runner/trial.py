@@ -79,6 +79,8 @@ def execute(
     has_weights = is_trained and setup.settings.weights.save and live.last and not program.evaluates_on_workers
     weights = partial(_write, setup, live.last, home) if has_weights else None
     unsaved = _save(weights, home) if weights and home else None
+    if execution.may_hold_locks:
+        live.forgo_evaluations()
     unevaluated, cut = live.conclude(execution.observations, label)
     execution.observations = [seen for seen in execution.observations if not seen.is_probe]
     trains, rows, probes = live.trains, live.rows, live.probes.rows

@@ -1,11 +1,17 @@
 """Activities are threads of simulated ranks that take turns; signals are what they wait for."""
 
+import ctypes
 import threading
 from collections.abc import Callable
 
 
 class Aborted(BaseException):
     """Raised in an activity to end it when the run is over. A user's `except Exception` does not catch it."""
+
+
+def abort_thread(thread: threading.Thread) -> None:
+    """Raise `Aborted` in another thread, as soon as it executes Python code."""
+    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), ctypes.py_object(Aborted))
 
 
 class Died(BaseException):
@@ -76,6 +82,7 @@ class Activity:
         self.wake = lambda: None
         self.uncharged = 0  # the nesting depth of blocks that cost no virtual time
         self.thread: threading.Thread | None = None  # started when the activity first gets the baton
+        self.thread_id = 0  # the system's id of that thread, once it runs
         self.baton = threading.Lock()
         self.baton.acquire()
         self._owed_s = 0.0

@@ -1,16 +1,17 @@
-"""Finds the line of the user's code that an activity is running, for error messages."""
+"""Finds the line of the user's code that an activity is running, and words the errors that name it."""
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import cache
 from pathlib import Path
 from traceback import walk_tb
 from types import FrameType
 
-from hardware.simulated.engine.activity import Activity
+from hardware.simulated.engine.activity import Activity, TimedOut
 from harness.core import worker as harness_worker
+from harness.errors import TwinclockError, WorkerFailed
 from harness.problems import fake_tensors
-from harness.tracebacks import LIBRARIES, CodePlace
+from harness.tracebacks import LIBRARIES, CodePlace, shortened
 
 _OURS = (Path(__file__).parents[2], Path(harness_worker.__file__).parent, fake_tensors.__file__)
 _NOT_THE_USERS = (*map(str, _OURS), *LIBRARIES)
@@ -49,3 +50,31 @@ def frames(activities: Iterable[Activity]) -> dict[Activity, FrameType]:
     known = sys._current_frames()
     alive = {a: a.thread.ident or 0 for a in activities if a.thread is not None and not a.finished}
     return {activity: known[ident] for activity, ident in alive.items() if ident in known}
+
+
+def find_places(activities: Sequence[Activity]) -> dict[Activity, object]:
+    """Return where in the user's code each activity is."""
+    at = frames(activities)
+    return {each: code_place(at.get(each)) if each.where is None else each.where() for each in activities}
+
+
+def describe_waits(activities: Sequence[Activity]) -> str:
+    """Describe what every activity waits for and at which line. Activities with equal waits are grouped."""
+    at = find_places(activities)
+    waiting: dict[str, list[str]] = {}
+    for activity in activities:
+        reason = activity.waits_for if isinstance(activity.waits_for, str) else activity.waits_for()
+        waiting.setdefault(f"{reason}{at[activity]}", []).append(activity.name)
+    return "; ".join(
+        f"{names[0]} waits for {what}" if len(names) == 1 else f"{', '.join(names)} wait for {what}"
+        for what, names in waiting.items()
+    )
+
+
+def describe_failure(error: BaseException, what: str) -> TwinclockError:
+    """Return the error that users see for an exception in an activity or an event; `what` says which has failed."""
+    if isinstance(error, TwinclockError):
+        return error
+    if isinstance(error, TimedOut):
+        return WorkerFailed(f"{what}: {error.sentence()}")
+    return WorkerFailed(f"{what}: {read_of_values(error) or f'{type(error).__name__}: {error}'}", shortened(error))

@@ -13,11 +13,11 @@ rest of the simulation (`Engine.sync`) only where it can see or change what othe
     rank 1               run ── wait ▸ step, wake 0
 """
 
-import ctypes
 import heapq
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from array import array
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from itertools import count
@@ -25,17 +25,17 @@ from typing import NoReturn
 
 import simpy
 
-from hardware.simulated.engine.activity import Aborted, Activity, Died, Reason, Signal, TimedOut
-from hardware.simulated.engine.code_place import code_place, frames, read_of_values
+from hardware.simulated.engine.activity import Aborted, Activity, Died, Reason, Signal, TimedOut, abort_thread
+from hardware.simulated.engine.code_place import code_place, describe_failure, describe_waits, find_places
 from hardware.simulated.engine.own_process import (
     core_of_this_thread,
     old_objects_at_rest,
     silent_destructors,
     small_stacks,
     take_turns_on,
+    unlocked_cached_properties,
 )
 from harness.errors import TwinclockError, WorkerFailed
-from harness.tracebacks import shortened
 
 USUAL_S = (600.0, 1800.0)  # torch's default timeouts for NCCL and for gloo
 POLL_S = 1e-6  # virtual seconds of an unsuccessful poll, so that a polling loop advances time; assumed
@@ -71,6 +71,9 @@ class Engine:
         events: number of SimPy's events, actions and turns of activities so far.
         before_turn: is called with the rank of each activity that gets the baton.
         after_turn: is called by the thread of an activity before it waits for the baton.
+        activities: all activities so far.
+        stuck: the activities that the run has ended without; see `end_without`.
+        running: the system's id of the thread that holds the baton, in an array that native code can read.
     """
 
     def __init__(
@@ -86,7 +89,9 @@ class Engine:
         self.events = 0
         self.before_turn: Callable[[int], None] | None = None
         self.after_turn: Callable[[], None] | None = None
-        self._activities: list[Activity] = []
+        self.activities: list[Activity] = []
+        self.stuck: list[Activity] = []
+        self.running = array("q", [0])
         self._alive = 0
         self._agenda: list[tuple[float, int, int, Activity | Callable[[], None]]] = []  # a heap: time, rank, sequence
         self._sequence = count()
@@ -94,6 +99,11 @@ class Engine:
         self._stopping = False
         self._over = threading.Event()
         self._core = core_of_this_thread()
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the run is over, has failed or was interrupted."""
+        return self._stopping
 
     def use_all_cores(self) -> None:
         """Stop pinning activities to one core, since the threads that they start would inherit the pinning."""
@@ -103,7 +113,7 @@ class Engine:
         """Add an activity of `rank` that begins at `start_s`."""
         activity = Activity(rank, name, body, start_s)
         activity.wake = partial(self._make_ready, activity)
-        self._activities.append(activity)
+        self.activities.append(activity)
         self._alive += 1
         self._put(start_s, rank, activity)
         if rank in self.deaths:
@@ -125,7 +135,7 @@ class Engine:
         not return from C cannot be ended: its thread, and the threads that wait for it, are abandoned. They are
         daemons.
         """
-        with small_stacks(), old_objects_at_rest():
+        with small_stacks(), old_objects_at_rest(), unlocked_cached_properties():
             try:
                 self._pass_baton(self._next(None))
                 while not self._over.wait(LOOK_S) and not self._stopping:
@@ -212,6 +222,15 @@ class Engine:
         self._fail(error)
         raise error
 
+    def end_without(self, activity: Activity, failure: TwinclockError) -> None:
+        """End the run with an error from another thread, while `activity` holds the baton and is blocked.
+
+        The other activities end first. That releases the locks in their `with` blocks, so that it can usually end too.
+        """
+        self._fail(failure)
+        self.stuck.append(activity)
+        self._pass_baton(self._next(None))
+
     def place(self) -> object:
         """Return where in the user's code the current activity is."""
         return code_place(sys._getframe()) if self.current.where is None else self.current.where()
@@ -219,7 +238,7 @@ class Engine:
     def whereabouts(self) -> str:
         """Return the running activity and its line of user code: "rank 0, at train.py:5". Any thread may call this."""
         activity = self.current
-        return f"{activity.name}{_places([activity])[activity]}"
+        return f"{activity.name}{find_places([activity])[activity]}"
 
     def happen(self, signal: Signal) -> None:
         """Let a signal happen at SimPy's time."""
@@ -249,7 +268,7 @@ class Engine:
     def let_others_go(self) -> None:
         """Let all other activities that are ready at this instant go first, whatever their rank."""
         activity = self.current
-        behind_all = activity.rank + len(self._activities)
+        behind_all = activity.rank + len(self.activities)
         heapq.heappush(self._agenda, (self.env.now, behind_all, next(self._sequence), activity))
         self._suspend(activity, "its turn")
 
@@ -305,10 +324,12 @@ class Engine:
                 else:
                     env.step()
             except simpy.core.EmptySchedule:
-                self._fail(WorkerFailed(f"deadlock at {env.now:.6g} s of virtual time: {self._who_waits()}"))
+                waits = describe_waits(self.activities)
+                self._fail(WorkerFailed(f"deadlock at {env.now:.6g} s of virtual time: {waits}"))
             except Exception as error:  # raised by an event, not by the activity that happens to run it
-                self._fail(_as_failure(error, "the simulation failed"))
-        return caller or next((a for a in self._activities if a.thread is not None and not a.finished), None)
+                self._fail(describe_failure(error, "the simulation failed"))
+        unfinished = (each for each in self.activities if each.thread is not None and not each.finished)
+        return caller or next((each for each in unfinished if each not in self.stuck), None)
 
     def _pass_baton(self, activity: Activity | None) -> None:
         if activity is None:
@@ -321,10 +342,12 @@ class Engine:
             activity.thread = threading.Thread(target=self._live, args=(activity,), name=activity.name, daemon=True)
             activity.thread.start()
         else:
+            self.running[0] = activity.thread_id
             activity.baton.release()
 
     def _live(self, activity: Activity) -> None:
         """Run an activity in its thread, from its first turn to its end."""
+        self.running[0] = activity.thread_id = threading.get_native_id()
         if self._core:
             take_turns_on(self._core)
         try:
@@ -335,20 +358,21 @@ class Engine:
             activity.waits_for = f"nothing: it died at {activity.dies_s:.6g} s"
             self.died[activity.rank] = activity.dies_s
         except BaseException as error:
-            self._fail(_as_failure(error, f"{activity.name} failed"))
+            self._fail(describe_failure(error, f"{activity.name} failed"))
         else:
             activity.waits_for = "nothing: it has finished"
         activity.finished = True
-        self._alive -= 1
-        self._pass_baton(self._next(None) if self._alive else None)
+        if activity not in self.stuck:  # the baton was taken from a stuck activity
+            self._alive -= 1
+            self._pass_baton(self._next(None) if self._alive else None)
 
     def _interrupt(self) -> None:
         """Interrupt the running activity, wherever its Python code is, unless the run soon ends by itself."""
         if not self._over.wait(INTERRUPT_S) and (thread := self.current.thread) is not None:
-            ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), ctypes.py_object(Aborted))
+            abort_thread(thread)
 
     def _join(self) -> None:
-        begun = [activity for activity in self._activities if activity.thread is not None]
+        begun = [activity for activity in self.activities if activity.thread is not None]
         ended = sum(activity.finished for activity in begun)
         while begun and not self._over.wait(END_S):
             before, ended = ended, sum(activity.finished for activity in begun)
@@ -357,41 +381,18 @@ class Engine:
                 return
         for activity in begun:
             assert activity.thread is not None
-            activity.thread.join()
+            activity.thread.join(INTERRUPT_S if activity in self.stuck else None)
+            if activity.thread.is_alive():
+                abort_thread(activity.thread)
+                activity.thread.join(INTERRUPT_S)
 
     def _give_up(self) -> None:
         cause = "" if self._failure is None else f", after {self._failure}"
         self._failure = WorkerFailed(
             f"{self.current.name} does not end: it makes no call that could stop it, and its thread runs on"
-            f"{_places([self.current])[self.current]}{cause}"
+            f"{find_places([self.current])[self.current]}{cause}"
         )
 
     def _fail(self, failure: BaseException) -> None:
         self._failure = self._failure or failure
         self._stopping = True
-
-    def _who_waits(self) -> str:
-        """Describe what every activity waits for and at which line. Activities with equal waits are grouped."""
-        at = _places(self._activities)
-        waiting: dict[str, list[str]] = {}
-        for activity in self._activities:
-            reason = activity.waits_for if isinstance(activity.waits_for, str) else activity.waits_for()
-            waiting.setdefault(f"{reason}{at[activity]}", []).append(activity.name)
-        return "; ".join(
-            f"{names[0]} waits for {what}" if len(names) == 1 else f"{', '.join(names)} wait for {what}"
-            for what, names in waiting.items()
-        )
-
-
-def _places(activities: Sequence[Activity]) -> dict[Activity, object]:
-    """Return where in the user's code each activity is."""
-    at = frames(activities)
-    return {each: code_place(at.get(each)) if each.where is None else each.where() for each in activities}
-
-
-def _as_failure(error: BaseException, what: str) -> TwinclockError:
-    if isinstance(error, TwinclockError):
-        return error
-    if isinstance(error, TimedOut):
-        return WorkerFailed(f"{what}: {error.sentence()}")
-    return WorkerFailed(f"{what}: {read_of_values(error) or f'{type(error).__name__}: {error}'}", shortened(error))

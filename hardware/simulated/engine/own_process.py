@@ -6,7 +6,8 @@ import os
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
+from functools import cached_property
 
 from harness.environment.system import is_linux, pin
 
@@ -40,6 +41,24 @@ def old_objects_at_rest() -> Iterator[None]:
             gc.unfreeze()
         if is_outermost:
             _AT_REST.release()
+
+
+@contextmanager
+def unlocked_cached_properties() -> Iterator[None]:
+    """Let every `functools.cached_property` compute without a lock in this block, as it does since Python 3.12.
+
+    In Python 3.11 all instances of a class share that lock, so a rank that is suspended in a property would block the
+    next rank that reads the same property of its own object.
+    """
+    if sys.version_info >= (3, 12) or "lock" in vars(cached_property):
+        yield
+        return
+    no_lock = property(lambda _: nullcontext(), lambda self, lock: vars(self).update(lock=lock))
+    cached_property.lock = no_lock  # type: ignore[attr-defined]
+    try:
+        yield
+    finally:
+        del cached_property.lock  # type: ignore[attr-defined]
 
 
 @contextmanager

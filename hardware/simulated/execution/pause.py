@@ -21,6 +21,11 @@ class Pause:
         self._has_stopped = False
         self._changed = threading.Condition()
 
+    @property
+    def is_on(self) -> bool:
+        """Whether the running rank has stopped, and waits for the main thread."""
+        return self._has_stopped
+
     def offer(self, monitor: Monitor) -> None:
         """Pause the ranks and let the monitor evaluate, if the monitor asks for that. Call it in the main thread."""
         if not monitor.wants_pause():

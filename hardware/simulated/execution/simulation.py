@@ -15,6 +15,7 @@ from hardware.simulated.network.links import Traffic
 from hardware.simulated.network.protocol import Nccl
 from hardware.simulated.place import SimulatedPlace
 from hardware.simulated.torch_backend import torch_world
+from hardware.simulated.watchdog.stuck_ranks import Watchdog
 from hardware.timeline import events_kept
 from harness.errors import TwinclockError, UserError
 
@@ -60,8 +61,11 @@ class Simulation:
         """
         peers = self.machine.num_ranks if num_peers is None else num_peers
         lives = [partial(place.live, partial(body, place), peers) for place in self.places]
-        with torch_world.isolated(self._seed, self.machine.fake):
+        watchdog = Watchdog(self.machine.engine, self.machine.pause, self.machine.monitor)
+        with torch_world.isolated(self._seed, self.machine.fake), watchdog.watching():
             self.run_lives(lives, look)
+        if isinstance(self.failure, KeyboardInterrupt) and watchdog.finding:
+            self.failure.add_note(watchdog.finding)
 
     def run_lives(
         self, lives: Sequence[Callable[[], None]], look: Callable[[], None], stop: Callable[[], None] = lambda: None

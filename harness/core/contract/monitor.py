@@ -23,6 +23,11 @@ class Monitor:
         """The sample count from which probes are still needed; infinite once the target is met. It never falls."""
         return 0.0
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether a signal has asked the run to save a last checkpoint and stop."""
+        return False
+
     @staticmethod
     def of(progress: Callable[[int], None]) -> "Monitor":
         """Return `progress` if it is a monitor, or else wrap the plain callback in one."""
@@ -58,3 +63,6 @@ class Monitor:
 
     def give_up_pauses(self, reason: str) -> None:
         """Evaluate the remaining snapshots after the run, and tell the user why."""
+
+    def show_note(self, text: str) -> None:
+        """Tell the user something about the run while it goes on. Any thread may call this."""

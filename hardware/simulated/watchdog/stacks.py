@@ -1,0 +1,78 @@
+"""Tells from the Python stack of a waiting thread what kind of wait it is in, and where."""
+
+import dis
+import linecache
+import sys
+import threading
+from collections.abc import Mapping
+from traceback import walk_stack
+from types import FrameType
+
+from hardware.simulated.engine.activity import Activity
+from hardware.simulated.engine.code_place import code_place, is_the_users
+from harness.tracebacks import CodePlace
+
+# The packages and modules whose threads wake now and then to show progress, send logs or serve a notebook.
+_HOUSEKEEPERS = ["rich", "tqdm", "wandb", "sentry_sdk", "ipykernel", "IPython", "zmq", "debugpy", "execnet"]
+_HOUSEKEEPERS += ["pytest_timeout", "harness.api", "harness.commands", "harness.records", "harness.runner.lock"]
+
+
+def read_stacks() -> dict[int, FrameType]:
+    """Return the innermost frame of each of Python's other threads, by the system's id of the thread."""
+    frames = sys._current_frames()
+    del frames[threading.get_ident()]  # this frame refers to the mapping, and the cycle would keep all frames alive
+    return {each.native_id or 0: frames[each.ident] for each in threading.enumerate() if each.ident in frames}
+
+
+def is_taking_lock(frame: FrameType | None) -> bool:
+    """Return whether a thread acquires a lock of Python, and does not wait for a result or in other native code."""
+    if frame is None:
+        return False
+    code = frame.f_code
+    if code.co_filename == threading.__file__:
+        return code.co_name == "__enter__"  # of a `Condition`; the module's other waits are for events
+    if code.co_name == "acquire" or dis.opname[code.co_code[frame.f_lasti]] == "BEFORE_WITH":
+        return True
+    line = linecache.getline(code.co_filename, frame.f_lineno or 0)
+    return ".acquire(" in line or "lock.__enter__(" in line
+
+
+def is_held_by_this_process(frame: FrameType | None) -> bool:
+    """Return whether a thread enters a lock of `multiprocessing` that another thread of this process holds."""
+    if frame is None or frame.f_globals.get("__name__") != "multiprocessing.synchronize":
+        return False
+    lock = getattr(frame.f_locals.get("self"), "_semlock", None)
+    return lock is not None and lock.maxvalue == 1 and lock._count() > 0
+
+
+def is_housekeeper(frame: FrameType, waiting: FrameType | None) -> bool:
+    """Return whether a thread belongs to a library that only reports on the run, and that `waiting` has not called."""
+    outermost = next((name for name in reversed(_list_modules(frame)) if name != "threading."), "")
+    library = next((f"{name}." for name in _HOUSEKEEPERS if outermost.startswith(f"{name}.")), None)
+    return library is not None and not any(name.startswith(library) for name in _list_modules(waiting))
+
+
+def describe_place(frame: FrameType | None) -> str:
+    """Return ", at <file>:<line>" for the user's code of a stack, and the library's line if it waits in a library."""
+    if frame is None or frame.f_code.co_filename == threading.__file__ or is_the_users(frame.f_code.co_filename):
+        return str(code_place(frame))
+    inner = f"{frame.f_globals.get('__name__')}, line {frame.f_lineno}"
+    return f"{code_place(frame)} (in {inner})"
+
+
+def find_suspect(waiting: FrameType | None, suspended: Mapping[Activity, FrameType]) -> tuple[str, CodePlace] | None:
+    """Return the name and line of a suspended activity further down in the function in which `waiting` is blocked."""
+    while waiting is not None and waiting.f_code.co_name == "__enter__":
+        waiting = waiting.f_back
+    if waiting is None:
+        return None
+    for activity, innermost in suspended.items():
+        for frame, line in walk_stack(innermost):
+            if frame.f_code is waiting.f_code and line > (waiting.f_lineno or 0):
+                return activity.name, code_place(frame)
+    return None
+
+
+def _list_modules(frame: FrameType | None) -> list[str]:
+    """Return the modules of a stack from the innermost frame on, each with a final dot."""
+    return [] if frame is None else [f"{each.f_globals.get('__name__')}." for each, _ in walk_stack(frame)]
