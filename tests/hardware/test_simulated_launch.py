@@ -603,7 +603,7 @@ def test_a_rank_or_world_size_that_contradicts_the_launcher_is_refused(script, l
     """)
     status, _, errors = launch(path)
     assert status == 1 and errors.splitlines()[-1].startswith("error: init_process_group(rank=")
-    assert "rank 0 of 2" in errors and "RANK and WORLD_SIZE, at " in errors
+    assert re.search("rank [01] of 2", errors) and "RANK and WORLD_SIZE, at " in errors
 
 
 def test_a_rank_has_signals_and_a_profiler_of_its_own(script, launch):

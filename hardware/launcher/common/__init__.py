@@ -2,7 +2,8 @@
 
 options.py       what to run, and how torchrun would
 script.py        runs the script in a rank, and explains how it ended
-spawning.py      tells a script that starts its own ranks from a rank
+role.py          tells a script that starts its own ranks from a rank; waiting.py notices that it waits for others
+spawning.py      takes over the calls by which it starts processes
 launchers.py     recognises the launchers of other packages
 steps.py         counts its steps; updates.py finds those of a script without an optimizer
 wandb_calls.py   reads what it logs to W&B, and marks its W&B runs

@@ -59,6 +59,11 @@ def children(pid: int) -> set[int]:
     return found
 
 
+def descendants(pid: int) -> list[int]:
+    """Return all processes below one. Since Python 3.14, a DataLoader's workers are children of a fork server."""
+    return [each for child in children(pid) for each in (child, *descendants(child))]
+
+
 def kill(pid: int) -> None:
     """Kill a process and all below it."""
     below = children(pid)

@@ -1,104 +1,58 @@
-"""Tell a script that starts its own ranks, a parent, from one that torchrun starts in every rank.
+"""Take over the calls by which a script starts processes; `role.py` decides whether those are its ranks.
 
-Only running a script shows which it is. So if it may be a parent, rank 0 begins alone. When rank 0 makes a process
-group or a store, sleeps in a loop, or ends, the other ranks begin. When it starts ranks first, it is the parent, and
-they never begin.
+A process has to be set up before it runs. For that, this module looks at what its function is able to call.
 """
 # mypy: disable-error-code="attr-defined"
 
 import os
-import re
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from multiprocessing.process import BaseProcess
-from pathlib import Path
-from types import CellType, CodeType, FrameType, FunctionType, MethodType, ModuleType
+from types import CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 import torch.distributed as dist
 import torch.multiprocessing
 
-from hardware.launcher.common.options import Options
 from harness.tracebacks import LIBRARIES
 
 RAN_IN_EVERY_RANK = (
-    "the script ran in every rank until it started its own, and from there on once: write the word spawn anywhere in "
-    "the script, such as in a comment, so that all of it runs once"
-)
-SLEPT_FIRST = (
-    "the script slept in a loop, as a rank does that waits for others, so it ran in every rank until it started its "
-    "own, and from there on once: if that matters, move the loop behind the first spawn"
+    "the script ran in every rank until it started its own, and from there on once, since it had made a group, slept "
+    "in a loop, or waited after reading RANK or WORLD_SIZE: if that matters, do so only after the first spawn"
 )
 PARENT_JOINS = (
     "init_process_group in a script that has started ranks itself: a parent cannot be a rank too, so let it start all "
     "ranks, or none, and start other work with multiprocessing.Process"
 )
-_STARTS = re.compile(r"\b(ddp_)?spawn\b|\bstart_processes\b|(?<!psutil\.)\bProcess[()]")
-_IMPORTS = re.compile(r"^\s*(?:from\s+(\.*)([\w.]*)\s+import\s+\(?\s*(\w+)|import\s+([\w.]+))", re.M)
-_TEST_RUNNERS = ("pytest", "py.test", "unittest")
 _MAKE_GROUPS = {"init_process_group", "init_device_mesh"}
-_OURS = os.path.join(Path(__file__).parents[2], "")
-
-
-def may_spawn(options: Options) -> bool:
-    """Return whether the script runs tests, or it or a module of its folder names a way to start processes."""
-    source = options.source()
-    if source is None or options.script.name in _TEST_RUNNERS:
-        return True
-    folder, files = Path.cwd() if options.is_module else source.parent, [source.resolve()]
-    for file in files:
-        text = file.read_text("utf-8", "replace")
-        if _STARTS.search(text):
-            return True
-        files += [each for each in dict.fromkeys(_imported(text, file, folder)) if each not in files]
-    return False
-
-
-def _imported(text: str, file: Path, folder: Path) -> Iterator[Path]:
-    """Yield the files in a folder that the text of a file imports."""
-    for dots, package, name, module in _IMPORTS.findall(text):
-        base = file.parent.joinpath(*[".."] * (len(dots) - 1)) if dots else folder
-        path = base.joinpath(*(module or package).split("."))
-        for each in (f"{path}.py", path / "__init__.py", path / f"{name}.py"):
-            if os.path.isfile(each) and os.access(each, os.R_OK):
-                yield Path(each).resolve()
-
-
-class Sleeps:
-    """Notices a loop in which the script sleeps, since it may be waiting there for a file of another rank.
-
-    Attributes:
-        has_looped: whether a line of the user's has slept twice, outside a process group and a test runner.
-    """
-
-    def __init__(self) -> None:
-        self.has_looped, self._lines = False, set[tuple[str, int]]()
-
-    def add(self) -> None:
-        """Add the sleep that the calling code has asked for."""
-        frame: FrameType = sys._getframe()
-        while frame.f_code.co_filename.startswith(_OURS) and frame.f_back is not None:
-            frame = frame.f_back
-        line = frame.f_code.co_filename, frame.f_lineno
-        runs_tests = any(part in _TEST_RUNNERS for part in Path(sys.argv[0]).parts[-2:])
-        if not (line[0].startswith(LIBRARIES) or dist.is_initialized() or runs_tests):
-            self.has_looped |= line in self._lines
-            self._lines.add(line)
-
-    def note(self) -> str:
-        """Return the note for a script that has run in every rank, and then started its own."""
-        return SLEPT_FIRST if self.has_looped else RAN_IN_EVERY_RANK
+_PLACE = ("RANK", "LOCAL_RANK", "ROLE_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE", "ROLE_WORLD_SIZE")
 
 
 def is_a_rank(process: BaseProcess) -> bool:
     """Return whether a process is to run code of the user's that calls `init_process_group`, directly or not."""
-    reach = _Reach(type(process))
-    reach.follow([process._target, type(process).run])
-    if reach.has_code:  # else it is a library's process, such as a DataLoader's worker
-        reach.follow([*process._args, *process._kwargs.values()])
+    reach = _reach_of([process._target, type(process).run], [*process._args, *process._kwargs.values()], type(process))
     return bool(reach.names & _MAKE_GROUPS)
+
+
+def may_make_group(function: Callable[..., Any], arguments: Iterable[object]) -> bool:
+    """Return whether the function of a spawn is a library's, or can call `init_process_group`."""
+    reach = _reach_of([function], arguments)
+    return not reach.has_code or bool(reach.names & _MAKE_GROUPS)
+
+
+def may_read_node(function: Callable[..., Any], arguments: Iterable[object]) -> bool:
+    """Return whether the function of a spawn can read the number of its node."""
+    return bool(_reach_of([function], arguments).names & {"NODE_RANK", "GROUP_RANK"})
+
+
+def _reach_of(functions: Iterable[object], arguments: Iterable[object], owner: type = object) -> "_Reach":
+    reach = _Reach(owner)
+    reach.follow(functions)
+    if reach.has_code:  # else it is a library's process, such as a DataLoader's worker
+        reach.follow(arguments)
+    return reach
 
 
 class _Reach:
@@ -145,7 +99,8 @@ def _content(cell: CellType) -> object:
 
 
 def _names(code: CodeType) -> set[str]:
-    return set(code.co_names).union(*(_names(each) for each in code.co_consts if isinstance(each, CodeType)))
+    variables = {each for each in code.co_consts if isinstance(each, str) and each.endswith("_RANK")}
+    return variables.union(code.co_names, *(_names(each) for each in code.co_consts if isinstance(each, CodeType)))
 
 
 def take_over(
@@ -191,6 +146,27 @@ def apply_changes(changes: Mapping[str, str | None]) -> None:
             os.environ.pop(name, None)
         else:
             os.environ[name] = value
+
+
+def read_place() -> dict[str, str | None]:
+    """Return the variables that give this process its place among the ranks."""
+    return {name: os.environ.get(name) for name in _PLACE}
+
+
+def borrow_variables(lent: Mapping[str, str | None]) -> Callable[[], None]:
+    """Set variables of the parent, as a helper inherits them under torchrun.
+
+    Returns:
+        a function that gives this process its own values back, except where the script has set others.
+    """
+    own = {name: os.environ.get(name) for name in lent}
+    apply_changes(lent)
+
+    def restore_variables() -> None:
+        apply_changes({name: value for name, value in own.items() if os.environ.get(name) == lent[name]})
+        own.clear()
+
+    return restore_variables
 
 
 class OnArrival:

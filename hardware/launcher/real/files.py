@@ -1,6 +1,7 @@
 """The files through which the launcher and torchrun's ranks talk, and the attempts that follow from them."""
 
 import json
+import os
 import pickle
 import re
 import signal
@@ -16,6 +17,7 @@ import numpy as np
 
 from hardware.launcher.common.attempt import Attempt, Logged, last_of_all, measured, with_spawns
 from hardware.launcher.common.options import Options
+from hardware.launcher.common.role import Stage
 from hardware.launcher.common.script import Exited, failure_of
 from hardware.real.timing import timeline
 from hardware.real.timing.breakdown import Ledger, break_down
@@ -36,14 +38,12 @@ class Job:
         cpus: the CPUs of each rank, which then runs like a worker of `hardware=cpu`; None to leave ranks, gloo's
             threads and the memory allocator as they are under torchrun.
         everywhere: the CPUs that the launcher may use.
-        may_spawn: whether rank 0 begins alone.
     """
 
     options: Options
     outputs: dict[int, tuple[str, str]]
     cpus: Sequence[tuple[int, ...]] | None
     everywhere: set[int]
-    may_spawn: bool = False
 
     @property
     def shares_cores(self) -> bool:
@@ -82,6 +82,43 @@ class RankFiles:
         return found
 
 
+class RoleFiles:
+    """The files by which rank 0 tells the other ranks of an attempt, and the launcher, what the script is.
+
+    Attributes:
+        pid: has the process id of rank 0.
+        released: has the stage of the script up to which the other ranks may go on.
+        spawned: exists while the spawns of rank 0 count as its ranks.
+        grouped: exists once a process of a spawn has made a process group.
+        finished: exists once the script has ended in rank 0, whose process may live on.
+        shared: exists once the processes of a spawn have asked for a group with those of all other ranks.
+    """
+
+    def __init__(self, folder: Path, attempt: int) -> None:
+        self._stem = folder / str(attempt)
+        self.pid = self._stem.with_suffix(".pid")
+        self.released = self._stem.with_suffix(".released")
+        self.spawned = self._stem.with_suffix(".spawned")
+        self.grouped = self._stem.with_suffix(".grouped")
+        self.finished = self._stem.with_suffix(".finished")
+        self.shared = self._stem.with_suffix(".shared")
+
+    def release_ranks(self, stage: Stage) -> None:
+        """Let the other ranks go on up to a stage of the script."""
+        self.spawned.unlink(missing_ok=True)
+        unfinished = self._stem.with_suffix(f".{os.getpid()}.new")
+        unfinished.write_text(json.dumps(stage))
+        unfinished.rename(self.released)
+
+    def has_released(self, stage: Stage) -> bool:
+        """Return whether the other ranks may go on up to a stage of the script."""
+        return self.shared.exists() or (self.released.exists() and [*stage] <= json.loads(self.released.read_text()))
+
+    def name_count(self, spawn: int, count: int, is_final: bool) -> Path:
+        """Return the file that exists once a spawn has this number of processes, or will get no more than that."""
+        return self._stem.with_suffix(f".{spawn}.{count}.{'all' if is_final else 'started'}")
+
+
 def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
     """Return the attempts in which a rank has started; the run's clock starts with the first script.
 
@@ -103,7 +140,8 @@ def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
             attempt.failure = _failure(events, *statuses[number])
         else:
             _complete(attempt, files, events, start_s)
-        attempts.append(with_spawns(attempt, [*_spawns(folder, number)]))
+        spawns = [*_spawns(folder, number)] if RoleFiles(folder, number).spawned.exists() else []
+        attempts.append(with_spawns(attempt, spawns))
     return attempts
 
 

@@ -20,15 +20,15 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from hardware.launcher.common import wandb_calls
-from hardware.launcher.common.guard import children
+from hardware.launcher.common.guard import descendants
 from hardware.launcher.common.options import Options
 from hardware.launcher.common.output import open_standard_streams
 from hardware.launcher.common.script import Script, exit_status, note_of, seed_rank
-from hardware.launcher.common.spawning import apply_changes
+from hardware.launcher.common.spawning import apply_changes, borrow_variables
 from hardware.launcher.common.steps import Steps, Stopped
 from hardware.launcher.real.collectives import Collectives
-from hardware.launcher.real.files import Job, RankFiles
-from hardware.launcher.real.spawns import STOP, Parent, Seat
+from hardware.launcher.real.files import Job, RankFiles, RoleFiles
+from hardware.launcher.real.spawns import STOP, Parent, Seat, needs_other_ranks, resolve_size, watch_groups
 from hardware.real.timing.breakdown import Details, Ledger
 from hardware.real.timing.disturbance import TICK_S, CoreWatch
 from hardware.real.timing.meter import Meter
@@ -76,22 +76,22 @@ class _Cores(CoreWatch):
     @override
     def _cpu_times(self) -> tuple[float, float]:
         ended, ticks = os.times(), 0
-        for child in _descendants(os.getpid()):
+        for child in descendants(os.getpid()):
             with suppress(OSError):  # it has ended
                 ticks += sum(map(int, Path(f"/proc/{child}/stat").read_text().rpartition(")")[2].split()[11:15]))
         return time.process_time() + ended.children_user + ended.children_system + ticks * TICK_S, 0.0
 
 
-def _descendants(pid: int) -> list[int]:
-    """Return all processes below one. Since Python 3.14, a DataLoader's workers are children of a fork server."""
-    return [each for child in children(pid) for each in (child, *_descendants(child))]
-
-
 class Recorder:
-    """Records what the script of this process does from now on."""
+    """Records what the script of this process does from now on.
+
+    Attributes:
+        after_step: is called at the end of each step.
+    """
 
     def __init__(self, job: Job, rank: int, files: RankFiles) -> None:
         self._job, self._files, self._pid = job, files, os.getpid()
+        self.after_step: Callable[[], None] = lambda: None
         self._journal = os.open(files.journal, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         self._stopwatch = ScriptStopwatch()
         self._meter = Meter(self._stopwatch)
@@ -136,6 +136,7 @@ class Recorder:
         self._collectives.release()
         self._collectives.sent.cut()
         os.write(self._journal, b'["stepped", %.9f]\n' % time.perf_counter())
+        self.after_step()
 
     def finish(self) -> None:
         """Write the ledger, whose CPU time and bytes cover what `Attempt.workers` does."""
@@ -167,7 +168,8 @@ def main() -> None:
     """Run the job in the folder that the command line names, as the rank that torchrun's environment names."""
     folder, rank = Path(sys.argv[1]), int(os.environ["RANK"])
     job, attempt = Job.read(folder), int(os.environ["TORCHELASTIC_RESTART_COUNT"])
-    options, parent = job.options, Parent(folder, attempt, rank, job.may_spawn)
+    options = job.options
+    parent = Parent(folder, attempt, rank, knows_rank=bool(options.rank_flag))
     if not parent.is_needed():
         os._exit(0)
     seed_rank(options.seed, rank)
@@ -177,6 +179,7 @@ def main() -> None:
         recorder.close()
         _take(seat, job)
 
+    recorder.after_step = parent.role.note_step
     parent.install(forked, partial(recorder.write, "note"))
     try:
         _script(options).run(rank)
@@ -185,7 +188,7 @@ def main() -> None:
         sys.exit(getattr(error, "status", 1))
     except KeyboardInterrupt:
         sys.exit(130)  # the launcher says so, once for all ranks
-    parent.become_rank()
+    parent.finish()
     _end(recorder, options)
 
 
@@ -204,6 +207,7 @@ def _take(seat: Seat, job: Job) -> None:
     errors, bootstrap = os.dup(2), BaseProcess._bootstrap  # type: ignore[attr-defined]
     recorder = _begin(job, seat.rank, RankFiles(Path(seat.folder), seat.attempt, seat.rank, seat.number))
     open_standard_streams()
+    _watch_first_group(seat, recorder)
 
     def recorded(run: Callable[[], None]) -> None:
         try:
@@ -224,6 +228,30 @@ def _take(seat: Seat, job: Job) -> None:
         return bootstrap(process, *arguments, **options)
 
     BaseProcess._bootstrap = begin  # type: ignore[attr-defined]
+
+
+def _watch_first_group(seat: Seat, recorder: Recorder) -> None:
+    """Let the first process group of a spawned process decide whether its parent is a rank of torchrun."""
+    files = RoleFiles(Path(seat.folder), seat.attempt)
+    restore_variables = borrow_variables({} if seat.may_group else seat.inherited)
+    is_first = True
+
+    def note_group(size: int | None) -> None:
+        nonlocal is_first
+        if not is_first:
+            return
+        is_first = False
+        restore_variables()
+        if needs_other_ranks(seat, resolve_size(size)):
+            recorder.close()  # the children of the other ranks do not record either
+            unchanged = [name for name, value in seat.variables.items() if os.environ.get(name) == value]
+            apply_changes({name: seat.inherited[name] for name in unchanged})
+            files.spawned.unlink(missing_ok=True)
+            files.shared.touch()
+        else:
+            files.grouped.touch()
+
+    watch_groups(note_group)
 
 
 def _script(options: Options) -> Script:

@@ -18,7 +18,6 @@ from hardware.launcher.common.guard import guarded
 from hardware.launcher.common.memory_guard import PREDICT_SIMULATED, MemoryGuard
 from hardware.launcher.common.options import Options
 from hardware.launcher.common.output import Output
-from hardware.launcher.common.spawning import may_spawn
 from hardware.launcher.real.files import Job, read_attempts
 from hardware.real.cores import cuda, simd
 from hardware.real.gpus import Gpus
@@ -74,7 +73,7 @@ def execute(hardware: Hardware, options: Options) -> list[Attempt]:
         }
         paths = {rank: (out.path, errors.path) for rank, (out, errors) in outputs.items()}
         cpus = _cpus(hardware)
-        Job(options, paths, cpus, os.sched_getaffinity(0), may_spawn(options)).write(folder)
+        Job(options, paths, cpus, os.sched_getaffinity(0)).write(folder)
         status, ending = _torchrun(hardware, options, folder, [each for pair in outputs.values() for each in pair])
         log = (folder / "log").read_text("utf-8", "replace")
         attempts = read_attempts(folder, num_ranks, log) or [Attempt()]

@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial, wraps
 from multiprocessing.process import BaseProcess
 from pathlib import Path
@@ -20,15 +21,16 @@ import torch.distributed as dist
 from torch.distributed import distributed_c10d as c10d
 
 from hardware.launcher.common import spawning
+from hardware.launcher.common.role import Role, Stage
 from hardware.launcher.common.steps import Stopped
-from harness.errors import UserError
+from hardware.launcher.real.files import RankFiles, RoleFiles
 from twinclock_imports.shared_names import BEGIN
 
 STOP = signal.SIGRTMAX - 1  # tells the parent that a rank has taken the steps of --steps
 _START = BaseProcess.start
 _AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"
-_PARENT, _RANKS = "parent", "ranks"
-_LOOK_S, _END_S = 0.005, 30.0  # between two looks at rank 0's decision; for stopped ranks to end
+_LOOK_S = 0.02  # between two looks at the decision of rank 0
+_END_S = 30.0  # for stopped ranks to end
 
 
 class Seat(NamedTuple):
@@ -39,6 +41,9 @@ class Seat(NamedTuple):
         attempt, number: the numbers of the attempt and of its spawn.
         variables: the environment variables to change; None removes one.
         parent: the process id of the parent.
+        inherited: the parent's values of `variables`, which it would have under torchrun.
+        may_group: whether it has its own variables from the start, and not only once it makes a process group.
+        num_ranks: the number of torchrun's ranks.
     """
 
     folder: str
@@ -47,36 +52,116 @@ class Seat(NamedTuple):
     rank: int
     variables: dict[str, str | None]
     parent: int
+    inherited: dict[str, str | None]
+    may_group: bool
+    num_ranks: int
+
+
+@dataclass
+class _Spawn:
+    """The processes that the script has started together; `role.Spawned` documents the methods.
+
+    Args:
+        size: their number; None if they are started one by one.
+    """
+
+    folder: Path
+    attempt: int
+    number: int
+    size: int | None
+    may_group: bool
+    is_awaited: bool
+    processes: list[BaseProcess] = field(default_factory=list)
+
+    def is_running(self) -> bool:
+        return not self.processes or any(not each._closed and each._popen.returncode is None for each in self.processes)
+
+    def has_group(self) -> bool:
+        return RoleFiles(self.folder, self.attempt).grouped.exists()
+
+    def has_stepped(self) -> bool:
+        files = (RankFiles(self.folder, self.attempt, rank, self.number) for rank in range(len(self.processes)))
+        return any(each.events()["stepped"] for each in files)
+
+
+def needs_other_ranks(seat: Seat, size: int) -> bool:
+    """Return whether a spawned process asks for a group that has the spawns of all of torchrun's ranks.
+
+    That is so in a script whose ranks each train in a child process. The call waits until the parent has started a
+    whole group, or all of its processes.
+    """
+    files = RoleFiles(Path(seat.folder), seat.attempt)
+    num_ranks = seat.num_ranks
+    if num_ranks == 1 or size < num_ranks or size % num_ranks:
+        return False
+    counts = range(1, size)
+    while not files.name_count(seat.number, size, is_final=False).exists():
+        if final := [count for count in counts if files.name_count(seat.number, count, is_final=True).exists()]:
+            return final == [size // num_ranks]
+        time.sleep(_LOOK_S)
+    return False
+
+
+def resolve_size(size: int | None) -> int:
+    """Return the size of the default group, given the argument of the script."""
+    return size if size is not None and size > 0 else int(os.environ.get("WORLD_SIZE", 1))
+
+
+def watch_groups(before: Callable[[int | None], None]) -> None:
+    """Call a function with the size that the script asks for, whenever this process is about to make a group."""
+    c10d.rendezvous = _announcing(c10d.rendezvous, 2, before)
+    c10d._new_process_group_helper = _announcing(c10d._new_process_group_helper, 0, before)
+
+
+def _announcing(function: Callable[..., Any], size_at: int, before: Callable[[int | None], None]) -> Callable[..., Any]:
+    """Return a function that first passes its argument of the world size to `before`, but not in a forked process."""
+    pid = os.getpid()
+
+    @wraps(function)
+    def call(*arguments: Any, **options: Any) -> Any:
+        if os.getpid() == pid:
+            before(options.get("world_size", arguments[size_at] if arguments[size_at:] else None))
+        return function(*arguments, **options)
+
+    return call
 
 
 class Parent:
     """The part of a torchrun rank that starts ranks.
 
     Args:
-        is_alone: whether the other ranks wait until rank 0 has shown whether it is a parent.
+        knows_rank: see `Role`.
+
+    Attributes:
+        role: decides whether the script is a parent.
     """
 
-    def __init__(self, folder: Path, attempt: int, rank: int, is_alone: bool) -> None:
-        self._folder, self._attempt, self._rank, self._is_alone = folder, attempt, rank, is_alone
-        self._role, self._is_parent = folder / f"{attempt}.role", False
+    def __init__(self, folder: Path, attempt: int, rank: int, knows_rank: bool) -> None:
+        self._folder, self._attempt, self._rank = folder, attempt, rank
+        self._files = RoleFiles(folder, attempt)
         self._environment = dict(os.environ)
-        self._processes: list[BaseProcess] = []  # those of the last spawn
-        self._size: int | None = None  # that of the last spawn; None if its processes were started one by one
-        self._number, self._port, self._sleeps = 0, "", spawning.Sleeps()
+        self._spawn = _Spawn(folder, attempt, 0, 0, may_group=False, is_awaited=False)  # the last one
+        self._port = ""
+        self.role = Role(rank == 0, int(os.environ["WORLD_SIZE"]), knows_rank, self._release)
 
     def is_needed(self) -> bool:
-        """Return whether this rank runs the script, after waiting for rank 0 if that begins alone."""
-        if self._is_alone and self._rank == 0:
-            self._say(str(os.getpid()))
-        while self._is_alone and self._rank:
+        """Return whether this rank goes on with the script, after waiting for the decision of rank 0."""
+        files = self._files
+        if self._rank == 0:
+            files.pid.write_text(f"{os.getpid()}\n")
+            return True
+        while not files.has_released(self.role.stage):
+            if files.grouped.exists():
+                return False
             with suppress(FileNotFoundError):
-                if not (role := self._role.read_text()).isdecimal() or not Path("/proc", role).exists():
-                    return role != _PARENT
+                pid, is_whole, _ = files.pid.read_text().partition("\n")
+                if files.finished.exists() or (is_whole and not Path("/proc", pid).exists()):
+                    return not files.spawned.exists()
             time.sleep(_LOOK_S)
         return True
 
     def install(self, seated: Callable[[Seat], None], note: Callable[[str], None]) -> None:
-        """Replace the calls that start processes, and in a rank 0 that begins alone those that make groups or sleep.
+        """Replace the calls that start processes or make groups, and in rank 0 those that make stores or sleep.
 
         Args:
             seated: makes a forked process a rank.
@@ -85,12 +170,20 @@ class Parent:
         self._seated, self._note = seated, note
         spawning.take_over(self._start_processes, self._start_rank)
         signal.signal(STOP, self._stop)
-        if self._is_alone and self._rank == 0:
-            dist.TCPStore.__init__ = self._meeting(dist.TCPStore.__init__, 3)
-            dist.FileStore.__init__ = self._meeting(dist.FileStore.__init__, 2)
-            c10d.rendezvous = self._meeting(c10d.rendezvous, 2, is_group=True)
-            c10d._new_process_group_helper = self._meeting(c10d._new_process_group_helper, 0, is_group=True)
+        watch_groups(self._before_group)
+        if self._rank == 0:
+            dist.TCPStore.__init__ = _announcing(dist.TCPStore.__init__, 3, self._before_store)
+            dist.FileStore.__init__ = _announcing(dist.FileStore.__init__, 2, self._before_store)
             time.sleep = self._sleeping(time.sleep)
+            self.role.watch()
+
+    def finish(self) -> None:
+        """Decide what the script was, now that it has ended."""
+        self.role.finish()
+        if self._rank == 0:
+            self._files.finished.touch()
+        if self.role.has_begun_as_rank:
+            self._note(spawning.RAN_IN_EVERY_RANK)
 
     def _sleeping(self, sleep: Callable[[float], None]) -> Callable[..., None]:
         """Return a function that first lets the other ranks begin, if the script may be waiting for them."""
@@ -98,61 +191,54 @@ class Parent:
 
         @wraps(sleep)
         def call(seconds: float) -> None:
-            if self._is_alone and (os.getpid(), threading.get_ident()) == owner:
-                self._sleeps.add()
-                if self._sleeps.has_looped:
-                    self.become_rank()
+            if not self.role.is_rank and (os.getpid(), threading.get_ident()) == owner:
+                self.role.waiting.note_sleep()
             sleep(seconds)
 
         return call
 
-    def _meeting(self, function: Callable[..., Any], size_at: int, is_group: bool = False) -> Callable[..., Any]:
-        """Return a function that first lets the other ranks begin, unless its argument of the world size is 1."""
-        pid = os.getpid()
+    def _before_store(self, size: int | None) -> None:
+        if size != 1:
+            self.role.note_wait()
 
-        @wraps(function)
-        def call(*arguments: Any, **options: Any) -> Any:
-            if options.get("world_size", arguments[size_at] if arguments[size_at:] else None) != 1:
-                if is_group and self._is_parent and os.getpid() == pid:
-                    raise UserError(spawning.PARENT_JOINS)
-                self.become_rank()
-            elif "MASTER_PORT" in spawning.changes_since(self._environment):  # where torchrun's store is not
-                os.environ.pop(_AGENT_STORE, None)
-            return function(*arguments, **options)
+    def _before_group(self, size: int | None) -> None:
+        size = resolve_size(size)
+        self.role.join_group(size)
+        if size == 1 and not self.role.is_rank and "MASTER_PORT" in spawning.changes_since(self._environment):
+            os.environ.pop(_AGENT_STORE, None)  # torchrun's store is not at that port
 
-        return call
+    def _release(self, stage: Stage) -> None:
+        if self._rank == 0:
+            self._files.release_ranks(stage)
 
-    def become_rank(self) -> None:
-        """Let the other ranks begin, if they wait."""
-        if self._is_alone and self._rank == 0:
-            self._is_alone = False
-            self._say(_RANKS)
-
-    def _say(self, role: str) -> None:
-        (unfinished := self._role.with_suffix(".new")).write_text(role)
-        unfinished.rename(self._role)
-
-    def _begin_spawn(self, size: int | None) -> None:
-        if self._rank:
+    def _takes_as_spawn(self, may_group: bool) -> bool:
+        """Return whether the processes that the script is starting are recorded. Other ranks wait here for rank 0."""
+        if self._files.shared.exists() or not self.role.note_start(may_group):
+            return False
+        if self._rank and not self.is_needed():
             os._exit(0)
-        if not self._is_parent:
-            if not self._is_alone and self._environment["WORLD_SIZE"] != "1":
-                self._note(self._sleeps.note())
-            self._is_parent, self._is_alone = True, False
-            self._say(_PARENT)
+        return self._rank == 0
+
+    def _begin_spawn(self, size: int | None, may_group: bool, is_awaited: bool) -> None:
+        self._spawn = _Spawn(self._folder, self._attempt, self._spawn.number + 1, size, may_group, is_awaited)
+        self.role.add_spawn(self._spawn)
+        self._files.spawned.touch()
         with socket.create_server(("127.0.0.1", 0)) as free:
             self._port = str(free.getsockname()[1])
-        self._number, self._size, self._processes = self._number + 1, size, []
 
     def _start_processes(
         self, of_torch: Callable[..., Any], fn: Any, args: Any = (), nprocs: int = 1, *others: Any, **options: Any
     ) -> Any:
         __tracebackhide__ = True  # from pytest
-        if spawning.has_peers():
-            return of_torch(fn, args, nprocs, *others, **options)
-        self._begin_spawn(nprocs)
+        may_group = spawning.may_make_group(fn, args)
+        join = others[0] if others else options.pop("join", True)
+        with self.role.lock:
+            is_spawn = nprocs > 0 and self._takes_as_spawn(may_group)
+            if is_spawn:
+                self._begin_spawn(nprocs, may_group, join)
+        if not is_spawn:
+            return of_torch(fn, args, nprocs, join, *others[1:], **options)
         with patch.object(BaseProcess, "start", lambda process: self._seat(process, _START)):
-            join = others[0] if others else options.pop("join", True)
             context = of_torch(fn, args, nprocs, False, *others[1:], **options)
         while join and not context.join():
             pass
@@ -160,20 +246,26 @@ class Parent:
 
     def _start_rank(self, process: BaseProcess, start: Callable[[BaseProcess], None]) -> None:
         """Start a rank. It begins a new spawn if the parent has seen all earlier ones end."""
-        if self._size is not None or all(
-            each._closed or each._popen.returncode is not None for each in self._processes
-        ):
-            self._begin_spawn(None)
-        self._seat(process, start)
+        with self.role.lock:
+            is_spawn = self._takes_as_spawn(may_group=True)
+            if is_spawn and (self._spawn.size is not None or not self._spawn.is_running()):
+                self._begin_spawn(None, may_group=True, is_awaited=False)
+        if is_spawn:
+            self._seat(process, start)
+        else:
+            start(process)
 
     def _seat(self, process: BaseProcess, start: Callable[[BaseProcess], None]) -> None:
-        rank = len(self._processes)
+        spawn = self._spawn
+        rank = len(spawn.processes)
         own: dict[str, str | None] = dict.fromkeys(("RANK", "LOCAL_RANK", "ROLE_RANK"), str(rank))
         own |= {"MASTER_PORT": self._port, _AGENT_STORE: None}
-        if self._size is not None:
-            own |= dict.fromkeys(("WORLD_SIZE", "LOCAL_WORLD_SIZE", "ROLE_WORLD_SIZE"), str(self._size))
+        if spawn.size is not None:
+            own |= dict.fromkeys(("WORLD_SIZE", "LOCAL_WORLD_SIZE", "ROLE_WORLD_SIZE"), str(spawn.size))
         own |= {name: value for name, value in spawning.changes_since(self._environment).items() if name in own}
-        seat = Seat(str(self._folder), self._attempt, self._number, rank, own, os.getpid())
+        inherited = {name: os.environ.get(name) for name in own} | spawning.read_place()
+        where = str(self._folder), self._attempt, spawn.number, rank
+        seat = Seat(*where, own, os.getpid(), inherited, spawn.may_group, int(self._environment["WORLD_SIZE"]))
         if (process._start_method or multiprocessing.get_start_method()) == "fork":
             process._bootstrap = partial(self._forked, process, seat)
             start(process)
@@ -183,10 +275,22 @@ class Parent:
             data = multiprocessing.spawn.get_preparation_data
             with patch.object(multiprocessing.spawn, "get_preparation_data", lambda name: data(name) | {"": arrival}):
                 start(process)
-        self._processes.append(process)
+        spawn.processes.append(process)
+        self._files.name_count(spawn.number, rank + 1, is_final=False).touch()
+        if spawn.size is None:
+            process.join = partial(self._join, spawn, process)  # type: ignore[assignment]
+        elif spawn.size == rank + 1:
+            self._files.name_count(spawn.number, spawn.size, is_final=True).touch()
+
+    def _join(self, spawn: _Spawn, process: BaseProcess, timeout: float | None = None) -> None:
+        """Wait for a process. A parent that does so without a timeout has started all that belong together."""
+        if timeout is None:
+            self._files.name_count(spawn.number, len(spawn.processes), is_final=True).touch()
+        type(process).join(process, timeout)
 
     def _forked(self, process: BaseProcess, seat: Seat, *arguments: Any, **options: Any) -> int:
         BaseProcess.start = _START
+        self.role.waiting.ignore_variables()
         self._seated(seat)
         return BaseProcess._bootstrap(process, *arguments, **options)
 
@@ -194,6 +298,6 @@ class Parent:
         """End the script when its ranks have written their records."""
         signal.signal(STOP, signal.SIG_IGN)
         give_up_s = time.monotonic() + _END_S
-        for process in self._processes:
+        for process in self._spawn.processes:
             process.join(max(0.0, give_up_s - time.monotonic()))
         raise Stopped

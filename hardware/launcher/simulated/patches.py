@@ -17,7 +17,6 @@ import torch.distributed.rpc
 from torch import distributed as dist
 from torch.distributed import distributed_c10d as c10d
 
-from hardware.launcher.common.spawning import PARENT_JOINS
 from hardware.launcher.simulated import nccl
 from hardware.launcher.simulated.cuda.opening import shared_by
 from hardware.launcher.simulated.ranks.store import FileStore, RankStore, TCPStore, passed_on
@@ -44,6 +43,7 @@ class _Here:
     num_ranks: int = 0
     parent: Parent | None = None  # None in a rank that was spawned
     child: bool = False  # whether a rank has forked this process
+    before_group: Callable[[], None] | None = None
 
 
 _here = _Here()
@@ -52,6 +52,11 @@ _here = _Here()
 def become(rank: int, clock: RankClock, store: RankStore, num_ranks: int = 0, parent: Parent | None = None) -> None:
     """Turn this process, which was forked within `patched`, into a rank."""
     vars(_here).update(vars(_Here(rank, clock, store, num_ranks, parent)))
+
+
+def call_before_group(function: Callable[[], None]) -> None:
+    """Call a function whenever this rank is about to make the default group."""
+    _here.before_group = function
 
 
 def _leave() -> None:
@@ -153,10 +158,10 @@ def _joined(rank: int, size: int) -> tuple[int, int]:
     """
     if _here.rank is None:
         raise UserError(NOT_A_RANK)
-    if _here.parent is not None and _here.parent.has_no_peers and (rank, size) == (0, 1):
-        return 0, 1  # as a test without a spawn makes it
-    if _here.parent is not None and _here.parent.has_spawned:
-        raise UserError(PARENT_JOINS)
+    if _here.parent is not None:
+        _here.parent.role.join_group(size if rank == 0 else None)
+        if not _here.parent.role.is_rank:
+            return 0, 1  # as a test without a spawn makes it
     if rank not in (-1, _here.rank) or size not in (-1, _here.num_ranks):
         asked = f"init_process_group(rank={rank}, world_size={size}) must agree with"
         own = f"this is rank {_here.rank} of {_here.num_ranks}"
@@ -166,13 +171,7 @@ def _joined(rank: int, size: int) -> tuple[int, int]:
             f"{asked} the order and the number of the processes that were started together: {own}; --nnodes says "
             "on how many nodes the script starts ranks"
         )
-    _meet_others()
     return _here.rank, _here.num_ranks
-
-
-def _meet_others() -> None:
-    if _here.parent is not None:
-        _here.parent.become_rank()
 
 
 @contextmanager
@@ -183,7 +182,9 @@ def _simulated_groups() -> Iterator[None]:
     def rendezvous(
         url: str, rank: int = -1, world_size: int = -1, **options: Any
     ) -> Iterator[tuple[RankStore | None, int | None, int]]:
-        if _here.parent is None or _here.parent.has_no_peers:  # the script may have set the variables itself
+        if _here.before_group is not None:
+            _here.before_group()
+        if _here.parent is None or not _here.parent.role.is_rank:  # the script may have set the variables itself
             rank = int(os.environ.get("RANK", -1)) if rank < 0 else rank
             world_size = int(os.environ.get("WORLD_SIZE", -1)) if world_size < 0 else world_size
         yield _here.store, *_joined(rank, world_size)
@@ -247,7 +248,8 @@ def _simulated_stores() -> Iterator[None]:
 
     def making(cls: type) -> Callable:
         def make(*arguments: Any, **options: Any) -> RankStore:
-            _meet_others()
+            if _here.parent is not None:
+                _here.parent.role.note_wait()
             return cls(_here.store, *arguments, **options)
 
         return make

@@ -22,9 +22,10 @@ from typing import Any, NoReturn
 
 import torch
 
-from hardware.launcher.common import spawning, wandb_calls
+from hardware.launcher.common import wandb_calls
 from hardware.launcher.common.options import Options
 from hardware.launcher.common.output import open_standard_streams
+from hardware.launcher.common.role import START
 from hardware.launcher.common.script import Script, note_of, seed_rank
 from hardware.launcher.common.steps import Steps
 from hardware.launcher.simulated import debugger, dtensor_speed, patches
@@ -41,7 +42,7 @@ from hardware.launcher.simulated.ranks.engine import RankEngine
 from hardware.launcher.simulated.ranks.store import RankStore
 from hardware.launcher.simulated.ranks.wire import Wire
 from hardware.launcher.simulated.spawns.child import Child, allow_gpus
-from hardware.launcher.simulated.spawns.parent import Parent, guard_other_processes, refuse_spawn
+from hardware.launcher.simulated.spawns.parent import Parent, guard_other_processes
 from hardware.launcher.simulated.spawns.server import Server
 from hardware.launcher.simulated.timing.script_costs import ScriptCosts
 from hardware.launcher.simulated.virtual_time import RankClock
@@ -70,7 +71,6 @@ class Life:
         start_s: the time of the run at which this attempt starts.
         names_gpus: whether the text of the script names GPUs.
         server: simulates the ranks that the script starts; None in these ranks.
-        may_spawn: whether rank 0 begins alone.
         spawn, children: the number of a spawn, and the processes that its ranks run in place of the script.
     """
 
@@ -84,7 +84,6 @@ class Life:
     start_s: float
     names_gpus: bool
     server: Server | None = None
-    may_spawn: bool = False
     spawn: int = 0
     children: Sequence[Child] = ()
 
@@ -92,11 +91,9 @@ class Life:
         """Run the script as a rank, and end the process."""
         machine = self.simulation.machine
         engine = RankEngine(rank, machine.engine.named(rank), machine.engine.deaths.get(rank, inf), wire)
-        if self.may_spawn and rank and not engine.ask("admission"):
-            os._exit(0)
-        parent, clock = None, RankClock(engine, self.began_s)
-        if self.server is not None:
-            parent = Parent(engine, self.server, self.options, self.environments, self.may_spawn, self.began_s)
+        parent = None if self.server is None else self._admit(engine, self.server)
+        clock = RankClock(engine, self.began_s)
+        if parent is not None:
             clock = RankClock(engine, self.began_s, parent.before_sleep)
         device = self._device(rank, engine)
         library = machine.fabric.protocol.library
@@ -126,6 +123,14 @@ class Life:
         engine.ask("finish")
         os._exit(0)
 
+    def _admit(self, engine: RankEngine, server: Server) -> Parent:
+        """Wait until this rank may run the script, and end the process if it never may."""
+        is_admitted, all_run = engine.ask("admission", START) if engine.current.rank else (True, False)
+        if not is_admitted:
+            os._exit(0)
+        has_deaths = bool(self.simulation.machine.engine.deaths)
+        return Parent(engine, server, self.options, self.environments, not all_run, self.began_s, has_deaths)
+
     def _device(self, rank: int, engine: RankEngine) -> RankHost:
         machine, pace = self.simulation.machine, self.simulation.paces[rank]
         if machine.compute.streams:
@@ -150,7 +155,7 @@ class Life:
         options, activity = self.options, engine.current
         activity.pay, activity.measure = partial(device.charge, 0.0), self.simulation.machine.compute.meter()
         dtensor_speed.speed_up()
-        Steps(partial(_end_step, engine), options.steps)
+        Steps(partial(_end_step, engine, parent), options.steps)
         tags = ["simulated", "fake"] if options.fake else ["simulated"]
         marks = wandb_calls.Marks(tags, self.identity, lambda: self.start_s + engine.now_s())
         wandb_calls.listen(lambda values: engine.tell("logged", engine.now_s(), values), marks)
@@ -167,15 +172,16 @@ class Life:
             script.run(rank)
             script.explain(rank, parent.finish)
             return
-        spawning.take_over(refuse_spawn, lambda process, start: start(process))
         if not self.children[rank].is_forked:
             script.prepare()
-        script.explain(rank, partial(self.children[rank].run, _fork_by_default))
+        script.explain(rank, partial(self.children[rank].run, _fork_by_default, patches.call_before_group))
 
 
-def _end_step(engine: RankEngine, parameters: object) -> None:
+def _end_step(engine: RankEngine, parent: Parent | None, parameters: object) -> None:
     end_kernel()  # a compiled optimizer's last kernel belongs to its step
     engine.ask("step")
+    if parent is not None:
+        parent.role.note_step()
 
 
 def _told(costs: ScriptCosts) -> dict[str, Any]:

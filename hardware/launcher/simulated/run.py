@@ -16,7 +16,6 @@ import torch
 from hardware.launcher.common.attempt import Attempt, with_spawns
 from hardware.launcher.common.memory_guard import PREDICT, MemoryGuard
 from hardware.launcher.common.options import Options
-from hardware.launcher.common.spawning import may_spawn
 from hardware.launcher.simulated.cuda import opening
 from hardware.launcher.simulated.environment import environments
 from hardware.launcher.simulated.patches import patched
@@ -105,13 +104,12 @@ def attempt(
         return outcome
 
     server = Server(spawned, options.steps)
-    of_script = partial(life, environments=added, server=server, may_spawn=may_spawn(options))
+    of_script = partial(life, environments=added, server=server)
     with server.serving() as spawns:
-        found, _, failed = _simulate(
-            hardware, options, partial(of_script, began_s=time.time() + start_s, start_s=start_s)
-        )
-    found.start_s = start_s
-    return with_spawns(found, spawns), None if failed is None else int(added[failed]["GROUP_RANK"])
+        outcome = _simulate(hardware, options, partial(of_script, began_s=time.time() + start_s, start_s=start_s))
+    outcome.attempt.start_s = start_s
+    node = None if outcome.failed is None else int(added[outcome.failed]["GROUP_RANK"])
+    return with_spawns(outcome.attempt, spawns if outcome.is_parent else []), node
 
 
 def later(hardware: Simulated, start_s: float) -> Simulated:
@@ -149,11 +147,12 @@ def _simulate(
     failed = next((rank for rank in ranks if rank.failure is not None and rank.failure is found.failure), None)
     unfinished = 0 if found.failure is None else 1 if failed is None else -signal.SIGTERM
     exit_codes = [0 if proxy.has_finished else int(unfinished) for proxy in proxies]
+    outcome = Outcome(found, exit_codes, None, any(proxy.has_group for proxy in proxies), gate.parents is not None)
     if failed is None:
-        return Outcome(found, exit_codes, None)
+        return outcome
     found.end_s = max(failed.failed_at_s, simulation.places[failed.rank].finish_s)
     exit_codes[failed.rank] = -failed.killed_by or getattr(found.failure, "status", 1)
-    return Outcome(found, exit_codes, failed.rank)
+    return outcome._replace(failed=failed.rank)
 
 
 def _nodes(hardware: Simulated, options: Options) -> np.ndarray:

@@ -1,12 +1,12 @@
 """Scripts that start their own ranks: the parent runs once, and each spawn is simulated or measured."""
 
-import sys
 from functools import partial
 from multiprocessing import Process
 from textwrap import dedent
 
 import pytest
 import torch.distributed as dist
+from cases import only
 from commands import module
 
 from hardware.launcher.common.spawning import is_a_rank
@@ -78,7 +78,7 @@ FAILS = """
         dist.barrier()
 
     if __name__ == "__main__":
-        for how in ("sys.exit(3)", "os.kill(os.getpid(), 9)", "dist.recv(torch.ones(1), 0)", "mp.spawn(print)"):
+        for how in ("sys.exit(3)", "os.kill(os.getpid(), 9)", "dist.recv(torch.ones(1), 0)"):
             try:
                 mp.spawn(work, (how,), nprocs=2)
             except mp.ProcessExitedException as error:
@@ -88,22 +88,21 @@ FAILS = """
         try:
             setup(0, 2)
         except ValueError as error:
-            print(str(error).split(": ")[1].partition(",")[0])
+            print("init_process_group" in str(error) and "let it start all ranks, or none" in str(error))
         mp.spawn(work, ("1 / 0",), nprocs=2)
 """
 
 
 def test_failures_come_back_as_torchs_exceptions(launch):
     done = launch(HEAD + FAILS, "--num-workers 2")
-    refused = "torch.multiprocessing.spawn cannot be simulated in a process that is a rank already"
-    expected = "1 3 None", "1 -9 SIGKILL", "deadlock", refused, "a parent cannot be a rank too"
+    expected = "1 3 None", "1 -9 SIGKILL", "deadlock", True
     assert done.lines == [f"[rank0] {each}" for each in expected]
     assert done.status == 1 and done.words.endswith("error: rank 1 failed: ZeroDivisionError: division by zero\n")
     assert "in work\n    eval(how)" in done.words and "launcher" not in done.words
 
 
-@pytest.mark.slow
-def test_real_ranks_get_the_parents_arguments_and_their_failure_is_named(launch):
+@pytest.mark.parametrize("method", only(["fork"], among=["fork", "spawn", "forkserver"]))
+def test_real_ranks_get_the_parents_arguments_and_their_failure_is_named(launch, method):
     script = """
     def work(rank, batch, results):
         results[rank] = batch.sum()
@@ -117,11 +116,11 @@ def test_real_ranks_get_the_parents_arguments_and_their_failure_is_named(launch)
         dist.destroy_process_group()
         batch, results = torch.randn(2), torch.zeros(2).share_memory_()
         try:
-            mp.spawn(work, (batch, results), nprocs=2)
+            mp.start_processes(work, (batch, results), nprocs=2, start_method=METHOD)
         finally:
             print((results == batch.sum()).tolist())
     """
-    done = launch(HEAD + script, "--hardware cpu --num-workers 2")
+    done = launch(HEAD + script.replace("METHOD", repr(method)), "--hardware cpu --num-workers 2")
     assert (done.status, done.lines) == (1, ["[rank0] [True, True]"]) and "every rank" not in done.words
     assert "assert rank == 0" in done.words and "error: rank 1 failed: AssertionError: one" in done.words
 
@@ -212,29 +211,6 @@ def test_each_node_has_a_parent_if_the_command_or_the_script_names_nodes(launch,
     assert flags == "sim_edges" or done.summary["sim/busiest_link"].startswith("card")
 
 
-@pytest.mark.parametrize("hardware", ["sim_ethernet", pytest.param("cpu", marks=pytest.mark.slow)])
-def test_a_script_that_could_spawn_but_makes_a_group_runs_in_every_rank(launch, hardware):
-    script = """
-    if "RANK" not in os.environ:
-        mp.spawn(train, (2, 3), nprocs=2)
-    train(int(os.environ["RANK"]), 2, 3)
-    """
-    summary = launch(HEAD + script, f"--hardware {hardware} --num-workers 2").summary
-    assert summary["comm/bytes_per_update"] == 2 * 1024 and "run/spawns" not in summary
-
-
-@pytest.mark.parametrize("hardware", ["sim_ethernet", pytest.param("cpu", marks=pytest.mark.slow)])
-def test_a_script_that_could_spawn_may_wait_for_the_file_of_another_rank(launch, hardware, monkeypatch):
-    script = """
-    open(f"ready{os.environ['RANK']}", "w").close()  # it does not spawn
-    while not os.path.exists("ready1"):
-        time.sleep(0.01)
-    train(int(os.environ["RANK"]), 2, 3)
-    """
-    monkeypatch.setitem(sys.modules, "blocked", None)
-    assert launch(HEAD + script, f"--hardware {hardware} --num-workers 2").summary["progress/update"] == 3
-
-
 def test_a_parent_that_sleeps_beside_its_ranks_does_not_run_ahead_of_them(launch):
     script = """
     if __name__ == "__main__":
@@ -244,16 +220,6 @@ def test_a_parent_that_sleeps_beside_its_ranks_does_not_run_ahead_of_them(launch
     """
     done = launch(HEAD + script, "--num-workers 2")
     assert done.lines == ["[rank0] True"] and "note: the parent slept while its ranks ran" in done.words
-
-
-def test_a_spawn_that_the_text_does_not_show_is_simulated_with_a_note(launch):
-    script = """
-    if __name__ == "__main__":
-        getattr(mp, "sp" + "awn")(train, (2, 3), nprocs=2)
-    """
-    done = launch(HEAD + script, "--num-workers 3")
-    assert "note: the script ran in every rank until it started its own" in done.words
-    assert [(each["ranks"], each["steps"]) for each in done.summary["run/spawns"]] == [(2, 3)]
 
 
 def test_a_suite_of_tests_runs_once_and_shows_the_assertion_that_fails(tmp_path):

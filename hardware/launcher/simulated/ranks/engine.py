@@ -127,24 +127,34 @@ class RankEngine:
                 self._requests.append(("forget", numbers))
             self.tell(request, *arguments)
             requests, self._requests = self._requests, []
-            try:
-                self._wire.send(requests)
-                self.current.local_s, moved, ended, error, answer = self._wire.receive()
-            except Ended:
-                if os.getppid() != self._launcher:  # its guard ends this process with all that it has started
-                    time.sleep(_END_S)
-                os._exit(1)
-            for number, peer, sparse, is_made_up in moved:
-                part = self._moving.pop(number)
-                part.peer = peer
-                part.parcel.unpack(sparse, is_made_up)
-            for number, at_s in ended:
-                self._ending.pop(number).ended.happen(at_s)
+            self.current.local_s, error, answer = self._exchange(requests)
         if self.current.measure is not None and in_main_thread():
             self.current.measure()  # forget the time that the messages took
         if error is not None:
             raise pickle.loads(error)
         return answer
+
+    def ask_aside(self, request: str, *arguments: Any) -> None:
+        """Send a request without the batch, and leave the rank's clock alone, so that any thread may at any time."""
+        with self._lock:
+            self._exchange([(request, *arguments)])
+
+    def _exchange(self, requests: list[tuple]) -> tuple[float, bytes | None, Any]:
+        """Send requests, and return the rank's time, the pickled error and the answer."""
+        try:
+            self._wire.send(requests)
+            local_s, moved, ended, error, answer = self._wire.receive()
+        except Ended:
+            if os.getppid() != self._launcher:  # its guard ends this process with all that it has started
+                time.sleep(_END_S)
+            os._exit(1)
+        for number, peer, sparse, is_made_up in moved:
+            part = self._moving.pop(number)
+            part.peer = peer
+            part.parcel.unpack(sparse, is_made_up)
+        for number, at_s in ended:
+            self._ending.pop(number).ended.happen(at_s)
+        return local_s, error, answer
 
     def poll(self, signal: Signal) -> bool:
         """Return whether a signal has happened by now; if not, asking takes virtual time, as in `Engine.poll`."""

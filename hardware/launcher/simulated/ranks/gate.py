@@ -1,29 +1,60 @@
-"""Hold the other ranks back until rank 0 has shown whether the script is a parent; see `common/spawning.py`."""
+"""Hold the other ranks back until rank 0 has shown whether the script is a parent; see `common/role.py`."""
 
 from collections.abc import Sequence
+from math import inf
 
+from hardware.launcher.common.role import START, Stage
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.engine.engine import Engine
 
 
 class Gate:
-    """Decides which ranks run the script.
+    """Decides which ranks run the script, and how far.
 
     Attributes:
-        parents: the ranks that go on as parents; None if the script has started no ranks.
+        parents: the ranks that have started spawns; None if there are none, or if those were only helpers.
     """
 
     def __init__(self, engine: Engine) -> None:
-        self._engine, self._opened = engine, Signal()
+        self._engine = engine
+        self._changed = Signal()
+        self._released: Stage | None = None
+        self._has_ended = False
         self.parents: Sequence[int] | None = None
 
-    def open(self, parents: Sequence[int] | None = None) -> None:
-        """Let the parents begin, or all ranks."""
-        self.parents = parents or self.parents
-        if not self._opened.happened:
-            self._engine.happen(self._opened)
+    def open(self, parents: Sequence[int]) -> None:
+        """Let the parents begin."""
+        self.parents = parents
+        self._wake_ranks()
 
-    def admits(self, rank: int) -> bool:
-        """Return whether a rank runs the script, after a wait that takes no virtual time."""
-        self._engine.wait(self._opened, "the first process group of rank 0", timed=False)
-        return self.parents is None or rank in self.parents
+    def release(self, stage: Stage) -> None:
+        """Let all ranks go on up to a stage of the script."""
+        if not self.has_released(stage):
+            self._released = stage
+            self.parents = None
+            self._wake_ranks()
+
+    def close(self) -> None:
+        """End all waits when rank 0 has ended. The ranks go on unless it was a parent."""
+        self._has_ended = True
+        self._wake_ranks()
+
+    def has_released(self, stage: Stage) -> bool:
+        """Return whether all ranks may go on up to a stage of the script."""
+        return (self._released is not None and stage <= self._released) or (self._has_ended and self.parents is None)
+
+    def admits(self, rank: int, stage: Stage = START) -> bool:
+        """Return whether a rank goes on at a stage of the script, after a wait that takes no virtual time."""
+        activity = self._engine.current
+        dies_s = activity.dies_s
+        activity.dies_s = inf  # the deaths of the hardware may be those of a spawn's ranks
+        while not (self.has_released(stage) or self._has_ended or rank in (self.parents or ())):
+            self._engine.wait(self._changed, "the first process group of rank 0", timed=False)
+        if self.has_released(stage):
+            activity.dies_s = dies_s
+        return self.has_released(stage) or rank in (self.parents or ())
+
+    def _wake_ranks(self) -> None:
+        changed = self._changed
+        self._changed = Signal()
+        self._engine.happen(changed)

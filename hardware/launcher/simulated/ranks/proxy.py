@@ -12,6 +12,7 @@ import torch
 import torch.distributed as dist
 
 from hardware.launcher.common.attempt import Logged
+from hardware.launcher.common.role import Stage
 from hardware.launcher.simulated.ranks.arena import Spec, Views
 from hardware.launcher.simulated.ranks.gate import Gate
 from hardware.launcher.simulated.ranks.processes import RankProcess
@@ -44,6 +45,7 @@ class Proxy:
         logged: what the script has logged to W&B.
         told: the results that the rank has sent at its end; see `Life`.
         has_finished: whether the rank has ended well.
+        has_group: whether the rank has made a process group.
     """
 
     def __init__(
@@ -66,8 +68,10 @@ class Proxy:
         self._moved: list[_Moved] = []  # exchanges whose values moved since the last answer
         self._ended: list[tuple[int, float]] = []
         self._activity: Activity
+        self._dies_s = inf  # the time of the rank's death, which is suspended while it is a parent
         self._answered = True  # whether the rank got its answer before this thread had its turn
         self.has_finished = False
+        self.has_group = False
         self._waits_cost = SharedCore.of(self._fabric.protocol, simulation.machine.num_ranks).prolongs_waits
 
     def live(self) -> None:
@@ -100,7 +104,7 @@ class Proxy:
             self.has_finished = True
         finally:
             if self._place.rank == 0:
-                self._gate.open()
+                self._gate.close()
             self._place.finish_s = min(activity.local_s, activity.dies_s)
             self._views.close()
             self._process.show_output(last=True)
@@ -125,14 +129,20 @@ class Proxy:
 
     # Each of the following methods carries out the request of its name.
 
-    def _on_admission(self) -> bool:
-        return self._gate.admits(self._place.rank)
+    def _on_admission(self, stage: Stage) -> tuple[bool, bool]:
+        """Return whether the rank goes on with the script, and whether all others do."""
+        return self._gate.admits(self._place.rank, stage), self._gate.has_released(stage)
 
-    def _on_decide(self, parents: list[int] | None) -> None:
-        self._gate.open(parents)
-        if parents is not None:
-            self._process.relay()
-            self._activity.dies_s = inf  # the deaths of the hardware are those of its ranks
+    def _on_spawn(self, parents: list[int]) -> None:
+        if self._place.rank == 0:
+            self._gate.open(parents)
+        self._process.relay()
+        self._dies_s = min(self._dies_s, self._activity.dies_s)
+        self._activity.dies_s = inf  # the deaths of the hardware are those of its ranks
+
+    def _on_release(self, stage: Stage) -> None:
+        self._gate.release(stage)
+        self._activity.dies_s = min(self._dies_s, self._activity.dies_s)
 
     def _on_place(self, path: str, line: int) -> None:
         self._where = CodePlace(path, line)
@@ -173,6 +183,7 @@ class Proxy:
         self._engine.sync()  # a loop that sleeps can be ended
 
     def _on_channel(self, number: int, name: str, ranks: tuple[int, ...], rank: int) -> None:
+        self.has_group = True
         self._channels[number] = self._fabric.channel((name, ranks), rank)
 
     def _on_connect(self, channel: int) -> None:

@@ -8,7 +8,7 @@ import pickle
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from multiprocessing import context, reduction, resource_sharer, spawn
 from multiprocessing.process import BaseProcess
@@ -19,7 +19,7 @@ import numpy as np
 import torch
 from torch.multiprocessing.reductions import reduce_tensor
 
-from hardware.launcher.common.spawning import apply_changes
+from hardware.launcher.common.spawning import apply_changes, borrow_variables
 from hardware.launcher.simulated.cuda.library import NoGpus, library
 from hardware.launcher.simulated.fake import values
 from hardware.launcher.simulated.timing.notes import note
@@ -36,11 +36,13 @@ class Child:
         load: returns the process in the rank, and prepares the rank as its start method does.
         variables: the environment variables that differ from those of a rank; None removes one.
         is_forked: whether the rank must be a fork of the parent, since nothing was pickled.
+        lent: the variables of the parent that the process has until it makes a process group.
     """
 
     load: Callable[[], BaseProcess]
     variables: Mapping[str, str | None]
     is_forked: bool
+    lent: Mapping[str, str | None] = field(default_factory=dict)
 
     @staticmethod
     def pickled(process: BaseProcess, variables: Mapping[str, str | None]) -> "Child":
@@ -67,13 +69,15 @@ class Child:
 
         return Child(load, variables, is_forked=True)
 
-    def run(self, before: Callable[[], None]) -> None:
+    def run(self, before: Callable[[], None], before_group: Callable[[Callable[[], None]], None]) -> None:
         """Run the process in this one, and raise what it raises.
 
         Args:
             before: is called just before the process's own code.
+            before_group: takes a function to call before the process makes a group.
         """
         apply_changes(self.variables)
+        before_group(borrow_variables(self.lent))
         process, raised = self.load(), list[BaseException]()
         run = process.run
 

@@ -4,18 +4,20 @@
 import multiprocessing
 import multiprocessing.spawn
 import os
-import re
 import signal
 import sys
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from math import inf
 from multiprocessing.connection import wait
 from multiprocessing.process import BaseProcess
 from typing import Any, NoReturn
 
 from hardware.launcher.common import spawning
 from hardware.launcher.common.options import Options
+from hardware.launcher.common.role import Role, Stage
 from hardware.launcher.common.steps import Stopped
 from hardware.launcher.simulated.ranks.engine import RankEngine
 from hardware.launcher.simulated.ranks.store import RankStore
@@ -23,7 +25,6 @@ from hardware.launcher.simulated.spawns.child import Child, send_any_tensor
 from hardware.launcher.simulated.spawns.server import STOP, Ending, Request, Server
 from hardware.launcher.simulated.spawns.spawn import Context, Handle, Spawn
 from hardware.launcher.simulated.timing.notes import note
-from harness.errors import UserError
 
 _GO = signal.SIGRTMAX - 2  # lets the main thread begin a spawn while it waits for something else, such as a queue
 _START = BaseProcess.start
@@ -49,8 +50,12 @@ class Parent:
 
     Args:
         environments: those of all ranks of the launcher's simulation.
-        is_alone: whether the other ranks wait until rank 0 has shown whether it is a parent.
+        is_alone: whether other ranks have yet to begin.
         began_s: what `time.time` says at virtual time 0.
+        has_deaths: whether ranks of the hardware die, which they can only once they have begun.
+
+    Attributes:
+        role: decides whether the script is a parent.
     """
 
     def __init__(
@@ -61,25 +66,17 @@ class Parent:
         environments: Sequence[Mapping[str, str]],
         is_alone: bool,
         began_s: float,
+        has_deaths: bool = False,
     ) -> None:
         self._engine, self._server, self._options, self._began_s = engine, server, options, began_s
         self._nodes = [int(each["GROUP_RANK"]) for each in environments]
-        self._is_alone, self._parents = is_alone and engine.current.rank == 0, list[int]()
+        self._parents: list[int] = []  # the ranks whose spawns are simulated together, once that is known
+        self._dies_s = engine.current.dies_s
         self._running: dict[Spawn, float] = {}  # the spawns that have begun and not ended, and when they began
         self._gathering: Spawn | None = None
         self._count, self._spawned_s, self._looks, self._is_starting = 0, 0.0, 0, False
         self._environment: dict[str, str] = {}
-        self._sleeps = spawning.Sleeps()
-
-    @property
-    def has_spawned(self) -> bool:
-        """Whether the script has started ranks."""
-        return bool(self._parents)
-
-    @property
-    def has_no_peers(self) -> bool:
-        """Whether no other rank runs the script beside this one."""
-        return self._is_alone or self.has_spawned
+        self.role = Role(is_alone, len(environments), bool(options.rank_flag) or has_deaths, self._release)
 
     def install(self) -> None:
         """Replace the calls that start processes, just before the script begins."""
@@ -87,28 +84,29 @@ class Parent:
         spawning.take_over(self._start_processes, self._start_rank)
         signal.signal(_GO, lambda *_: None if self._is_starting else self._begin())
         signal.signal(STOP, _stop)
-
-    def become_rank(self) -> None:
-        """Let the other ranks begin, if they wait."""
-        if self._is_alone:
-            self._is_alone = False
-            self._engine.ask("decide", None)
+        self.role.watch()
 
     def before_sleep(self, seconds: float) -> None:
         """Give the ranks for which the script may be waiting their turn: spawned ones get as many host seconds."""
-        if self._running:
+        if self.role.is_alone:
+            self.role.waiting.note_sleep()
+        if self._running and not spawning.has_peers():
             note(_SLEPT)
             wait([spawn.connection for spawn in self._running], seconds)
-        elif self._is_alone:
-            self._sleeps.add()
-            if self._sleeps.has_looped:
-                self.become_rank()
+
+    def _release(self, stage: Stage) -> None:
+        if self._engine.current.rank in (0, *self._parents):
+            self._engine.current.dies_s = self._dies_s
+            self._engine.ask_aside("release", stage)
 
     def finish(self) -> None:
         """Wait for the ranks that are still running, as Python does at its end."""
         for process in multiprocessing.active_children():
             if isinstance(process._popen, Handle) and not process.daemon:
                 process.join()
+        self.role.finish()
+        if self.role.has_begun_as_rank and len(self._nodes) > len(self._parents):
+            note(spawning.RAN_IN_EVERY_RANK)
 
     def _start_processes(
         self,
@@ -121,13 +119,16 @@ class Parent:
         start_method: str = "spawn",
     ) -> Context | None:
         __tracebackhide__ = True  # from pytest
-        if spawning.has_peers():
-            refuse_spawn()
-        if nprocs < 1:
+        may_group = spawning.may_make_group(fn, args)
+        with self.role.lock:
+            fills_node = nprocs == self._nodes.count(0) and self._is_for_all_nodes(fn, args)
+            is_spawn = nprocs > 0 and self._takes_as_spawn(may_group, fills_node)
+            if is_spawn:
+                spawn = self._announce(Spawn(self._submit, self._ended, may_group, join))
+        if not is_spawn:
             return of_torch(fn, args, nprocs, join, daemon, start_method)
-        self._become_parent(nprocs)
         self._begin()
-        make, spawn = multiprocessing.get_context(start_method).Process, Spawn(self._submit, self._ended)
+        make = multiprocessing.get_context(start_method).Process
         processes = [make(target=fn, args=(index, *args), daemon=daemon) for index in range(nprocs)]
         for process in processes:
             self._add(spawn, process)
@@ -140,19 +141,24 @@ class Parent:
 
     def _start_rank(self, process: BaseProcess, start: Callable[[BaseProcess], None]) -> None:
         """Add a process to those that were started just before. They begin when the script first asks about one."""
-        self._become_parent(None)
-        self._is_starting = True
-        if self._gathering is None or self._gathering.has_begun:
-            self._gathering = Spawn(self._submit, self._ended_unasked)
-            threading.Thread(target=self._begin_late, args=(self._gathering,), daemon=True).start()
-        self._add(self._gathering, process)
+        with self.role.lock:
+            is_spawn = self._takes_as_spawn(may_group=True, fills_node=False)
+            self._is_starting = is_spawn
+            if is_spawn and (self._gathering is None or self._gathering.has_begun):
+                self._gathering = self._announce(Spawn(self._submit, self._ended_unasked))
+                threading.Thread(target=self._begin_late, args=(self._gathering,), daemon=True).start()
+        if is_spawn and self._gathering is not None:
+            self._add(self._gathering, process)
+        else:
+            start(process)
 
     def _add(self, spawn: Spawn, process: BaseProcess) -> None:
         def popen(process: BaseProcess) -> Handle:
             del process._Popen
             method = process._start_method or multiprocessing.get_start_method()
-            pack = Child.forked if method == "fork" and len(self._parents) == 1 else Child.pickled
-            spawn.children.append(pack(process, spawning.changes_since(self._environment)))
+            pack = Child.forked if method == "fork" and len(self._parents) <= 1 else Child.pickled
+            child = pack(process, spawning.changes_since(self._environment))
+            spawn.children.append(child if spawn.may_group else replace(child, lent=spawning.read_place()))
             return Handle(spawn, len(spawn.children) - 1, lambda: self._is_starting)
 
         self._is_starting, process._Popen = True, popen
@@ -172,23 +178,43 @@ class Parent:
             if self._looks > _LOOKS and spawn.children:
                 signal.pthread_kill(threading.main_thread().ident or 0, _GO)
 
-    def _become_parent(self, nprocs: int | None) -> None:
-        """Let one rank go on as the parent, or one of each node if the script is one for several nodes."""
-        if self._parents:
-            return
-        options, nodes = self._options, self._nodes
-        fills_node = nprocs == nodes.count(0) and _is_for_all_nodes(options)
-        self._parents = [*map(nodes.index, dict.fromkeys(nodes))] if options.num_nodes or fills_node else [0]
-        if self._engine.current.rank not in self._parents:
+    def _takes_as_spawn(self, may_group: bool, fills_node: bool) -> bool:
+        """Return whether the processes that the script is starting are simulated. Other ranks wait here for parents.
+
+        Rank 0 is the parent, or one rank of each node if the script is one for several nodes. Helpers need no parent on
+        other nodes, since a script that knows its rank may start them in one rank only.
+        """
+        if not self.role.note_start(may_group):
+            return False
+        nodes = self._nodes
+        if not self._parents and (may_group or not self.role.waiting.knows_rank):
+            is_on_all_nodes = self._options.num_nodes or fills_node
+            self._parents = [*map(nodes.index, dict.fromkeys(nodes))] if is_on_all_nodes else [0]
+        if not self._parents or self._engine.current.rank in self._parents:
+            return True
+        is_admitted, _ = self._engine.ask("admission", self.role.stage)
+        if not is_admitted:
             os._exit(0)
-        if self._engine.current.rank == 0 and not self._is_alone and len(nodes) > len(self._parents):
-            note(self._sleeps.note())
-        self._is_alone, self._engine.current.dies_s = False, float("inf")
-        self._engine.ask("decide", self._parents)
+        return False
+
+    def _announce(self, spawn: Spawn) -> Spawn:
+        """Tell the role and the launcher of a new spawn, and return it."""
+        self.role.add_spawn(spawn)
+        self._engine.current.dies_s = inf
+        self._engine.ask("spawn", self._parents or [self._engine.current.rank])
+        return spawn
+
+    def _is_for_all_nodes(self, function: Callable[..., Any], arguments: Sequence[Any]) -> bool:
+        """Return whether the command line sets the number of ranks, or the script asks for its node."""
+        options = self._options
+        if options.num_workers is not None or any("hardware.num_workers=" in each for each in options.overrides):
+            return True
+        return self.role.waiting.knows_node or spawning.may_read_node(function, arguments)
 
     def _submit(self, spawn: Spawn) -> int:
         self._count += 1
-        node, num_nodes = self._parents.index(self._engine.current.rank), len(self._parents)
+        parents = self._parents or [self._engine.current.rank]
+        node, num_nodes = parents.index(self._engine.current.rank), len(parents)
         now_s = self._running[spawn] = self._engine.now_s()
         for stream in (sys.stdout, sys.stderr):
             stream.flush()
@@ -213,24 +239,8 @@ class Parent:
             print(details or message, file=sys.stderr)
 
 
-def _is_for_all_nodes(options: Options) -> bool:
-    """Return whether the command line sets the number of ranks, or the script names the variable of its node."""
-    if options.num_workers is not None or any("hardware.num_workers=" in each for each in options.overrides):
-        return True
-    source = options.source()
-    return source is not None and re.search(rb"\b(NODE|GROUP)_RANK\b", source.read_bytes()) is not None
-
-
 def _stop(*_: object) -> NoReturn:
     raise Stopped
-
-
-def refuse_spawn(*_: Any, **__: Any) -> NoReturn:
-    """Refuse to start ranks from a rank."""
-    raise UserError(
-        "torch.multiprocessing.spawn cannot be simulated in a process that is a rank already: call it before "
-        "init_process_group, or start a multiprocessing.Process for work without a process group"
-    )
 
 
 def guard_other_processes() -> None:

@@ -57,20 +57,32 @@ class Ending(NamedTuple):
         failed: the rank that has failed first; 0 if the failure is not that of one rank.
         failure: what has failed, or None.
         end_s: the virtual time that the spawn took.
+        has_group, has_stepped: whether a rank has made a process group, and whether one has taken a step.
     """
 
     exit_codes: list[int]
     failed: int
     failure: Note | None
     end_s: float
+    has_group: bool = False
+    has_stepped: bool = False
 
 
 class Outcome(NamedTuple):
-    """The attempt of one simulation, the exit code of each rank, and the rank that has failed, if a single one has."""
+    """How one simulation has ended.
+
+    Args:
+        exit_codes: that of each rank.
+        failed: the rank that has failed, if a single one has.
+        has_group: whether a rank has made a process group.
+        is_parent: whether the script has started ranks of its own.
+    """
 
     attempt: Attempt
     exit_codes: list[int]
     failed: int | None
+    has_group: bool = False
+    is_parent: bool = False
 
 
 Simulate = Callable[[Sequence[Request], Callable[[list[int]], None]], Outcome]
@@ -179,14 +191,15 @@ class Server:
     def _outcome(self, requests: Sequence[Request], answer: Callable[[object], None]) -> tuple[Attempt, Ending]:
         num_ranks = sum(len(request.children) for request in requests)
         try:
-            attempt, exit_codes, failed = self._simulate(requests, answer)
+            outcome = self._simulate(requests, answer)
         except TwinclockError as error:
-            attempt, exit_codes, failed = Attempt(failure=error), [1] * num_ranks, None
+            outcome = Outcome(Attempt(failure=error), [1] * num_ranks, None)
+        attempt, exit_codes, failed, has_group, _ = outcome
         attempt.num_spawned, note = num_ranks, None
         if attempt.failure is not None:
             note = note_of(attempt.failure, failed or 0)
             attempt.failure = WorkerFailed(note[1])  # not every error can be pickled
-        return attempt, Ending(exit_codes, failed or 0, note, attempt.end_s)
+        return attempt, Ending(exit_codes, failed or 0, note, attempt.end_s, has_group, bool(attempt.steps_s))
 
 
 def _running() -> set[int]:

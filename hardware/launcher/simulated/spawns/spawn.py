@@ -20,17 +20,38 @@ class Spawn:
     Args:
         submit: sends the request, and returns the rank of the first process among those of all nodes.
         ended: is called when the parent has learnt of the end.
+        may_group, is_awaited: see `role.Spawned`.
 
     Attributes:
         connection, other: the parent's end of the connection to the launcher of the spawn, and that launcher's.
     """
 
-    def __init__(self, submit: Callable[["Spawn"], int], ended: Callable[["Spawn", Ending], None]) -> None:
+    def __init__(
+        self,
+        submit: Callable[["Spawn"], int],
+        ended: Callable[["Spawn", Ending], None],
+        may_group: bool = True,
+        is_awaited: bool = False,
+    ) -> None:
         self._submit, self._ended = submit, ended
+        self.may_group = may_group
+        self.is_awaited = is_awaited
         self.children: list[Child] = []
         self.connection, self.other = Pipe()
         self.has_begun, self.first, self.pids = False, 0, list[int]()
         self.ending: Ending | None = None
+
+    def is_running(self) -> bool:
+        """Return whether the parent has yet to learn of the end."""
+        return self.ending is None
+
+    def has_group(self) -> bool:
+        """Return whether the spawn has ended, and a rank of it has made a process group."""
+        return self.ending is not None and self.ending.has_group
+
+    def has_stepped(self) -> bool:
+        """Return whether the spawn has ended, and a rank of it has taken a step."""
+        return self.ending is not None and self.ending.has_stepped
 
     def begin(self) -> None:
         """Begin the simulation, unless it has begun, and wait until the ranks are there."""

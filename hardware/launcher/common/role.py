@@ -1,0 +1,164 @@
+"""Tell a script that starts its own ranks, a parent, from one that torchrun starts in every rank.
+
+Only running a script shows which it is, so rank 0 begins alone, and the other ranks begin when it needs them.
+
+    alone ── joins a group, waits, or ends as a rank ───▸ rank     the other ranks go on; its spawns were helpers
+      └───── a process of its spawns makes a group ─────▸ parent   the other ranks end
+
+If a rank starts processes that may make a group, the question is open again: the other ranks wait at that call, and
+rank 0 is alone once more. `waiting.py` notices that a script waits.
+"""
+
+import os
+import threading
+from collections.abc import Callable
+from typing import Protocol
+
+import torch.distributed as dist
+
+from hardware.launcher.common.spawning import PARENT_JOINS, has_peers
+from hardware.launcher.common.waiting import Waiting, runs_tests
+from harness.errors import UserError
+
+Stage = tuple[int, int]  # how often a script has joined a group, and how often it has since started possible ranks
+START: Stage = (0, 0)
+
+
+class Spawned(Protocol):
+    """The processes that a script has started together.
+
+    Attributes:
+        may_group: whether their code can make a process group.
+        is_awaited: whether the call that has started them waits for their end.
+    """
+
+    may_group: bool
+    is_awaited: bool
+
+    def is_running(self) -> bool:
+        """Return whether the script has yet to learn of their end."""
+
+    def has_group(self) -> bool:
+        """Return whether one of them is known to have made a process group."""
+
+    def has_stepped(self) -> bool:
+        """Return whether one of them is known to have taken a step."""
+
+
+class Role:
+    """Decides whether the script in this process is a rank or a parent.
+
+    Args:
+        is_alone: whether the other ranks have yet to begin.
+        num_ranks: the number of the launcher's ranks.
+        knows_rank: whether the script counts as having read its rank from the start.
+        release: lets the other ranks go on up to a stage. Any thread may call it.
+
+    Attributes:
+        is_rank: whether the other ranks run the script too.
+        stage: how far the script has come.
+        waiting: knows which variables the script has read, and is told of its sleeps.
+        lock: keeps the thread of `waiting` from deciding while the script starts a spawn.
+    """
+
+    def __init__(self, is_alone: bool, num_ranks: int, knows_rank: bool, release: Callable[[Stage], None]) -> None:
+        self.is_rank = not is_alone
+        self.stage = START
+        self.waiting = Waiting(self.note_wait, lambda: self.is_alone, knows_rank)
+        self.lock = threading.RLock()
+        self._num_ranks = num_ranks
+        self._release = release
+        self._spawns: list[Spawned] = []  # those since the script was last a rank
+        self._has_trained = False
+        self._was_rank = False
+        self._pid = os.getpid()
+
+    @property
+    def is_parent(self) -> bool:
+        """Whether the script has started ranks of its own."""
+        return any(each.has_group() for each in self._spawns)
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether the script has yet to show what it is."""
+        return not self.is_rank and not self.is_parent
+
+    @property
+    def has_begun_as_rank(self) -> bool:
+        """Whether the script ran in several ranks before it went on as a parent."""
+        return self._was_rank and not self.is_rank and self._num_ranks > 1
+
+    def watch(self) -> None:
+        """Begin to watch the script, which is about to run."""
+        self.waiting.watch_variables()
+        self._watch_progress()
+
+    def note_start(self, may_group: bool) -> bool:
+        """Note that the script starts processes, and return whether they may be its ranks, and not plain helpers."""
+        if has_peers() or (self.is_rank and not may_group):
+            return False
+        self.stage = self.stage[0], self.stage[1] + may_group
+        return True
+
+    def add_spawn(self, spawn: Spawned) -> None:
+        """Add a spawn that is about to begin."""
+        with self.lock:
+            self._spawns.append(spawn)
+            if self.is_rank:
+                self.is_rank = False
+                self._was_rank = True
+                self._watch_progress()
+
+    def join_group(self, size: int | None) -> None:
+        """Let the other ranks go on, unless the default group that the script is making has the size 1.
+
+        Raises:
+            UserError: if the script has started ranks of its own.
+        """
+        if dist.is_initialized():
+            return
+        with self.lock:
+            if size == 1:
+                self._has_trained |= self._num_ranks == 1
+                return
+            if self.is_parent or any(each.may_group and each.is_running() for each in self._spawns):
+                raise UserError(PARENT_JOINS)
+            self._has_trained = True
+            self.stage = self.stage[0] + 1, 0
+            self.waiting.ignore_variables()
+            self._become_rank()
+
+    def note_step(self) -> None:
+        """Note that the script itself has taken a step."""
+        self._has_trained = True
+        if not self.is_rank and self.waiting.knows_rank:
+            self.note_wait()
+
+    def note_wait(self) -> None:
+        """Let the other ranks go on, unless the script may be waiting for a spawn of its own."""
+        if os.getpid() != self._pid:
+            return
+        with self.lock:
+            is_busy = any(each.is_running() and (each.may_group or each.is_awaited) for each in self._spawns)
+            if self._num_ranks > 1 and self.is_alone and not is_busy and not self._has_left_work_to_spawns():
+                self._become_rank()
+
+    def finish(self) -> None:
+        """Let the other ranks go on at the end of the script, unless its spawns have done its work."""
+        with self.lock:
+            if self.is_alone and not self._has_left_work_to_spawns():
+                self._become_rank()
+
+    def _has_left_work_to_spawns(self) -> bool:
+        """Return whether spawns without a process group count as the script's ranks, and not as its helpers."""
+        acts_as_rank = (self.waiting.knows_rank or self._has_trained) and not runs_tests()
+        return bool(self._spawns) and (not acts_as_rank or any(each.has_stepped() for each in self._spawns))
+
+    def _watch_progress(self) -> None:
+        if self.is_alone and self._num_ranks > 1:
+            self.waiting.watch_progress()
+
+    def _become_rank(self) -> None:
+        self.is_rank = True
+        self._spawns = []
+        self._release(self.stage)

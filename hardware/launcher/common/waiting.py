@@ -1,0 +1,141 @@
+"""Notice that a script, which runs alone in rank 0, may be waiting for other ranks outside `torch.distributed`.
+
+A script can wait in any way: for a file, a lock or a socket, asleep or in a busy loop. All of these have in common that
+its processes stand still. A parent may stand still too, while it computes, so less is enough for a script that has read
+its rank: such a script expects to run in several processes.
+"""
+
+import _thread
+import os
+import signal
+import sys
+import sysconfig
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from types import FrameType
+from typing import Any
+
+import torch
+
+from hardware.launcher.common.guard import descendants
+
+STILL_S = 2.0  # host seconds without new memory, after which a script that has read its rank is taken to wait
+IDLE_S = 5.0  # host seconds without processor time, after which any script is
+_LOOK_S = 0.25
+_IDLE_SHARE = 0.01  # of a core; a loop that looks for a file ten times a second takes less
+_GROWTH_PAGES = 64  # a waiting loop may keep a few objects
+_RANK_VARIABLES = frozenset({"RANK", "LOCAL_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE"})
+_NODE_VARIABLES = frozenset({"NODE_RANK", "GROUP_RANK"})
+_TEST_RUNNERS = ("pytest", "py.test", "unittest")
+_INSTALLED = os.path.join(sysconfig.get_path("purelib"), "")
+_STANDARD = os.path.join(sysconfig.get_path("stdlib"), "")
+_OURS = tuple(os.path.join(Path(__file__).parents[3], name, "") for name in ("hardware", "harness"))
+_TOOLS = (*_OURS, os.path.join(os.path.dirname(torch.__file__), ""), os.path.join(_INSTALLED, "wandb", ""))
+_MAPPINGS = ("<frozen", os.__file__, os.path.join(_STANDARD, "_collections_abc.py"))  # the code of `os.environ.get`
+
+
+class Waiting:
+    """Watches the script of this process.
+
+    Args:
+        waits: is called, in any thread, whenever the script may be waiting.
+        is_needed: returns whether the script still runs alone.
+
+    Attributes:
+        knows_rank: whether the script has read its rank or the number of ranks.
+        knows_node: whether the user's own code has read the number of its node.
+    """
+
+    def __init__(self, waits: Callable[[], None], is_needed: Callable[[], bool], knows_rank: bool) -> None:
+        self._waits = waits
+        self._is_needed = is_needed
+        self.knows_rank = knows_rank
+        self.knows_node = False
+        self._slept_at = set[tuple[str, int]]()
+        self._get_variable = type(os.environ).__getitem__
+        self._last_name = ""
+
+    def watch_variables(self) -> None:
+        """Note from now on which of torchrun's variables the script reads."""
+
+        def get_variable(environment: Any, name: Any) -> Any:
+            if name in _RANK_VARIABLES or name in _NODE_VARIABLES:
+                self._note_read(name, _find_caller(sys._getframe(1), _MAPPINGS).f_code.co_filename)
+            self._last_name = name
+            return self._get_variable(environment, name)
+
+        type(os.environ).__getitem__ = get_variable  # type: ignore[method-assign, assignment]
+
+    def ignore_variables(self) -> None:
+        """Give `os.environ` its own method back."""
+        type(os.environ).__getitem__ = self._get_variable  # type: ignore[method-assign]
+
+    def watch_progress(self) -> None:
+        """Look at the memory and the processor time of the script from now on, in a thread that it does not see."""
+        _thread.start_new_thread(self._look_repeatedly, ())
+
+    def note_sleep(self) -> None:
+        """Note that the calling code is about to sleep."""
+        frame = _find_caller(sys._getframe(), _OURS)
+        path = frame.f_code.co_filename
+        is_loop = (path, frame.f_lineno) in self._slept_at and not path.startswith(_INSTALLED) and not runs_tests()
+        self._slept_at.add((path, frame.f_lineno))
+        if _is_of_script(path) and (self.knows_rank or is_loop):
+            self._waits()
+
+    def _note_read(self, name: str, path: str) -> None:
+        is_copy = (self._last_name, name) in zip(os.environ, [*os.environ][1:], strict=False)  # it reads them in order
+        if _is_of_script(path) and not is_copy:
+            self.knows_rank |= name in _RANK_VARIABLES
+            self.knows_node |= name in _NODE_VARIABLES and not path.startswith(_INSTALLED)
+
+    def _look_repeatedly(self) -> None:
+        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        most_pages, worked_s = _measure_usage()
+        still_s = idle_s = 0.0
+        while self._is_needed():
+            own_s = time.thread_time()
+            time.sleep(_LOOK_S)
+            pages, cpu_s = _measure_usage()
+            worked_s += time.thread_time() - own_s
+            still_s += _LOOK_S
+            idle_s += _LOOK_S
+            if pages > most_pages + _GROWTH_PAGES:
+                most_pages = pages
+                still_s = 0.0
+            if abs(cpu_s - worked_s) > _IDLE_SHARE * IDLE_S:
+                worked_s = cpu_s
+                idle_s = 0.0
+            if (still_s >= STILL_S and self.knows_rank) or (idle_s >= IDLE_S and not runs_tests()):
+                self._waits()
+                still_s = idle_s = 0.0
+
+
+def runs_tests() -> bool:
+    """Return whether the command of this process is a test runner, whose tests may wait and train between spawns."""
+    return any(part in _TEST_RUNNERS for part in Path(sys.argv[0] if sys.argv else "").parts[-2:])
+
+
+def _find_caller(frame: FrameType, skipped: tuple[str, ...]) -> FrameType:
+    """Return the first frame from this one outwards whose file does not begin with one of the skipped paths."""
+    while frame.f_code.co_filename.startswith(skipped) and frame.f_back is not None:
+        frame = frame.f_back
+    return frame
+
+
+def _is_of_script(path: str) -> bool:
+    """Return whether a file is the user's or a package's, other than Python's own, torch, W&B and Twinclock."""
+    return not path.startswith(_TOOLS) and (path.startswith(_INSTALLED) or not path.startswith(_STANDARD))
+
+
+def _measure_usage() -> tuple[int, float]:
+    """Return the resident pages and the processor seconds of this process and of all below it."""
+    pages = ticks = 0
+    for pid in (os.getpid(), *descendants(os.getpid())):
+        with suppress(OSError):  # it has ended
+            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+            ticks += sum(map(int, fields[11:15]))
+            pages += int(fields[21])
+    return pages, ticks / os.sysconf("SC_CLK_TCK")
