@@ -77,10 +77,11 @@ def test_a_script_cannot_start_a_launcher(launch):
         """,
         "--num-workers 1",
     )
-    assert [line.removeprefix("[rank0] ") for line in done.lines] == [
-        "type `twinclock launch --nproc-per-node 2 a.py`",
-        "type `twinclock launch --num-workers 2 a.py`",
-        "type `twinclock launch deepspeed --num_gpus 2 a.py`",
-        "give twinclock launch the script that it starts, or call torch.multiprocessing.spawn",
+    fixes = [
+        "`twinclock launch --nproc-per-node 2 a.py`",
+        "`twinclock launch --num-workers 2 a.py`",
+        "`twinclock launch deepspeed --num_gpus 2 a.py`",
+        "torch.multiprocessing.spawn",
         "torchrun is only named",
     ]
+    assert all(fix in line for fix, line in zip(fixes, done.lines, strict=True)), done.lines

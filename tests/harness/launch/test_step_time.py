@@ -60,7 +60,6 @@ def test_the_period_of_a_script_is_found(launch, hardware):
     assert hardware == "cpu" or run.summary["perf/step_s"] > 1e6 / 1.25e8 / 4
 
 
-@pytest.mark.slow
 def test_fake_steps_before_the_first_exchange_predict_nothing(launch):
     run = launch(LOCAL_SGD, "--hardware sim_ethernet_1g --num-workers 2 --fake")
     assert "predicted/step_s" not in run.summary and "raise --steps" in run.words

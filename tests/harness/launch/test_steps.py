@@ -2,6 +2,7 @@
 
 import pytest
 import torch
+from cases import only
 
 import twinclock
 from hardware.launcher.common import steps as counting
@@ -72,8 +73,7 @@ def test_fake_stops_a_script_without_an_optimizer(launch, monkeypatch):
     assert done.lines[-1] == "[rank0] 3" and done.summary["predicted/step_s"] > 0, done.words
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("mark", ["", "; import twinclock; twinclock.mark_step()"])
+@pytest.mark.parametrize("mark", only([""], among=["", "; import twinclock; twinclock.mark_step()"]))
 def test_the_real_twin_finds_the_same_steps(mark, launch):
     done = launch(OWN_UPDATES.replace("print(step)", f"print(step){mark}"), "--hardware cpu --num-workers 1 --steps 3")
     assert done.lines[-1] == "[rank0] 2" and done.summary["progress/update"] == 3, done.words

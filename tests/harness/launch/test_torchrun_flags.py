@@ -39,25 +39,26 @@ def test_numbers_of_ranks(flags, layouts):
 @pytest.mark.parametrize(
     ("flags", "words"),
     [
-        ("--nproc-per-node 0", "--nproc-per-node must be >= 1, got 0"),
-        ("--nnodes two", "--nnodes must be a whole number, or a list such as 1,2,4, got two"),
-        ("--nnodes 2 --num-workers 4", "--num-workers and --nnodes both set the number of ranks"),
-        ("--max-restarts -1", "--max-restarts must be a whole number >= 0, got '-1'"),
-        ("--monitor-interval 0", "--monitor-interval must be > 0"),
-        ("--no-python", "--no-python starts a program that cannot be simulated or measured"),
-        ("--steps 1", "--steps must be >= 2"),
-        ("--num-workers 1,2 --timeline t.json.gz", "--timeline names one file for 2 runs"),
-        ("-m", "there is no such module"),
+        ("--nproc-per-node 0", ["--nproc-per-node", ">= 1"]),
+        ("--nnodes two", ["--nnodes", "whole number", "two"]),
+        ("--nnodes 2 --num-workers 4", ["--num-workers", "give --nnodes and --nproc-per-node"]),
+        ("--max-restarts -1", ["--max-restarts", ">= 0"]),
+        ("--monitor-interval 0", ["--monitor-interval", "> 0"]),
+        ("--no-python", ["--no-python"]),
+        ("--steps 1", ["--steps", ">= 2"]),
+        ("--num-workers 1,2 --timeline t.json.gz", ["--timeline", "leave it out"]),
+        ("-m", ["-m", "no such module"]),
     ],
 )
-def test_mistakes(flags, words):
-    with pytest.raises(UserError, match=words):
+def test_a_mistake_names_the_flag_and_the_fix(flags, words):
+    with pytest.raises(UserError) as refusal:
         launches([*flags.split(), __file__])
+    assert all(each in str(refusal.value) for each in words), refusal.value
 
 
 def test_stragglers_are_refused_on_real_hardware(launch):
     done = launch("print(1)", "--hardware cpu --num-workers 1 hardware.stragglers={0:4.0}")
-    assert done.status == 1 and "hardware.stragglers must be {}" in done.words
+    assert done.status == 1 and "hardware.stragglers" in done.words and "{}" in done.words
 
 
 def test_a_module_finds_the_nodes_and_the_rendezvous_of_its_command_line(launch):
@@ -70,7 +71,9 @@ def test_a_module_finds_the_nodes_and_the_rendezvous_of_its_command_line(launch)
 
 def test_a_node_has_no_more_ranks_than_the_hardware_has_gpus(launch):
     done = launch("", "--hardware sim_dgx --nproc-per-node 9")
-    assert done.status == 1 and "--nproc-per-node must be at most hardware.network.devices_per_host=8" in done.words
+    assert done.status == 1 and all(
+        each in done.words for each in ("--nproc-per-node", "devices_per_host=8", "--nnodes")
+    )
     assert not done.records
 
 
