@@ -66,7 +66,7 @@ class Waiting:
             self._last_name = name
             return self._get_variable(environment, name)
 
-        type(os.environ).__getitem__ = get_variable  # type: ignore[method-assign, assignment]
+        type(os.environ).__getitem__ = get_variable  # type: ignore[method-assign]
 
     def ignore_variables(self) -> None:
         """Give `os.environ` its own method back."""

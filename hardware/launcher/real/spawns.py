@@ -278,7 +278,7 @@ class Parent:
         spawn.processes.append(process)
         self._files.name_count(spawn.number, rank + 1, is_final=False).touch()
         if spawn.size is None:
-            process.join = partial(self._join, spawn, process)  # type: ignore[assignment]
+            process.join = partial(self._join, spawn, process)
         elif spawn.size == rank + 1:
             self._files.name_count(spawn.number, spawn.size, is_final=True).touch()
 

@@ -25,7 +25,6 @@ def leave(status, pid=os.getpid(), exit=os._exit):
     raise Left
 
 real_exit, os._exit = os._exit, leave
-sys.modules.pop("wandb", None)  # a script may have its own
 sys.path.insert(0, "")
 sys.stdout.reconfigure(line_buffering=True)
 try:

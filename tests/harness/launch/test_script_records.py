@@ -83,6 +83,7 @@ def test_a_list_of_ranks_gives_records_and_a_scaling_curve(launch, light_wandb, 
 
 
 @pytest.mark.ci
+@pytest.mark.parametrize("forked_ranks", [False])  # these ranks start as those of users do
 def test_the_real_twin_has_the_same_losses_and_bytes_and_is_paired(launch, light_wandb):
     done = launch(TRAIN, "--hardware cpu,sim_cpu --nproc-per-node 2 --steps 5")
     assert done.status == 0, done.words
