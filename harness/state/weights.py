@@ -7,6 +7,7 @@
 | adapter_model.safetensors | the adapters as peft saves them |
 
 If model.safetensors has merged adapters, the folder `adapter` has these three files of the model as it was trained.
+An adapter for prompt learning has a copy of its base model in the folder `adapter_base`.
 Names are those of the model without `torch.compile`.
 """
 
@@ -26,6 +27,7 @@ from harness.state.random_streams import forked_generators
 from harness.state.tensor_files import FILE, INDEX, is_dense, read, shards_of, write
 
 UNMERGED = "adapter"
+BASE = "adapter_base"
 Tensors = Mapping[str, torch.Tensor]
 _LORA_OUTPUTS, _LORA_INPUTS = (".lora_B.", ".lora_embedding_A."), (".lora_A.", ".lora_embedding_B.")
 
@@ -55,7 +57,12 @@ def save_weights(
             saved = {id(each) for name, each in _state(base).items() if name not in left_out}
             rest |= {name: each for name, each in own.items() if id(each) not in saved}
         if adapter:
-            adapters.save_adapter(model, adapter, base, folder, home or folder, is_original and not changed)
+            base_home = home or folder
+            if base is not None and adapters.configs_of(model)[adapter].is_prompt_learning:
+                (folder / BASE).mkdir(exist_ok=True)  # transformers cannot load a model next to such an adapter
+                save_pretrained(base, folder / BASE)
+                base_home /= BASE
+            adapters.save_adapter(model, adapter, base, folder, base_home, is_original and not changed)
         if any(map(is_dense, rest.values())):
             write(rest, _rest_of(folder / FILE))
     except SafetensorError as error:
@@ -86,7 +93,8 @@ def file_in(folder: Path) -> Path:
 
 def delete_weights(folder: Path) -> None:
     """Delete the weights in a run's folder."""
-    shutil.rmtree(folder / UNMERGED, ignore_errors=True)
+    for name in (UNMERGED, BASE):
+        shutil.rmtree(folder / name, ignore_errors=True)
     for path in [*folder.glob("model*.safetensors*"), *folder.glob("adapter_*")]:
         path.unlink(missing_ok=True)
 
