@@ -15,7 +15,6 @@ successor. The old names of commands, such as `python -m harness.compare`, give 
 
 _BENCHMARK = "the benchmark now runs experiments.benchmarks.overhead_script under torchrun"
 _HELP = "harness.commands.run.help_page.help_page builds the text from the YAML files"
-_ROLE = "the launcher decides by what a script does, see hardware.launcher.common.role"
 _THREADS = "the launcher's ranks are processes now, see hardware.launcher.simulated.ranks"
 
 MOVED = {
@@ -112,11 +111,11 @@ MOVED = {
     "hardware.base:PIN_POLICIES": "harness.deprecated.choices:PIN_POLICIES",
     "hardware.base:check_pin_policy": "harness.deprecated.choices:check_pin_policy",
     "hardware.launcher.common.spawning:SLEPT_FIRST": "hardware.launcher.common.spawning:RAN_IN_EVERY_RANK",
-    "hardware.launcher.common.spawning:Sleeps": _ROLE,
-    "hardware.launcher.common.spawning:may_spawn": _ROLE,
+    "hardware.launcher.common.spawning:Sleeps": "harness.deprecated.spawning:Sleeps",
+    "hardware.launcher.common.spawning:may_spawn": "harness.deprecated.spawning:may_spawn",
     "hardware.launcher.simulated.cuda.driver:shared_counters": "harness.deprecated.cuda:shared_counters",
     "hardware.launcher.simulated.cuda.patches:cudas_error": "harness.deprecated.cuda:cudas_error",
-    "hardware.launcher.simulated.spawns.parent:refuse_spawn": _ROLE,
+    "hardware.launcher.simulated.spawns.parent:refuse_spawn": "harness.deprecated.spawning:refuse_spawn",
     "hardware.real.breakdown": "hardware.real.timing.breakdown",
     "hardware.real.card": "hardware.real.world.card",
     "hardware.real.conclusion": "hardware.real.workers.conclusion",

@@ -169,7 +169,7 @@ def main() -> None:
     folder, rank = Path(sys.argv[1]), int(os.environ["RANK"])
     job, attempt = Job.read(folder), int(os.environ["TORCHELASTIC_RESTART_COUNT"])
     options = job.options
-    parent = Parent(folder, attempt, rank, knows_rank=bool(options.rank_flag))
+    parent = Parent(folder, attempt, rank, is_alone=rank == 0, knows_rank=bool(options.rank_flag))
     if not parent.is_needed():
         os._exit(0)
     seed_rank(options.seed, rank)

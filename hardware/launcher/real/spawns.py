@@ -8,7 +8,7 @@ import signal
 import socket
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial, wraps
@@ -52,9 +52,9 @@ class Seat(NamedTuple):
     rank: int
     variables: dict[str, str | None]
     parent: int
-    inherited: dict[str, str | None]
-    may_group: bool
-    num_ranks: int
+    inherited: Mapping[str, str | None] = {}
+    may_group: bool = True
+    num_ranks: int = 1
 
 
 @dataclass
@@ -130,19 +130,19 @@ class Parent:
     """The part of a torchrun rank that starts ranks.
 
     Args:
-        knows_rank: see `Role`.
+        is_alone, knows_rank: see `Role`.
 
     Attributes:
         role: decides whether the script is a parent.
     """
 
-    def __init__(self, folder: Path, attempt: int, rank: int, knows_rank: bool) -> None:
+    def __init__(self, folder: Path, attempt: int, rank: int, is_alone: bool, knows_rank: bool = False) -> None:
         self._folder, self._attempt, self._rank = folder, attempt, rank
         self._files = RoleFiles(folder, attempt)
         self._environment = dict(os.environ)
         self._spawn = _Spawn(folder, attempt, 0, 0, may_group=False, is_awaited=False)  # the last one
         self._port = ""
-        self.role = Role(rank == 0, int(os.environ["WORLD_SIZE"]), knows_rank, self._release)
+        self.role = Role(is_alone, int(os.environ["WORLD_SIZE"]), knows_rank, self._release)
 
     def is_needed(self) -> bool:
         """Return whether this rank goes on with the script, after waiting for the decision of rank 0."""

@@ -22,8 +22,10 @@ class Gate:
         self._has_ended = False
         self.parents: Sequence[int] | None = None
 
-    def open(self, parents: Sequence[int]) -> None:
-        """Let the parents begin."""
+    def open(self, parents: Sequence[int] | None = None) -> None:
+        """Let the parents begin, or all ranks."""
+        if parents is None:
+            return self.release(START)
         self.parents = parents
         self._wake_ranks()
 

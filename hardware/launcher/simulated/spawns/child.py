@@ -69,7 +69,7 @@ class Child:
 
         return Child(load, variables, is_forked=True)
 
-    def run(self, before: Callable[[], None], before_group: Callable[[Callable[[], None]], None]) -> None:
+    def run(self, before: Callable[[], None], before_group: Callable[[Callable[[], None]], None] | None = None) -> None:
         """Run the process in this one, and raise what it raises.
 
         Args:
@@ -77,7 +77,8 @@ class Child:
             before_group: takes a function to call before the process makes a group.
         """
         apply_changes(self.variables)
-        before_group(borrow_variables(self.lent))
+        if before_group is not None:
+            before_group(borrow_variables(self.lent))
         process, raised = self.load(), list[BaseException]()
         run = process.run
 
