@@ -1,6 +1,9 @@
 """Refuses runs whose sizes, taken together, are beyond the limits of `harness/environment/sizes.py`."""
 
+from dataclasses import replace
+
 from harness.environment import sizes
+from harness.errors import UserError
 from harness.runner.setup import Setup
 
 
@@ -13,6 +16,8 @@ def check_ranks(setup: Setup) -> None:
     sizes.RANKS.check(ranks, cause)
     if hardware.kind == "simulated" and not setup.problem.is_fake:
         sizes.SIMULATED_RANKS.check(ranks, cause, "lower it, or predict its steps with fake tensors")
+    if hardware.kind == "simulated" and setup.num_servers:
+        _check_room_for_servers(setup)
     if hardware.kind == "real" and (loaders := setup.settings.loader.num_workers):
         here = 1 if hardware.joins_world else setup.num_workers
         sizes.check_on_cores(sizes.PROCESSES, here * loaders, f"loader.num_workers={loaders}", "lower it")
@@ -23,6 +28,27 @@ def check_ranks(setup: Setup) -> None:
         if threads > 1:
             cause += f" with hardware.intra_op_threads={threads}"
         sizes.check_on_cores(sizes.THREADS, ranks * threads, cause, fix)
+
+
+def _check_room_for_servers(setup: Setup) -> None:
+    """Refuse servers for which the workers leave no place. The hardware's own refusal would count them as workers."""
+    if _has_room(setup, setup.num_workers):
+        return
+    most = next((number for number in range(setup.num_workers - 1, 0, -1) if _has_room(setup, number)), None)
+    servers = f"{setup.num_servers} server{'s' if setup.num_servers > 1 else ''}"
+    lacks = f"leaves no core of hardware={setup.choices['hardware']} for {servers}"
+    fix = f"set hardware.num_workers={most}, or use hardware=sim_ethernet" if most else "use hardware=sim_ethernet"
+    raise UserError(f"hardware.num_workers={setup.num_workers} {lacks}: {fix}", "hardware.num_workers")
+
+
+def _has_room(setup: Setup, num_workers: int) -> bool:
+    try:
+        replace(setup.hardware, num_workers=num_workers + setup.num_servers)
+    except UserError as error:
+        if error.field != "hardware.num_workers":
+            raise
+        return False
+    return True
 
 
 def check_steps(setup: Setup) -> None:

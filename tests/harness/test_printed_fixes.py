@@ -25,6 +25,7 @@ def test_a_suggested_command_does_not_resume_the_run_that_printed_it():
         "algorithm=choco_sgd algorithm/mixing=one_peer_exponential",
         "algorithm=all_reduce data=dirichlet data.alpha=0.001",
         "algorithm=all_reduce data=by_label data.shards=100 hardware=sim_ethernet hardware.num_workers=40",
+        "algorithm=parameter_server hardware=sim_cpu",
         "algorithm=hogwild algorithm.layout=by_heat",
         "algorithm=hogwild algorithm.sharing=hot_replica",
         "algorithm=hogwild algorithm.locking=global_spin",
@@ -36,7 +37,7 @@ def test_the_overrides_at_the_end_of_a_refusal_mend_the_mistake(mistake):
     settings = dict(word.split("=") for word in f"{SMALL} {mistake}".split())
     with pytest.raises(UserError) as refusal:
         setup(*map("=".join, settings.items()))
-    settings |= re.findall(r"([\w./]+)=([\w.]+)", str(refusal.value).rpartition(": ")[2])
+    settings |= re.findall(r"([\w./]+)=([\w.]+)", str(refusal.value).rpartition(": ")[2].partition(", or ")[0])
     setup(*map("=".join, settings.items()))
 
 
