@@ -1,0 +1,349 @@
+"""Draws the settings of a run from conf/, as a user types them.
+
+Options come from the YAML files, and the values of switches and choices from the annotations of their classes, so new
+ones are drawn as soon as they exist. Numbers come from the tables here. Most draws fit together, and some are careless.
+"""
+
+import functools
+import hashlib
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Literal, TypeVar, get_args, get_origin
+
+from hydra.utils import get_class
+
+from harness.rules import hints_of
+from harness.settings.folders import CONF
+from harness.settings.options import plain
+
+T = TypeVar("T")
+Settings = dict[str, Any]  # each item is the override `key=value`
+
+CARELESS = 0.04  # the probability that a choice ignores what was chosen before
+SPARSE = {"synthetic_samples": 59, "synthetic_features": 24, "synthetic_nonzeros_per_sample": 5, "l2": 0.01}
+IMAGES = {"test_fraction": 0.97, "evaluated_samples": 64}
+TINY = {  # Each has about 50 training samples, and `train/loss` covers all of them.
+    "least_squares": {"samples": 53, "features": 6, "condition": 3.0, "minibatch_learning_rate": 0.05},
+    "logistic_regression": SPARSE | {"minibatch_learning_rate": 1.0},
+    "svm": SPARSE | {"minibatch_learning_rate": 0.3},
+    "matrix_completion": {
+        "synthetic_users": 14,
+        "synthetic_items": 13,
+        "synthetic_ratings": 60,
+        "synthetic_rank": 2,
+        "rank": 3,
+        "minibatch_learning_rate": 0.2,
+    },
+    "digits_mlp": {"test_fraction": 0.97, "hidden_sizes": "[12,12,12]"},
+    "cnn": IMAGES | {"channels": 2, "hidden": 12, "minibatch_learning_rate": 0.05},
+    "resnet20": IMAGES | {"channels": 2, "blocks": 1, "groups": 2, "minibatch_learning_rate": 0.05},
+    "transformer": {"synthetic_characters": 480, "width": 16, "hidden": 16, "context": 8, "heads": 4},
+    "table": {"path": Path(__file__).with_name("table.csv"), "label": "kind", "hidden_sizes": "[12,12,12]"},
+}
+KERNELS = ("least_squares", "logistic_regression", "svm", "matrix_completion")
+CHAINS = ("digits_mlp", "transformer", "table")  # every axis of a mesh but `context` can split these models
+UNLABELLED = ("least_squares", "matrix_completion", "transformer")
+PROBLEMS_OF = {  # for algorithms that train only some problems
+    "coordinate_descent": ("least_squares", "logistic_regression"),
+    "dual_coordinate_descent": ("logistic_regression", "svm"),
+}
+LEFT_OUT = ("custom", "huggingface")  # these problems are a user's code or files
+ALWAYS = {  # The defaults of these settings suit larger runs.
+    "period": (1, 2, 3, 5),
+    "num_clients": (4, 7),
+    "participation": (0.5, 1.0),
+    "local_epochs": (1, 2),
+    "buffer_size": (1, 2, 3),
+    "trials": (2, 4),
+    "members": (2, 3, 4),
+    "merge_every": (8, 50),
+    "micro_batches": (2, 4),
+}
+SOMETIMES = {
+    "accumulate": (2, 3),
+    "max_grad_norm": (0.1, 1.0),
+    "bucket_bytes": (256,),
+    "shard_size": (1, 2),
+    "prefetch": (1,),
+    "growth": (1,),
+    "all_reduce_epochs": (0.3,),
+    "group_size": (2,),
+    "delay": (0, 2),
+    "num_servers": (2,),
+    "staleness": (0, 1),
+    "dropout": (0.3,),
+    "proximal": (0.1,),
+    "hot_coordinates": (3,),
+    "warmup_epochs": (0.3,),
+    "weight_decay": (0.05,),
+}
+
+
+@dataclass(frozen=True)
+class Dice:
+    """Makes random choices by name. A new option or a new choice leaves all other choices as they were."""
+
+    seed: str
+
+    def roll(self, name: str) -> float:
+        """Return a number between 0 and 1."""
+        return int.from_bytes(hashlib.sha256(f"{self.seed} {name}".encode()).digest()[:6]) / 2**48
+
+    def happens(self, name: str, probability: float) -> bool:
+        """Return True with this probability."""
+        return self.roll(f"whether {name}") < probability
+
+    def shuffle(self, name: str, options: Iterable[T]) -> list[T]:
+        """Return the options in a random order."""
+        return sorted(options, key=lambda option: self.roll(f"{name} {option}"))
+
+    def pick(self, name: str, options: Iterable[T]) -> T:
+        """Return one of the options."""
+        return self.shuffle(name, options)[0]
+
+    def pick_fitting(self, name: str, options: Iterable[T], fitting: Iterable[T]) -> T:
+        """Return one of the fitting options, or now and then any option."""
+        return self.pick(name, options if self.happens(f"careless {name}", CARELESS) else fitting)
+
+
+@dataclass(frozen=True)
+class Draw:
+    """The settings of a run, and the dice for what its twin varies."""
+
+    settings: Settings
+    dice: Dice
+
+    def change(self, changes: Settings) -> "Draw":
+        """Return the draw with these settings. None deletes one.
+
+        A new option replaces the settings of the old one, except for hardware, all of which has the drawn settings.
+        """
+        settings = dict(self.settings)
+        for key, value in changes.items():
+            if "." not in key and key != "hardware" and settings.get(key) != value:
+                prefix = key.replace("/", ".") + "."
+                settings = {k: v for k, v in settings.items() if not k.replace("/", ".").startswith(prefix)}
+            settings[key] = value
+            if key == "problem":
+                settings |= shrink_problem(value)
+            if key == "algorithm":
+                settings |= _draw_fields(self.dice, "algorithm", value, "algorithm", 0.0)
+        return replace(self, settings={key: value for key, value in settings.items() if value is not None})
+
+
+def draw_run(seed: int, number: int) -> Draw:
+    """Return a draw. Algorithms take turns, so that as many draws as there are algorithms have each of them."""
+    algorithms = Dice(str(seed)).shuffle("algorithm", list_options("algorithm"))
+    turn, index = divmod(number, len(algorithms))
+    algorithm = algorithms[index]
+    dice = Dice(f"{seed} {turn} {algorithm}")
+    settings: Settings = {"algorithm": algorithm}
+    settings |= _draw_parts(dice, algorithm)
+    settings |= _draw_problem(dice, settings)
+    settings |= _draw_hardware(dice, settings)
+    settings |= _draw_meshes(dice, settings)
+    settings |= _draw_data(dice, settings)
+    settings |= _draw_budget(dice, settings)
+    if dice.happens("large", 0.12):
+        settings["weights.large_bytes"] = 1  # the model is built shard by shard
+    settings["seed"] = dice.pick("seed", range(3))
+    return Draw(settings, dice)
+
+
+def list_options(group: str) -> list[str]:
+    """Return the names of a group's options."""
+    return sorted(path.stem for path in (CONF / group).glob("*.yaml"))
+
+
+def list_drawn(group: str) -> list[str]:
+    """Return the options of a group that train on every machine, with no code or files of a user."""
+    options = list_options(group)
+    if group == "problem":  # those of `timed_as` have fake tensors
+        return [each for each in options if each not in (*LEFT_OUT, *list_options("timed_as"))]
+    if group == "hardware":
+        return [each for each in options if is_simulated(each) or find_class(group, each) is find_class(group, "cpu")]
+    return [each for each in options if read_option(group, each).get("path", "") is not None]
+
+
+@functools.cache
+def read_option(group: str, option: str) -> Settings:
+    """Return an option's settings, with those that it inherits. The key `defaults` maps its parts to their options."""
+    own = plain(CONF / group / f"{option}.yaml")
+    settings: Settings = {}
+    parts: Settings = {}
+    for entry in own.get("defaults", []):
+        if isinstance(entry, dict):
+            parts |= {key.split()[-1]: value for key, value in entry.items()}
+        elif entry in list_options(group):
+            settings |= read_option(group, entry)
+            parts |= settings["defaults"]
+    return settings | own | {"defaults": parts}
+
+
+def find_class(group: str, option: str) -> Any:
+    """Return the class of an option."""
+    return get_class(read_option(group, option)["_target_"])
+
+
+def shrink_problem(problem: str) -> Settings:
+    """Return the settings that make a problem tiny."""
+    return {f"problem.{key}": value for key, value in (TINY.get(problem, {}) | {"minibatch_size": 4}).items()}
+
+
+def is_simulated(hardware: str) -> bool:
+    """Return whether a hardware option has a virtual clock."""
+    return find_class("hardware", hardware).kind == "simulated"
+
+
+def _draw_fields(dice: Dice, group: str, option: str, place: str, probability: float) -> Settings:
+    """Return other values for some settings of an option, whose keys begin with `place`."""
+    hints = hints_of(find_class(group, option))
+    settings = {}
+    for name, default in read_option(group, option).items():
+        key = f"{place}.{name}"
+        others = [each for each in SOMETIMES.get(name) or _list_values(hints.get(name)) if each != default]
+        if name in ALWAYS:
+            settings[key] = dice.pick(key, ALWAYS[name])
+        elif others and dice.happens(key, probability):
+            settings[key] = dice.pick(key, others)
+    return settings
+
+
+def _list_values(hint: Any) -> Iterator[Any]:
+    """Yield the values of a switch or a choice; other types have none."""
+    if hint is bool:
+        yield from (False, True)
+    elif get_origin(hint) is Literal:
+        yield from get_args(hint)
+    elif get_origin(hint) not in (list, dict, tuple):
+        for each in get_args(hint):
+            yield from _list_values(each)
+
+
+def _draw_parts(dice: Dice, algorithm: str) -> Settings:
+    """Draw the algorithm's settings, and its parts: inner step, optimizer, schedule, compression and so on."""
+    own = read_option("algorithm", algorithm)
+    settings = _draw_fields(dice, "algorithm", algorithm, "algorithm", min(0.2, 3 / len(own)))
+    for part, default in own["defaults"].items():
+        name, _, place = part.partition("@")
+        group = f"algorithm/{name}"
+        key = f"{group}@algorithm.{place}" if place else group
+        option = dice.pick(key, list_drawn(group)) if dice.happens(key, 0.3 if place else 0.65) else default
+        if option != default:
+            settings[key] = option
+        settings |= _draw_fields(dice, group, option, f"algorithm.{place or name}", 0.12)
+    if "algorithm/optimizer" in settings:
+        settings["algorithm.learning_rate"] = 0.01  # the default suits only the default optimizer
+    if own.get("batch_size") == 1 and algorithm not in PROBLEMS_OF and dice.happens("batches", 0.4):
+        settings["algorithm.batch_size"] = 4
+    elif _splits_layers(settings | {"algorithm": algorithm}):  # each step is dear
+        settings["algorithm.batch_size"] = dice.pick("batch", (8, 12))
+    elif own.get("batch_size", 1) != 1 and dice.happens("batches", 0.4):
+        settings["algorithm.batch_size"] = dice.pick("batch", (3, 5, 8))
+    return settings
+
+
+def _draw_problem(dice: Dice, settings: Settings) -> Settings:
+    algorithm = settings["algorithm"]
+    own = read_option("algorithm", algorithm)
+    options = list_drawn("problem")
+    fitting = PROBLEMS_OF.get(algorithm, options)
+    if _splits_layers(settings) or "fragments" in own:
+        fitting = CHAINS
+    elif algorithm not in PROBLEMS_OF and settings.get("algorithm.batch_size", own.get("batch_size")) == 1:
+        fitting = KERNELS
+    problem = dice.pick_fitting("problem", options, fitting)
+    drawn = {"problem": problem} | shrink_problem(problem)
+    has_autocast = "algorithm.autocast" in settings
+    if dice.happens("dtype", CARELESS if has_autocast else 0.4):
+        drawn["problem.dtype"] = dice.pick_fitting("dtype", ("float64", "bfloat16"), _list_dtypes(problem))
+    return drawn
+
+
+def _list_dtypes(problem: str) -> list[str]:
+    return [each for each in find_class("problem", problem).dtypes if each != "float32"]
+
+
+def _draw_hardware(dice: Dice, settings: Settings) -> Settings:
+    real = [each for each in list_drawn("hardware") if not is_simulated(each)]
+    simulated = [each for each in list_drawn("hardware") if is_simulated(each)]
+    algorithm = find_class("algorithm", settings["algorithm"])
+    fitting = simulated
+    if algorithm.needs_shared_memory:
+        fitting = [each for each in simulated if "memory" in read_option("hardware", each)["defaults"]]
+    if dice.happens("real", 0.15):
+        hardware = dice.pick("hardware", real)
+        workers = dice.pick("workers", (1, 2, 3) if dice.happens("any workers", 0.5) else (2,))
+    else:
+        hardware = dice.pick_fitting("hardware", simulated, fitting)
+        workers = dice.pick("workers", (1, 2, 3, 4) if dice.happens("any workers", 0.5) else (2, 4))
+    if settings.get("algorithm/inner", "none") != "none":
+        settings["algorithm.inner.num_workers"] = 2
+        workers = dice.pick_fitting("replicas", (workers,), (4,) if hardware in simulated else (2,))
+    drawn = {"hardware": hardware, "hardware.num_workers": workers}
+    if hardware in real and dice.happens("evaluate_on", 0.3) and algorithm.synchronous is True:
+        drawn["evaluate_on"] = "workers"
+    if dice.happens("stragglers", 0.3):
+        rank = dice.pick("straggler", range(min(workers, algorithm.max_workers or workers)))
+        drawn["hardware.stragglers"] = f"{{{rank}:3.0}}"
+    return drawn
+
+
+def _splits_layers(settings: Settings) -> bool:
+    """Return whether the algorithm may have pipeline stages or tensor parallelism."""
+    own = read_option("algorithm", settings["algorithm"])
+    return bool(_mesh_places(settings) or {"balance", "sequence_parallel"} & own.keys())
+
+
+def _mesh_places(settings: Settings) -> list[str]:
+    """Return the keys of the components that have a mesh."""
+    components = {"algorithm": ("algorithm", settings["algorithm"])}
+    components["algorithm.inner"] = ("algorithm/inner", settings.get("algorithm/inner", "none"))
+    return [place for place, option in components.items() if "mesh" in read_option(*option)]
+
+
+def _draw_meshes(dice: Dice, settings: Settings) -> Settings:
+    """Give each factor of 2 in the number of workers to a random axis."""
+    axes = ["data", "tensor", "pipeline", *(["context"] if settings["problem"] == "transformer" else [])]
+    drawn: Settings = {}
+    for place in _mesh_places(settings):
+        workers = settings.get(f"{place}.num_workers", settings["hardware.num_workers"])
+        for factor in (2, 4):
+            axis = dice.pick(f"axis {factor}", axes)
+            if workers % factor == 0 and axis != "data":
+                drawn[f"{place}.mesh.{axis}"] = 2 * drawn.get(f"{place}.mesh.{axis}", 1)
+    return drawn
+
+
+def _draw_data(dice: Dice, settings: Settings) -> Settings:
+    if not dice.happens("data", 0.45):
+        return {}
+    options = list_options("data")
+    takes = find_class("algorithm", settings["algorithm"]).takes
+    is_native = takes == "rows" and "algorithm.batch_size" not in settings
+    fitting = [each for each in options if is_native or not each.endswith("_per_node")]
+    if settings["problem"] in UNLABELLED:
+        fitting = [each for each in fitting if each not in ("by_label", "dirichlet")]
+    data = dice.pick_fitting("data", options, ["partitioned"] if takes == "own" else fitting)
+    return {"data": data} | _draw_fields(dice, "data", data, "data", 0.15)
+
+
+def _draw_budget(dice: Dice, settings: Settings) -> Settings:
+    if settings["problem"] == "transformer" and dice.happens("tokens", 0.3):
+        return {"budget.tokens": 220}
+    if _splits_layers(settings):  # each step is dear
+        return dice.pick("few steps", ({"budget.steps": 3}, {"budget.epochs": 0.55}))
+    if dice.happens("steps", 0.3):
+        return {"budget.steps": dice.pick("steps", (1, 5, 8))}
+    budget: Settings = {"budget.epochs": dice.pick("epochs", (0.6, 1, 1.3))}
+    if dice.happens("early end", 0.12):
+        budget |= {"budget.until_target": True, "target.loss": dice.pick("target", (0.3, 0.68, 2.29))}
+    elif dice.happens("seconds", 0.1):
+        budget["budget.seconds"] = dice.pick("seconds", (0.001, 0.01))
+    return budget
+
+
+def format_overrides(settings: Settings) -> list[str]:
+    """Return settings as the words of a command line."""
+    return [f"{key}={str(value).lower() if isinstance(value, bool) else value}" for key, value in settings.items()]

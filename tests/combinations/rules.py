@@ -1,0 +1,139 @@
+"""What must hold for every draw. To add a rule, add a function `check_...(case)`; they run in the order of this file.
+
+`Case` (running.py) has the runs: `first` and its `twin`. A further run is `case.run_draw(...)`.
+"""
+
+from pathlib import Path
+
+import pytest
+import torch
+from combinations.drawing import find_class
+from combinations.running import Case, Run
+from omegaconf import OmegaConf
+from safetensors.torch import load_file
+
+from harness.commands.tune.arguments import parsed
+from harness.commands.tune.cases import rows_of
+from harness.settings.build import build
+from harness.settings.invocation import restored
+
+# The relative error of a mean of about 50 losses that is summed in another order: some roundings of the dtype.
+TOLERANCES = {"float64": 1e-12, "float32": 1e-5, "bfloat16": 2e-2}
+
+
+def check_refusals_are_sentences_whose_fix_works(case: Case) -> None:
+    assert case.first.folder is not None, f"no fix has led to a run: {[each.error for each in case.refusals]}"
+    for refusal in case.refusals:
+        assert refusal.status == 1, refusal.output
+        assert refusal.output == f"error: {refusal.error}\n", refusal.output
+        assert "\n" not in refusal.error, refusal.output
+    sentences = [each.error for each in case.refusals]
+    assert len(set(sentences)) == len(sentences), f"a refusal has come back after its fix: {sentences}"
+
+
+def check_runs_end(case: Case) -> None:
+    _assert_has_ended(case.first)
+    if case.trains and not _has_nothing_to_resume(case.twin):
+        _assert_has_ended(case.twin)
+
+
+def check_saved_model_gives_reported_loss(case: Case) -> None:
+    for run in _list_finished(case):
+        assert run.folder is not None
+        members = run.summary.get("ensemble/members", 1)
+        files = ["model.safetensors", *(f"model-{number}.safetensors" for number in range(1, members))]
+        assert all((run.folder / name).exists() for name in files), f"{run.folder} lacks one of {files}"
+        loss = sum(_compute_loss(run, run.folder / name) for name in files) / members
+        reported = run.summary.get("ensemble/member_train_loss", run.summary["train/loss"])
+        assert loss == pytest.approx(reported, rel=TOLERANCES[run.config["problem"]["dtype"]]), run.arguments
+
+
+def check_twin_has_same_weights(case: Case) -> None:
+    """Weights depend neither on the clock, the network and evaluations, nor on checkpoints, faults and resumes."""
+    if _is_deterministic(case) and not _has_nothing_to_resume(case.twin):
+        assert case.twin.has_finished, case.twin.output
+        if case.draw.settings.get("budget.until_target") and case.first.summary.get("stat/epochs_to_target") == 0:
+            return  # the initial model meets the target, so the run ends with whichever evaluation comes first
+        for file in case.first.folder.glob("model*.safetensors"):
+            torch.testing.assert_close(load_file(case.twin.folder / file.name), load_file(file), rtol=0, atol=0)
+
+
+def check_slower_network_is_never_faster(case: Case) -> None:
+    """Evaluations and checkpoints move times too. So if the twin is faster, a run without these changes decides."""
+    if not (case.trains and case.is_simulated and case.is_retimed and case.twin.has_finished):
+        return
+    least_s = _find_time_per_sample(case.first) * (1 - 1e-9)  # virtual times are sums of floats
+    if _find_time_per_sample(case.twin) < least_s:
+        assert _find_time_per_sample(case.run_draw(case.choose_other_times())) >= least_s
+
+
+def check_speedup_is_throughput_times_efficiency(case: Case) -> None:
+    for summary in (run.summary for run in _list_finished(case) if "speedup/time_to_target" in run.summary):
+        product = summary["speedup/throughput"] * summary["stat/efficiency_ratio"]
+        assert summary["speedup/time_to_target"] == pytest.approx(product, rel=1e-9)  # an identity of floats
+
+
+def check_printed_commands_run(case: Case) -> None:
+    """Run each printed `twinclock run`. A tuning takes minutes, so it only gets the checks before its first trial."""
+    for run in _list_finished(case):
+        for arguments in run.find_commands("run"):
+            again = case.run_command([*arguments, "baseline=none"])
+            if not again.has_given_up:
+                _assert_has_ended(again)
+        for arguments in run.find_commands("tune"):
+            case.script.append(run.summary["speedup/tune_command"])
+            with restored():
+                _, refused = rows_of(parsed(arguments).settings, [], None)
+            assert not refused
+
+
+def _list_finished(case: Case) -> list[Run]:
+    return [run for run in (case.first, case.twin) if run.has_finished] if case.trains else []
+
+
+def _assert_has_ended(run: Run) -> None:
+    assert run.has_finished or run.has_diverged, run.output
+    assert "Traceback" not in run.output, run.output
+
+
+def _has_nothing_to_resume(run: Run) -> bool:
+    """Return whether a run gave up at a fault before it had a checkpoint."""
+    return run.has_given_up and not (run.folder / "checkpoints/latest.json").exists()
+
+
+def _is_deterministic(case: Case) -> bool:
+    """Return whether docs/guides/checkpoints.md promises the first run's weights for the twin, bit for bit."""
+    if not case.trains:
+        return False
+    settings = case.draw.settings
+    algorithm = settings["algorithm"]
+    if "budget.seconds" in settings:
+        return False
+    if not case.is_simulated and settings.get("budget.until_target"):  # a real run notices its target at a pause
+        return False
+    if not case.is_simulated and case.is_retimed and settings["hardware.num_workers"] > 2:
+        return False  # gloo and the simulator add in different orders, which gives the same bits only for two terms
+    if algorithm == "pipedream":  # it drains its pipeline before each checkpoint
+        return case.trouble == "none"
+    if algorithm in ("federated", "ensemble"):
+        return "algorithm/availability" not in settings
+    if algorithm == "parameter_server":
+        return settings.get("algorithm.consistency") == "synchronous"
+    return find_class("algorithm", algorithm).synchronous
+
+
+def _find_time_per_sample(run: Run) -> float:
+    """Return the run time per sample, without the time of saving and loading checkpoints."""
+    return run.summary.get("goodput/productive_s", run.summary["time/run_s"]) / run.summary["progress/sample"]
+
+
+@torch.no_grad()
+def _compute_loss(run: Run, file: Path) -> float:
+    """Return the loss of a weights file on all training samples, with none of the code that loads or evaluates."""
+    problem = build(OmegaConf.create(run.config["problem"]), "problem")
+    model = problem.build_model(torch.device("cpu"), seed=12345)
+    model.load_state_dict(load_file(file))
+    return float(problem.loss(model.eval(), torch.arange(problem.num_samples)))
+
+
+RULES = [rule for name, rule in list(globals().items()) if name.startswith("check_")]

@@ -1,0 +1,233 @@
+"""Runs a draw and its twin through the real command. Each runs when a rule first asks for it, and only once."""
+
+import json
+import re
+import shlex
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from combinations.drawing import Draw, Settings, find_class, format_overrides, is_simulated
+from combinations.refusals import find_fix
+from commands import CALIBRATION, command
+
+MOST_FIXES = 5  # a careless draw may have several mistakes, and each refusal names one
+TROUBLES = (
+    "none",
+    "restarts",  # a fault kills a rank, and the run restarts by itself
+    "gives up",  # a fault ends the run, and the command that it prints continues it
+    "stop",  # the run is told to save and stop, and the command that it prints continues it
+    "back",  # the run finishes, and is resumed from its first checkpoint
+)
+SLOWER = 100.0  # the factor by which the bandwidths of the slower network are lower
+
+
+@dataclass(frozen=True)
+class Run:
+    """A command that has ended.
+
+    Args:
+        output: all that it printed.
+        folder: the folder of its record; None if it was refused.
+        summary: its `summary.json` when it ended; empty if it was refused.
+    """
+
+    arguments: Sequence[str]
+    status: int
+    output: str
+    folder: Path | None
+    summary: dict[str, Any]
+
+    @property
+    def error(self) -> str:
+        """The sentence of the error; "" if there was none."""
+        return self.output.partition("error: ")[2].strip() if self.status else ""
+
+    @property
+    def has_finished(self) -> bool:
+        """Whether the run has trained to its end."""
+        return self.status == 0
+
+    @property
+    def has_diverged(self) -> bool:
+        """Whether the run has ended with a loss that is not finite, as some drawn learning rates make it."""
+        return self.summary.get("run/status") == "diverged"
+
+    @property
+    def has_given_up(self) -> bool:
+        """Whether the run has ended at its first fault, as it was told to."""
+        return "faults.max_restarts=0" in self.error
+
+    @cached_property
+    def config(self) -> dict[str, Any]:
+        """All settings of the run."""
+        assert self.folder is not None
+        return json.loads((self.folder / "manifest.json").read_text())["config"]
+
+    def find_commands(self, word: str) -> list[list[str]]:
+        """Return the arguments of each `twinclock <word>` that the run has printed."""
+        return [shlex.split(each) for each in re.findall(rf"twinclock {word} (.+)", self.output)]
+
+
+class Case:
+    """A draw with its runs.
+
+    Attributes:
+        draw: the draw, with the fixes of its refusals applied.
+        refusals: the refused runs, in order.
+        runs: all runs so far, the refused ones too.
+        script: the command lines so far, which repeat the case in a shell.
+    """
+
+    def __init__(self, draw: Draw, directory: Path) -> None:
+        self.draw = draw
+        self.refusals: list[Run] = []
+        self.runs: list[Run] = []
+        self.script = [f"export TWINCLOCK_CALIBRATION={shlex.quote(CALIBRATION)}"]
+        self._directory = directory
+
+    def run_command(self, arguments: Sequence[str]) -> Run:
+        """Run `twinclock run` with these arguments. It fails the test if it takes longer than `PATIENCE_S`."""
+        self.script.append(f"twinclock run {shlex.join(arguments)}")
+        before = self._list_folders()
+        done = command(*arguments, cwd=self._directory)
+        resumed = [self._directory / each.removeprefix("resume=") for each in arguments if each.startswith("resume=")]
+        folder = next(iter(resumed or self._list_folders() - before), None)
+        summary = {} if folder is None else json.loads((folder / "summary.json").read_text())
+        self.runs.append(Run(arguments, done.returncode, done.stdout + done.stderr, folder, summary))
+        return self.runs[-1]
+
+    def run_draw(self, changes: Settings) -> Run:
+        """Run the draw with other settings, by default without baselines."""
+        usual = {"tracking": "files", "baseline": "none", "budget.observations": 2}
+        return self.run_command(format_overrides(self.draw.change(usual | changes).settings))
+
+    @cached_property
+    def first(self) -> Run:
+        """The run as it was drawn, after the fixes that its refusals name."""
+        run = self.run_draw({})
+        while run.folder is None and len(self.refusals) < MOST_FIXES:
+            self.refusals.append(run)
+            self.draw = self.draw.change(find_fix(run.error, self.draw))
+            run = self.run_draw({})
+        return run
+
+    @cached_property
+    def twin(self) -> Run:
+        """The last part of a run that differs from the first in all that should not matter, since runs are dear.
+
+        It has other evaluations, and the `trouble` of this draw. Its target is one that the first run has reached, so
+        that it usually has a speedup if it has baselines.
+        """
+        changes = {"budget.observations": 5} | self._choose_target()
+        if self.draw.dice.happens("baseline", 0.4):
+            changes["baseline"] = "auto"
+        if self.is_retimed:
+            changes |= self.choose_other_times()
+        if self.trouble == "none":
+            return self.run_draw(changes)
+        with self._stop_after_checkpoint(self.trouble == "stop"):
+            run = self.run_draw(changes | self._choose_checkpoints_and_faults())
+        return run if self.trouble == "restarts" else self._resume(run)
+
+    @cached_property
+    def trouble(self) -> str:
+        """What happens to the twin; one of `TROUBLES`."""
+        has_no_checkpoints = self.draw.settings.get("data.order") == "permuted" or (
+            "measured" in (self.draw.settings.get(f"{place}.balance") for place in ("algorithm", "algorithm.inner"))
+        )
+        return "none" if has_no_checkpoints else self.draw.dice.pick("trouble", TROUBLES)
+
+    @property
+    def is_retimed(self) -> bool:
+        """Whether the twin has a slower network, or the virtual clock in place of the real one.
+
+        A twin with a fault has neither, since the time of the fault is taken from the first run.
+        """
+        return self.trouble not in ("restarts", "gives up")
+
+    @property
+    def is_simulated(self) -> bool:
+        """Whether the draw's hardware has a virtual clock."""
+        return is_simulated(self.draw.settings["hardware"])
+
+    @property
+    def trains(self) -> bool:
+        """Whether the first run has trained a model to the end."""
+        finished = self.first.has_finished
+        return finished and find_class("algorithm", self.draw.settings["algorithm"]).compared_with != "nothing"
+
+    def _resume(self, run: Run) -> Run:
+        """Continue a run by the command that it has printed, or go back to its first checkpoint if it has finished."""
+        if run.folder is None:
+            return run
+        if (run.has_given_up or run.status == 130) and (printed := run.find_commands("run")):
+            return self.run_command(printed[0])
+        if run.has_finished and (run.folder / "checkpoints/2").exists():
+            return self.run_command([f"resume={run.folder.relative_to(self._directory)}", "checkpoint.resume_from=1"])
+        return run
+
+    def _choose_target(self) -> Settings:
+        if self.draw.settings.get("budget.until_target"):  # another target would give the run another length
+            return {}
+        assert self.first.folder is not None
+        initial = json.loads((self.first.folder / "history.jsonl").read_text().partition("\n")[0])["train/loss"]
+        final = self.first.summary["train/loss"]
+        return {"target.loss": f"{(initial + final) / 2:.6g}"} if final < initial else {}
+
+    def choose_other_times(self) -> Settings:
+        """Return the settings of a slower network or, for real hardware, of its simulation."""
+        if self.is_simulated:
+            return _slow_down(self.first.config["hardware"]["network"])
+        return {"hardware": "sim_cpu"}
+
+    def _choose_checkpoints_and_faults(self) -> Settings:
+        dice = self.draw.dice
+        run_s = self.first.summary["time/run_s"]
+        changes: Settings = {"checkpoint.keep": 99}
+        if self.is_simulated and not self.is_retimed and dice.happens("saves by time", 0.5):
+            changes["checkpoint.every_s"] = f"{0.35 * run_s:.3e}"
+        else:
+            changes["checkpoint.every_epochs"] = round(0.35 * self.first.summary["progress/epoch"], 3)
+        if self.is_simulated and self.trouble == "restarts" and dice.happens("random faults", 0.3):
+            changes["faults.mtbf_s"] = f"{run_s * self.draw.settings['hardware.num_workers']:.3e}"
+        elif not self.is_retimed:
+            changes["faults.times_s"] = f"[{run_s * (0.5 + 0.5 * dice.roll('fault')):.3e}]"
+        if self.trouble == "gives up":
+            changes["faults.max_restarts"] = 0
+        return changes
+
+    def _list_folders(self) -> set[Path]:
+        return {each.parent for each in self._directory.glob("runs/[0-9]*/*/summary.json")}
+
+    @contextmanager
+    def _stop_after_checkpoint(self, is_on: bool) -> Iterator[None]:
+        """Ask the run in the block to stop once it has a checkpoint, as SIGTERM does. It may finish first."""
+        has_ended = threading.Event()
+
+        def watch() -> None:
+            while is_on and not has_ended.wait(0.01):
+                for latest in self._directory.glob("runs/[0-9]*/*/checkpoints/latest.json"):
+                    with suppress(OSError):
+                        latest.with_name("stop").touch()
+                    self.script.append("# checkpoints/stop was created during that run")
+                    return
+
+        watcher = threading.Thread(target=watch)
+        watcher.start()
+        try:
+            yield
+        finally:
+            has_ended.set()
+            watcher.join()
+
+
+def _slow_down(network: Settings) -> Settings:
+    """Return the settings of a network with lower bandwidths and longer latencies."""
+    slower = {key: value / SLOWER for key, value in network.items() if key.endswith("bandwidth_bytes_per_s")}
+    slower |= {key: value + 1e-3 for key, value in network.items() if key.endswith("latency_s")}
+    return {f"hardware.network.{key}": f"{value:.6e}" for key, value in slower.items()}
