@@ -1,4 +1,4 @@
-# make run [ARGS="algorithm=sgd hardware=cpu"]   make test   make test-ci   make test-slice   make test-all   make check   make docs
+# make run [ARGS="algorithm=sgd hardware=cpu"]   make test   make test-ci   make test-all   make tiers   make check   make docs
 PYTHON ?= python3
 ARGS ?= algorithm=hogwild hardware=numa2
 # The build of torch in a new .venv: auto for the one that fits the NVIDIA driver and the GPUs, cpu, cuda, or cu126 etc.
@@ -6,25 +6,30 @@ TORCH = auto
 PIP := .venv/bin/python -m pip --disable-pip-version-check
 PACKAGING := pyproject.toml setup.py hydra_plugins/twinclock_sweeper.py
 
-.PHONY: run test test-ci test-slice test-all check docs
+.PHONY: run test test-ci test-all tiers check docs
 
 run: .venv/run
 	.venv/bin/python run.py $(ARGS)
 
-# three processes on two cores, since many tests wait; after a restart xdist would run a crashed test again, or hang
+# After a restart xdist would run a crashed test again, or hang.
+PYTEST = .venv/bin/python -m pytest --dist loadfile --no-loadscope-reorder --max-worker-restart 0
+ANYWHERE := -m 'not (numa or gpu or netns)'
+
 test: .venv/test
-	.venv/bin/python -m pytest -n 3 --dist loadfile --max-worker-restart 0 $(ARGS_TEST)
+	$(PYTEST) -n 2 --tier test $(ANYWHERE) $(ARGS_TEST)
 
+# three processes on two cores, since many of these tests wait
 test-ci: .venv/ci
-	.venv/bin/python -m pytest -n 2 --max-worker-restart 0 $(ARGS_TEST) -m 'ci and not (slow or numa or gpu or netns)'
-
-# The commit chooses the slice; without git, the sources do. SLICE_S limits its seconds.
-SLICE = $(shell git rev-parse HEAD 2> /dev/null || cat */*.py */*/*.py | cksum | cut -d ' ' -f 1)
-test-slice: .venv/ci
-	.venv/bin/python -m pytest -p slow_slice --slice $(SLICE) $(if $(SLICE_S),--slice-seconds $(SLICE_S)) -n 2 --dist worksteal --max-worker-restart 0 $(ARGS_TEST) -m 'slow and not (numa or gpu or netns)'
+	$(PYTEST) -n 3 --tier ci $(ANYWHERE) $(ARGS_TEST)
 
 test-all: .venv/ci
-	.venv/bin/python -m pytest -n 3 --dist loadfile --max-worker-restart 0 $(ARGS_TEST) -m ''
+	$(PYTEST) -n 3 -m '' -o faulthandler_timeout=3600 $(ARGS_TEST)
+
+# Measures the cases as if there were no table yet, and writes tests/tiers/cases.tsv.
+tiers: .venv/ci
+	rm -rf build/measured
+	$(PYTEST) -n 3 -p tiers.measuring --tier test --tier ci --tier-table /dev/null $(ANYWHERE) $(ARGS_TEST)
+	cd tests && ../.venv/bin/python -m tiers.choosing
 
 check: .venv/dev
 	.venv/bin/ruff check .
@@ -45,6 +50,12 @@ docs: .venv/docs
 .venv/torch: .venv/bin/python constraints.txt $(if $(filter auto,$(TORCH)),,named-torch)
 	.venv/bin/python -P harness/environment/install_torch.py constraints.txt --build '$(TORCH)' $(if $(TORCH_INDEX),--index '$(TORCH_INDEX)')
 	$(if $(filter-out named-torch,$?),touch $@)
+
+# Another torch for .ci/torch. === leaves out VERSION+cpu: this is the build that a plain `pip install torch` takes.
+.venv/torch-%/installed: .venv/bin/python
+	.venv/bin/python -m venv --clear --without-pip $(@D)
+	$(PIP) --python $(@D)/bin/python install --quiet --no-compile 'torch===$*'
+	touch $@
 
 .venv/run: .venv/torch $(PACKAGING)
 	$(PIP) install --quiet -c constraints.txt -e .

@@ -1,4 +1,4 @@
-"""Chooses the cases of a cross product that `make test` runs."""
+"""Chooses the cases of a cross product that CI runs."""
 
 import pytest
 

@@ -5,6 +5,7 @@ Requests and answers are lines of JSON on standard input and output.
 
 import atexit
 import ctypes
+import faulthandler
 import fcntl
 import gc
 import importlib
@@ -125,6 +126,7 @@ def become(arguments, directory, environment):
     os.environ.update(environment)
     sys.path[:0] = filter(None, environment.get("PYTHONPATH", "").split(os.pathsep))
     sys.stdout.reconfigure(line_buffering=bool(environment.get("PYTHONUNBUFFERED")))
+    faulthandler.register(signal.SIGRTMAX)  # for a command that hangs
     tempfile.tempdir, status = None, 0
     try:
         run(*arguments)

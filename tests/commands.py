@@ -8,6 +8,7 @@ import atexit
 import functools
 import json
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -46,8 +47,11 @@ def python(*arguments, timeout_s=PATIENCE_S, cwd=None, **environment):
     with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as err:
         with Python(arguments, stdout=out, stderr=err, cwd=cwd, env=environment) as process:
             status = process.poll(timeout_s)
+            if status is None:
+                process.send_signal(signal.SIGRTMAX)  # it prints the stacks of all its threads
+                process.poll(1)
         done = subprocess.CompletedProcess(arguments, status, out.read(), err.read())
-    assert status is not None, f"not done after {timeout_s} s: {done}"
+    assert status is not None, f"not done after {timeout_s} s: {arguments}\n{done.stdout}\n{done.stderr}"
     return done
 
 

@@ -17,7 +17,7 @@ import caches
 import pytest
 from browser import browser  # noqa: F401 - a fixture of every test
 from hypothesis import HealthCheck, settings
-from leftovers import SHARED, links, shared_by
+from leftovers import SHARED, children, links, shared_by
 
 settings.register_profile("repeatable", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("repeatable")
@@ -108,7 +108,7 @@ def _belongings():
 
 
 def _descendants(pid):
-    for child in _children(pid):
+    for child in children(pid):
         try:
             command = Path(f"/proc/{child}/cmdline").read_bytes()
         except OSError:  # gone meanwhile
@@ -117,17 +117,6 @@ def _descendants(pid):
         if not any(helper in command for helper in HELPERS) or command == _command(pid):
             yield child, command.replace(b"\0", b" ").decode(errors="replace").strip()
         yield from _descendants(child)
-
-
-def _children(pid):
-    """Of all threads of a process; a process in the act of ending has none."""
-    children = []
-    for task in Path(f"/proc/{pid}/task").glob("*/children"):
-        try:
-            children += task.read_text().split()
-        except OSError:
-            continue
-    return [int(child) for child in children]
 
 
 def _command(pid):

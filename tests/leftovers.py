@@ -1,4 +1,4 @@
-"""Tells the shared memory of a test's own processes from that of other programs on the machine."""
+"""Finds a test's own processes, and tells their shared memory from that of other programs on the machine."""
 
 import os
 import re
@@ -28,6 +28,17 @@ def links(pid):
             yield os.readlink(entry.path)
         except OSError:  # the file has been closed
             continue
+
+
+def children(pid):
+    """Return the child processes of all threads of a process; one that is ending has none."""
+    found = []
+    for task in Path(f"/proc/{pid}/task").glob("*/children"):
+        try:
+            found += task.read_text().split()
+        except OSError:
+            continue
+    return [int(child) for child in found]
 
 
 def _mapped(pid):

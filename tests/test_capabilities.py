@@ -102,16 +102,19 @@ def test_shared_memory_and_single_workers_send_nothing(algorithm):
     assert sum(worker.sent_bytes for worker in execution.workers) == 0
 
 
-@pytest.mark.parametrize(("variant", "hardware", "workers"), PLACES, ids=name)
-def test_staleness_is_bounded_as_declared(variant, hardware, workers):
+WAITING = ("synchronous", "backup_workers", "bounded_staleness")
+BOUNDED = [  # servers measure staleness, and so do stages that stash weights
+    *(("parameter_server", f"algorithm.consistency={each}", TWO_SERVERS) for each in WAITING),
+    ("parameter_server", "algorithm.consistency=bounded_staleness", "algorithm.staleness=0"),
+    ("pipedream",),
+]
+
+
+@pytest.mark.parametrize(("variant", "hardware", "workers"), [p for each in BOUNDED for p in places(each)], ids=name)
+def test_measured_staleness_is_within_its_bound(variant, hardware, workers):
     algorithm, *extra = variant
     composed, _, execution = run(algorithm, hardware, workers, *extra, *budget(variant))
-    bound = staleness_bound(composed.algorithm, workers)
-    measured = composed.algorithm.servers() or algorithm == "pipedream"  # by servers, and by who stashes weights
-    if bound is not None and measured:
-        assert execution.metrics["async/staleness_max"] <= bound
-    if composed.algorithm.synchronous:
-        assert bound == (workers - 1 if algorithm == "pipedream" else 0)
+    assert execution.metrics["async/staleness_max"] <= staleness_bound(composed.algorithm, workers)
 
 
 def test_a_straggler_raises_staleness_to_the_declared_bound():

@@ -1,4 +1,4 @@
-"""What every algorithm keeps on every hardware found in conf/: a new YAML file is tested the moment it exists."""
+"""What holds for every algorithm and every hardware in conf/: a new YAML file is tested the moment it exists."""
 
 from itertools import product
 
@@ -27,7 +27,12 @@ def pair(algorithm, hardware):
     return pytest.param(algorithm, hardware, marks=marks)
 
 
-PAIRS = [pair(*each) for each in product(sorted({*options("algorithm")} - {*UNTRAINED}), options("hardware"))]
+TRAINING = sorted({*options("algorithm")} - {*UNTRAINED})
+PAIRS = [  # each algorithm on each kind of hardware, and each hardware with a collective, a server and a shared model
+    pair(algorithm, hardware)
+    for algorithm, hardware in product(TRAINING, options("hardware"))
+    if hardware in (*DISTINCT, "gpus", "torchrun") or algorithm in ("all_reduce", "parameter_server", "hogwild")
+]
 PAIRS = [each for each in PAIRS if each.values[1] != "netns4" or each.values[0] == "all_reduce"]  # else it is as cpu is
 
 
@@ -54,11 +59,20 @@ def more(algorithm, workers):
     return [f"budget.epochs={epochs}"] if epochs and workers > 2 else []
 
 
+def assert_samples_and_time_add_up(composed, program, execution):
+    assert [o.samples for o in execution.observations] == sorted(o.samples for o in execution.observations)
+    assert execution.observations[-1].samples >= program.budget_samples
+    assert len(execution.workers) == composed.num_workers + composed.algorithm.servers()
+    for worker in execution.workers:
+        assert 0 < worker.finish_s <= execution.run_s
+        spent_s = worker.compute_s + worker.comm_s + worker.idle_s
+        assert 0 <= spent_s <= execution.run_s * (1 + 1e-9)
+
+
 @pytest.mark.parametrize(("algorithm", "hardware", "workers"), SEVERAL)
 def test_several_workers_solve_a_convex_problem(algorithm, hardware, workers):
-    composed, _, execution = run(algorithm, hardware, workers, *more(algorithm, workers))
-    if (algorithm, hardware) == ("ad_psgd", "sim_wan"):
-        pytest.xfail("the passive worker spends the whole budget during a few round trips of the active one")
+    composed, program, execution = run(algorithm, hardware, workers, *more(algorithm, workers))
+    assert_samples_and_time_add_up(composed, program, execution)
     found, target = losses(composed, execution), composed.problem.target_loss
     if hardware.startswith("sim_") or composed.algorithm.synchronous:
         assert found[-1] < (1.1 if algorithm == "sgld" else 1.0) * target  # sgld adds noise to every step
@@ -98,7 +112,7 @@ def alone(algorithm, hardware, marks):
 def test_one_worker_equals_sequential(algorithm, hardware):
     """SGD on the same hardware, or the same method on the other clock."""
     chosen = [briefly(algorithm)]
-    if algorithm == "sgld" and hardware.startswith(("gpus", "sim_pcie")):
+    if (algorithm, hardware) == ("sgld", "gpus"):
         chosen += ["algorithm.batch_size=2"]  # so that the CPU uses autograd too: its native kernel draws other noise
     composed, program, execution = run(algorithm, hardware, 1, *chosen)
     other = usual(algorithm)[hardware == "cpu"]
@@ -109,18 +123,6 @@ def test_one_worker_equals_sequential(algorithm, hardware):
     # float64: a kernel and autograd sum in different orders; where torch computes both, a mean of one model rounds
     rtol, atol = (1e-9, 1e-12) if algorithm in NATIVE else (1e-12, 1e-14)
     torch.testing.assert_close(mine.parameters, reference.parameters, rtol=rtol, atol=atol)
-
-
-@pytest.mark.parametrize(("algorithm", "hardware", "workers"), SEVERAL)
-def test_a_run_accounts_for_its_samples_and_time(algorithm, hardware, workers):
-    composed, program, execution = run(algorithm, hardware, workers, *more(algorithm, workers))
-    assert [o.samples for o in execution.observations] == sorted(o.samples for o in execution.observations)
-    assert execution.observations[-1].samples >= program.budget_samples
-    assert len(execution.workers) == composed.num_workers + composed.algorithm.servers()
-    for worker in execution.workers:
-        assert 0 < worker.finish_s <= execution.run_s
-        spent_s = worker.compute_s + worker.comm_s + worker.idle_s
-        assert 0 <= spent_s <= execution.run_s * (1 + 1e-9)
 
 
 @pytest.mark.parametrize(

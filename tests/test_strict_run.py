@@ -3,9 +3,10 @@
 import re
 import subprocess
 import sys
+import tomllib
 
 import pytest
-from commands import ROOT
+from commands import ROOT, python
 
 LATER = "\ndef test_later():\n    assert 0\n"
 RED = {
@@ -24,11 +25,12 @@ def test_beside(alone):
 """
 
 
-def make_test(folder, workers, *files):
-    (options,) = re.findall(r"-m pytest (.*) \$\(ARGS_TEST\)$", (ROOT / "Makefile").read_text(), re.M)
+def make_test(folder, workers, *files, more=()):
+    (options,) = re.findall(r"^PYTEST = .* -m pytest (.*)$", (ROOT / "Makefile").read_text(), re.M)
     for number, text in enumerate(files):
         (folder / f"test_{number}.py").write_text(f"import os, time, pytest\n{text}")
     command = [sys.executable, "-m", "pytest", "-pxdist.plugin", "-pstrict_run", *options.split(), f"-n{workers}"]
+    command += more
     environment = {"PYTHONPATH": str(ROOT / "tests"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "TMPDIR": str(folder)}
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
 
@@ -49,3 +51,26 @@ def test_a_test_without_a_result_is_named(tmp_path):
 def test_no_test_runs_beside_one_that_is_marked_alone(tmp_path):
     done = make_test(tmp_path, 2, BESIDE, BESIDE)
     assert done.returncode == 0 and "12 passed" in done.stdout, done.stdout
+
+
+HANGS = """import threading
+def wait_in_a_thread():
+    threading.Event().wait()
+def test_hangs():
+    threading.Thread(target=wait_in_a_thread).start()
+    threading.Event().wait()
+"""
+
+
+def test_a_test_that_hangs_fails_with_the_stacks_of_all_threads(tmp_path):
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["pytest"]["ini_options"]
+    assert 0 < settings["faulthandler_timeout"] < 600
+    sooner = ["-ofaulthandler_timeout=2", f"-ofaulthandler_exit_on_timeout={settings['faulthandler_exit_on_timeout']}"]
+    done = make_test(tmp_path, 1, HANGS, more=sooner)
+    assert done.returncode == 1 and "test_0.py::test_hangs" in done.stdout, done.stdout
+    assert "in test_hangs" in done.stderr and "in wait_in_a_thread" in done.stderr
+
+
+def test_a_command_that_hangs_fails_with_the_stacks_of_all_threads():
+    with pytest.raises(AssertionError, match=r"(?s)line 3 in wait_in_a_thread.*line 6 in test_hangs"):
+        python("-c", f"{HANGS}test_hangs()", timeout_s=3)

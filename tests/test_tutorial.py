@@ -3,6 +3,7 @@
 import re
 
 import pytest
+from cases import only
 from commands import python
 from pages import ROOT, page
 
@@ -10,6 +11,7 @@ from experiments.manual.examples import Example, examples, write_files
 
 TWINCLOCK = "import sys; sys.argv[0] = 'twinclock'; from twinclock_imports.own_process import main; sys.exit(main())"
 NUMBER = re.compile(r"(?<![\w.=])[-+]?\d[\d,]*(?:\.\d+)?")
+HEADS = re.compile(r"virtual time until|fastest|global batch|time to target|95% interval|speedup = throughput")
 TIME = re.compile(r"([\d.]+) virtual ms")
 
 
@@ -29,29 +31,49 @@ def assert_as_shown(printed, example):
         assert numbers(NUMBER, printed) == pytest.approx(numbers(NUMBER, example.shown), rel=0.1), printed
 
 
-def follow(name, folder, kinds=("real", "virtual")):
+def type_in(folder, *arguments):
+    """Return what `twinclock *arguments` prints."""
+    done = python("-c", TWINCLOCK, *arguments, cwd=folder, timeout_s=1800)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def follow(name, folder, tunes=True):
     """Run the examples of a page in turn, compare their output with the page's, and return it."""
     write_files(page(name), folder)
     printed = []
-    for example in (each for each in examples(page(name)) if each.kind in kinds):
-        for arguments in example.arguments(folder):
-            done = python("-c", TWINCLOCK, *arguments, cwd=folder, timeout_s=1800)
-            assert done.returncode == 0, done.stderr
-        printed.append(example.excerpt(done.stdout))
-        assert len(printed[-1].splitlines()) == len(example.shown.splitlines()), done.stdout
+    for example in (each for each in examples(page(name)) if tunes or not each.commands.startswith("twinclock tune")):
+        *_, output = (type_in(folder, *arguments) for arguments in example.arguments(folder))
+        printed.append(example.excerpt(output))
+        assert len(printed[-1].splitlines()) == len(example.shown.splitlines()), output
         if example.kind == "virtual":
             assert_as_shown(printed[-1], example)
     return printed
 
 
-@pytest.mark.ci
-def test_the_tutorial_prints_what_it_shows_and_the_winner_changes_with_the_network(tmp_path):
-    printed = follow("docs/tutorial.md", tmp_path)
-    assert len(printed) == page("docs/tutorial.md").count("```sh\ntwinclock")
-    ranking = re.findall(r"^\S  (ddp|diloco) \S+=(\S+)", "".join(printed), re.M)
-    assert [name for name, latency_s in ranking if latency_s == "5e-05"] == ["ddp", "diloco"]
-    assert [name for name, latency_s in ranking if latency_s == "0.001"] == ["diloco", "ddp"]
+@pytest.mark.parametrize(
+    "tunes", [pytest.param(False, marks=pytest.mark.ci), pytest.param(True, marks=pytest.mark.slow)]
+)
+def test_the_tutorial_prints_what_it_shows(tunes, tmp_path):
+    printed = follow("docs/tutorial.md", tmp_path, tunes)
+    assert len(printed) == page("docs/tutorial.md").count("```sh\ntwinclock") - (not tunes)
     assert list(tmp_path.glob("runs/wandb/offline-run-*/*.wandb"))
+
+
+@pytest.mark.ci
+def test_at_the_learning_rates_of_the_tutorial_the_winner_changes_with_the_network(tmp_path):
+    (example,) = (each for each in examples(page("docs/tutorial.md")) if each.commands.startswith("twinclock tune"))
+    ((_, *settings),) = example.arguments(tmp_path)
+    common = [each for each in settings if "," not in each] + ["budget.until_target=true", "baseline=none"]
+    times_ms = {}
+    for name, latency, rate, shown_ms in re.findall(
+        r"^\S  (\w+) (\S+) .* (\S+) +(\S+) virtual ms", example.shown, re.M
+    ):
+        own = f"algorithm={name}", latency, f"algorithm.learning_rate={rate}", "tracking=none"
+        time_ms = times_ms[name, latency.partition("=")[2]] = numbers(TIME, type_in(tmp_path, "run", *common, *own))[0]
+        assert time_ms == pytest.approx(float(shown_ms), rel=0.4)  # the page has the mean of five seeds
+    assert times_ms["ddp", "5e-05"] < times_ms["diloco", "5e-05"]
+    assert times_ms["diloco", "0.001"] < times_ms["ddp", "0.001"]
 
 
 @pytest.mark.ci
@@ -60,9 +82,20 @@ def test_an_epoch_takes_as_long_as_the_page_on_two_clocks_calculates(tmp_path):
     assert numbers(TIME, printed) == pytest.approx([1438 / 32 * 2.415], rel=0.01)
 
 
-@pytest.mark.slow
-def test_the_tuning_of_the_readme_prints_what_it_shows(tmp_path):
-    assert follow("README.md", tmp_path, ["virtual"])
+SMALL = "hardware.num_workers=2 problem.hidden_sizes=[8] problem.test_fraction=0.9 target.loss=2 --seeds=3 --jobs=1"
+
+
+@pytest.mark.parametrize("size", only(["small"], among=["small", "whole"]))
+def test_the_tuning_of_the_readme_prints_what_it_shows(size, tmp_path):
+    """The whole tuning takes minutes. A small one has other figures, and the same lines and columns."""
+    (example,) = (each for each in examples(page("README.md")) if each.kind == "virtual")
+    (arguments,) = example.arguments(tmp_path)
+    if size == "small":
+        arguments = [each for each in arguments if "num_workers" not in each] + SMALL.split()
+    printed = example.excerpt(type_in(tmp_path, *arguments, "tracking=files"))
+    assert {*HEADS.findall(printed)} == {*HEADS.findall(example.shown)}, printed
+    if size == "whole":
+        assert_as_shown(printed, example)
 
 
 def test_an_excerpt_has_the_labels_and_as_many_rows_as_the_page():

@@ -4,11 +4,15 @@ It computes nothing with torch, which would fix the vector instructions and star
 """
 
 import gc
+import os
 from importlib import import_module
 from pathlib import Path
 
 from caches import compile_once
+from tiers import blocks
 
+if blocks.VARIABLE in os.environ:
+    blocks.record_blocks()
 gc.disable()
 compile_once()
 for name in ("harness.commands.run.start", "hardware.real.machine", "sklearn.datasets", "torch._dynamo"):

@@ -64,26 +64,28 @@ DIFFERENT += ["algorithm.local_epochs=10", "algorithm.batch_size=40", "budget.ep
 DIFFERENT += ["algorithm.learning_rate=0.2", "hardware=cpu", "hardware.num_workers=1"]  # simulated steps take longer
 
 
-def test_fedavg_converges_to_its_predicted_fixed_point():
-    """Client k's ten full-batch steps are y -> M_k y + b_k, and the fixed point of their mean is not the optimum."""
-    composed = setup(*SHORT, *DIFFERENT)
-    problem, maps = composed.problem, []
-    for samples in composed.algorithm.partition.split(problem, 6, seed=0):
-        matrix, labels = problem.matrix[samples], problem.labels[samples]
-        step = torch.eye(4, dtype=torch.float64) - 0.2 * matrix.T @ matrix / 40
-        powers = [torch.linalg.matrix_power(step, power) for power in range(11)]
-        maps.append((powers[10], sum(powers[:10]) @ (0.2 * matrix.T @ labels / 40)))
-    slopes, offsets = (torch.stack(parts).mean(dim=0) for parts in zip(*maps, strict=True))
-    fixed = torch.linalg.solve(torch.eye(4, dtype=torch.float64) - slopes, offsets)
-    torch.testing.assert_close(final(*DIFFERENT), fixed, rtol=1e-9, atol=1e-9)
-    assert torch.linalg.vector_norm(fixed - problem.optimum) > 1e-3
-
-
-@pytest.mark.parametrize("clients", [pytest.param([], marks=pytest.mark.slow), ["algorithm.num_clients=7"]])
-def test_control_variates_remove_the_drift_of_clients_whose_data_differ(clients):
-    """With full participation on quadratics nothing of it is left (Karimireddy et al., ICML 2020, theorem III)."""
-    done = final(*DIFFERENT, "algorithm.control_variates=true", *clients)
-    assert torch.linalg.vector_norm(done - setup(*SQUARES).problem.optimum) < 1e-9
+@pytest.mark.parametrize(("clients", "control_variates"), [(6, False), (7, True)])
+def test_three_rounds_of_clients_whose_data_differ_follow_the_update_rule(clients, control_variates):
+    """The rules are FedAvg and option II of SCAFFOLD (Karimireddy et al., ICML 2020). Seven clients differ in size."""
+    chosen = [*DIFFERENT, "budget.epochs=30", f"algorithm.num_clients={clients}"]
+    chosen += [f"algorithm.control_variates={control_variates}"]
+    composed = setup(*SHORT, *chosen)
+    problem = composed.problem
+    parts = composed.algorithm.partition.split(problem, clients, seed=0)
+    shares = torch.tensor([len(part) for part in parts], dtype=torch.float64) / 240
+    common = torch.zeros(4, dtype=torch.float64)
+    controls = torch.zeros(clients, 4, dtype=torch.float64)
+    for _ in range(3):
+        control = shares @ controls
+        models = common.repeat(clients, 1)
+        for weights, own, part in zip(models, controls, parts, strict=True):
+            matrix, labels = problem.matrix[part], problem.labels[part]
+            for _ in range(10):
+                weights -= 0.2 * (matrix.T @ (matrix @ weights - labels) / len(part) + control - own)
+        if control_variates:
+            controls += (common - models) / (10 * 0.2) - control
+        common = shares @ models
+    torch.testing.assert_close(final(*chosen), common, **EXACT)
 
 
 def test_control_variates_remove_drift_with_compression_too():

@@ -5,6 +5,7 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
+from cases import only
 
 from experiments.lectures.__main__ import NAMES, listed, main, title
 from experiments.lectures.amdahl import LECTURE, lesson
@@ -156,20 +157,13 @@ def test_a_mistake_is_one_sentence():
         main(["no_such"])
 
 
-def given(name, capfd, tmp_path, monkeypatch, *settings):
+SHORT = "amdahl hardware.num_workers=1,4 problem.hidden_sizes=[4]"
+
+
+@pytest.mark.parametrize("typed", only([SHORT], among=[SHORT, *NAMES]))
+def test_a_lecture_ends_with_its_sentence_and_its_picture(typed, capfd, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    assert main([name, *settings]) == 0
+    assert main(typed.split()) == 0
     assert re.search(r"\n.+\.\npicture: \S+picture\.html", capfd.readouterr().out)
     (page,) = tmp_path.rglob("picture.html")
     assert "Plotly.newPlot" in page.read_text()
-
-
-@pytest.mark.ci
-def test_a_short_lecture(capfd, tmp_path, monkeypatch):
-    given("amdahl", capfd, tmp_path, monkeypatch, "hardware.num_workers=1,4", "problem.hidden_sizes=[4]")
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", NAMES)
-def test_whole_lectures(name, capfd, tmp_path, monkeypatch):
-    given(name, capfd, tmp_path, monkeypatch)

@@ -204,11 +204,10 @@ def test_empty_payloads_take_finite_time(kind, name):
     assert 0 < duration_s(protocol.plan(kind, np.arange(8) // 4, 0.0, 0, None)) < 1
 
 
-@pytest.mark.parametrize(("kind", "name"), EVERY)
+@pytest.mark.parametrize(("kind", "name"), [each for each in EVERY if each[0] != "message"])
 def test_one_rank_sends_nothing(kind, name):
-    if kind != "message":
-        plan = Gloo({kind: name}, 2**20, 2, 2, 0.0, 0.0, 1.0).plan(kind, np.zeros(1, int), PAYLOAD, 0, None)
-        assert sum(len(one.sources) for one in plan.steps()) == 0
+    plan = Gloo({kind: name}, 2**20, 2, 2, 0.0, 0.0, 1.0).plan(kind, np.zeros(1, int), PAYLOAD, 0, None)
+    assert sum(len(one.sources) for one in plan.steps()) == 0
 
 
 def knowledge(plan, begin):

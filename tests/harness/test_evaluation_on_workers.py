@@ -138,17 +138,20 @@ def test_transformers_loads_the_pretrained_model_that_workers_have_trained(algor
     import transformers
 
     sizes = {"hidden_size": 8, "intermediate_size": 8, "num_hidden_layers": 2, "num_attention_heads": 2}
-    config = transformers.LlamaConfig(vocab_size=256, **sizes)
+    config = transformers.LlamaConfig(vocab_size=256, initializer_range=0.5, **sizes)
+    torch.manual_seed(0)
     with quiet():
         transformers.LlamaForCausalLM(config).save_pretrained(tmp_path / "base")
     words = f"problem=huggingface problem.model={tmp_path / 'base'} problem.path={__file__} problem.tokenizer=bytes"
+    words += " problem.max_samples=8 algorithm.learning_rate=0.01"
     words += f" problem.context=8 hardware.num_workers=2 budget.steps=3 weights.large_bytes=0 algorithm={algorithm}"
     setup = composed.checked(*words.split(), *COMMON)[0]
     outcome = outcome_of(setup, tmp_path / "run")
     assert setup.evaluates_on_workers and outcome.failure is None, outcome.failure
     with torch.no_grad(), quiet():
         loaded = setup.problem.evaluate(transformers.AutoModelForCausalLM.from_pretrained(tmp_path / "run"))
-    assert outcome.rows[0]["train/loss"] > outcome.summary["train/loss"] == pytest.approx(loaded["train/loss"])
+    assert outcome.summary["train/loss"] == pytest.approx(loaded["train/loss"])
+    assert outcome.summary["train/loss"] < 0.999 * outcome.rows[0]["train/loss"]
 
 
 @torch.no_grad()
