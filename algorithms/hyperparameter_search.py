@@ -128,7 +128,8 @@ class HyperparameterSearch(GradientAlgorithm):
                     for number in values.extremes(drawn=self.strategy != "grid"):
                         self.of({name: number})
                 except UserError as error:
-                    raise UserError(f"{field}={text}: {error}") from error
+                    refused = f"{field}={text} has a value that the optimizer refuses ({error})"
+                    raise UserError(f"{refused}: set {field}=null, or another range", field) from error
 
     @override
     def servers(self) -> int:

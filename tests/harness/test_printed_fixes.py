@@ -26,6 +26,7 @@ def test_a_suggested_command_does_not_resume_the_run_that_printed_it():
         "algorithm=all_reduce data=dirichlet data.alpha=0.001",
         "algorithm=all_reduce data=by_label data.shards=100 hardware=sim_ethernet hardware.num_workers=40",
         "algorithm=parameter_server hardware=sim_cpu",
+        "algorithm=hyperparameter_search algorithm.optimizer.nesterov=true problem=digits_mlp",
         "algorithm=hogwild algorithm.layout=by_heat",
         "algorithm=hogwild algorithm.sharing=hot_replica",
         "algorithm=hogwild algorithm.locking=global_spin",
