@@ -60,6 +60,7 @@ def test_ci_keeps_every_function_and_every_block_and_spends_the_rest_of_its_budg
         "b[long]": (9, {4}),
     }
     cases = [Case(name, cpu_s, False, frozenset(blocks)) for name, (cpu_s, blocks) in measured.items()]
+    cases.append(Case("slow and long", 9, True, frozenset({6}), is_slow=True))
     least = choose_tiers(cases, test_budget_s=3, ci_budget_s=0)
     assert [name for name, tier in least.items() if tier == "test"] == ["quick", "a[wide]"]
     assert [name for name, tier in least.items() if tier == "ci"] == ["a[rare]", "b[cheap]"]
