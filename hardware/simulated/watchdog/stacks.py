@@ -30,7 +30,8 @@ def is_taking_lock(frame: FrameType | None) -> bool:
         return False
     code = frame.f_code
     if code.co_filename == threading.__file__:
-        return code.co_name == "__enter__"  # of a `Condition`; the module's other waits are for events
+        is_of_semaphore = frame.f_back is not None and frame.f_back.f_code is threading.Semaphore.acquire.__code__
+        return is_of_semaphore or code.co_name == "__enter__"  # of a `Condition`; the other waits are for events
     if code.co_name == "acquire" or dis.opname[code.co_code[frame.f_lasti]] == "BEFORE_WITH":
         return True
     line = linecache.getline(code.co_filename, frame.f_lineno or 0)

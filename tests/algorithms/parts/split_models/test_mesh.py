@@ -51,7 +51,7 @@ def test_a_null_axis_is_inferred_from_the_number_of_workers():
     [
         ((2, 2, 2), 16, "algorithm.mesh must multiply to hardware.num_workers=16, got"),
         ((None, 3, 1), 8, "algorithm.mesh must multiply to a divisor of hardware.num_workers=8, got"),
-        ((None, None, 1), 8, "algorithm.mesh .*at most one.* null"),
+        ((None, None, 1), 8, "algorithm.mesh must leave at most one"),
         ((0, 1, 1), 8, "data must be >= 1"),
     ],
 )
