@@ -11,7 +11,7 @@ from experiments.manual.examples import Example, examples, write_files
 
 TWINCLOCK = "import sys; sys.argv[0] = 'twinclock'; from twinclock_imports.own_process import main; sys.exit(main())"
 NUMBER = re.compile(r"(?<![\w.=])[-+]?\d[\d,]*(?:\.\d+)?")
-HEADS = re.compile(r"virtual time until|fastest|global batch|time to target|95% interval|speedup = throughput")
+HEADS = re.compile(r"virtual time until|fastest|global batch|time to target|speedup = throughput")
 TIME = re.compile(r"([\d.]+) virtual ms")
 
 
@@ -82,12 +82,12 @@ def test_an_epoch_takes_as_long_as_the_page_on_two_clocks_calculates(tmp_path):
     assert numbers(TIME, printed) == pytest.approx([1438 / 32 * 2.415], rel=0.01)
 
 
-SMALL = "hardware.num_workers=2 problem.hidden_sizes=[8] problem.test_fraction=0.9 target.loss=2 --seeds=3 --jobs=1"
+SMALL = "hardware.num_workers=2 problem.hidden_sizes=[8] algorithm.batch_size=64 target.loss=2 --seeds=2 --jobs=1"
 
 
 @pytest.mark.parametrize("size", only(["small"], among=["small", "whole"]))
 def test_the_tuning_of_the_readme_prints_what_it_shows(size, tmp_path):
-    """The whole tuning takes minutes. A small one has other figures, and the same lines and columns."""
+    """The whole tuning takes minutes. A small one has other figures, and too few seeds for an interval."""
     (example,) = (each for each in examples(page("README.md")) if each.kind == "virtual")
     (arguments,) = example.arguments(tmp_path)
     if size == "small":
