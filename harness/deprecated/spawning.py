@@ -26,7 +26,8 @@ def may_spawn(options: Options) -> bool:
     source = options.source()
     if source is None or options.script.name in _TEST_RUNNERS:
         return True
-    folder, files = Path.cwd() if options.is_module else source.parent, [source.resolve()]
+    folder = Path.cwd() if options.is_module else source.parent
+    files = [source.resolve()]
     for file in files:
         text = file.read_text("utf-8", "replace")
         if _STARTS.search(text):

@@ -45,7 +45,8 @@ def save_weights(
     Raises:
         OSError: if a file cannot be written.
     """
-    own, adapter = _state(model), adapters.active_adapter(model)
+    own = _state(model)
+    adapter = adapters.active_adapter(model)
     base = base_of(model) if adapter or not adapters.configs_of(model) else None
     rest = {_plain(name): each for name, each in model.named_buffers() if name in changed and _plain(name) not in own}
     try:
