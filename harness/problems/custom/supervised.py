@@ -3,7 +3,7 @@
 import copy
 import warnings
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, ClassVar, Literal, Self
@@ -22,6 +22,7 @@ from harness.environment.torch_private import (
     tree_unflatten,
 )
 from harness.errors import Unfit, UserError, require
+from harness.inspection.allocations import Allocations
 from harness.inspection.losses.reductions import outside_of_loss
 from harness.problems.batch import Layout, Samples
 from harness.problems.classes import MeanOutput, MeanProbability, subset
@@ -42,6 +43,7 @@ from harness.state.building import unwatched
 from harness.state.random_streams import forked_generators
 
 _PROBED = 64  # the number of samples whose shapes are compared
+EVALUATION_BYTES = 2**24  # a batch of evaluation grows until its forward pass allocates this much
 
 
 class _PerProcess(dict):
@@ -225,21 +227,39 @@ class Supervised(Layered):
             batch = outside_of_loss(batches.read, part.tolist())
             return self._of_batch(model, *tree_map(lambda each: each.to(device), batch))
 
-        size = (
-            self.minibatch_size if self.loss_terms.difference else min(self.minibatch_size, current_share().batch_size)
-        )
+        size = self._choose_evaluation_batch_size()
         return measure(compute, samples.split(size), self.loss_terms, metrics, batches.field)
 
+    def _choose_evaluation_batch_size(self) -> int:
+        """Return `minibatch_size`, or more for a small model whose loss does not depend on the batch size.
+
+        Batches do not grow with a `collate_fn`, which may pad, or in bfloat16, which rounds the loss of each batch.
+        """
+        if self.loss_terms.difference:
+            return self.minibatch_size
+        if self.loss_terms.is_untested or self.collate_fn or self.dtype == "bfloat16" or self.is_large:
+            return min(self.minibatch_size, current_share().batch_size)
+        names = ("dataset", "test_dataset") if self.test_dataset else ("dataset",)
+        sample_bytes = max(map(self._try_a_batch, names))
+        return min(max(self.minibatch_size, EVALUATION_BYTES // sample_bytes), current_share().batch_size)
+
     @cached_on_problem
-    def _try_a_batch(self, name: str) -> None:
-        """Refuse a model, a dataset and a loss that do not fit together, before any worker starts."""
+    def _try_a_batch(self, name: str) -> int:
+        """Refuse a model, a dataset and a loss that do not fit together, before any worker starts.
+
+        Returns:
+            The bytes of a sample and of the tensors that its forward pass allocates.
+        """
         with unwatched():
             batches = self._batches(name)
         with (
             trial_model(self, seed=self.seed) as model,
             warnings.catch_warnings(record=True, action="always") as warned,
+            ExitStack() as stack,
         ):
-            args, kwargs, targets = tree_map(on_trial_device, batches.read([0, len(batches.dataset) - 1]))
+            batch = tree_map(on_trial_device, batches.read([0, len(batches.dataset) - 1]))
+            args, kwargs, targets = batch
+            allocations = stack.enter_context(Allocations())
             fix = "correct the model, or choose its arguments with problem.inputs"
             with reported(f"problem.model fails on {_shapes([args, kwargs])} from {batches.field}", fix):
                 loss, outputs = own_loss(model, args, kwargs) if self.loss_ == OWN else (None, model(*args, **kwargs))
@@ -251,6 +271,7 @@ class Supervised(Layered):
         if not (isinstance(loss, torch.Tensor) and loss.dim() == 0 and loss.requires_grad):
             rule = "must return the loss of a batch, as a scalar that depends on a trainable parameter"
             raise UserError(f"problem.loss {rule}, got {_shapes(loss)}")
+        return (allocations.num_bytes + sum(each.nbytes for each in tree_leaves(batch))) // 2
 
     def _batches(self, name: str = "dataset") -> Batches:
         if name not in self._made:

@@ -1,0 +1,35 @@
+"""Counts the bytes of the tensors that a pass allocates."""
+
+from typing import Any
+
+import torch
+from typing_extensions import override
+
+from harness.environment.torch_private import TorchDispatchMode, tree_leaves
+
+
+class Allocations(TorchDispatchMode):
+    """Watches the results of operators. Views and results of in-place operators allocate nothing.
+
+    Attributes:
+        num_bytes: the size of all new tensors together, also of those that have been freed since.
+    """
+
+    supports_higher_order_operators = True
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.num_bytes = 0
+
+    @classmethod
+    @override
+    def _should_skip_dynamo(cls) -> bool:
+        return False  # the default would import dynamo, which takes a second
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        results = func(*args, **kwargs or {})
+        returns = func._schema.returns if hasattr(func, "_schema") else ()
+        if not any(each.alias_info for each in returns):
+            tensors = (each for each in tree_leaves(results) if isinstance(each, torch.Tensor))
+            self.num_bytes += sum(each.numel() * each.element_size() for each in tensors)
+        return results
