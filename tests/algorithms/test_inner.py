@@ -183,7 +183,7 @@ def test_statistics_of_batch_norm_are_averaged_over_replicas():
     [
         (with_dropout, "fsdp", "algorithm.inner.num_workers=3", "inner.num_workers must divide hardware.num_workers=4"),
         (with_dropout, "fsdp", "algorithm.inner.shard_size=3", "inner.shard_size must divide algorithm.inner.num_work"),
-        (with_dropout, "fsdp", "algorithm/optimizer@algorithm.outer=muon", "algorithm.outer must be elementwise"),
+        (with_dropout, "fsdp", "algorithm/optimizer@algorithm.outer=muon", "@algorithm.outer=sgd"),
         (hard_chain, "pipeline", "algorithm/compression=top_k", "copies of the tied parameter 3.up.weight differ"),
         (with_batch_norm, "pipeline", "algorithm=async_diloco", "server's model"),
     ],

@@ -285,7 +285,8 @@ def _draw_hardware(dice: Dice, settings: Settings) -> Settings:
     if hardware in real and dice.happens("evaluate_on", 0.3) and algorithm.synchronous is True:
         drawn["evaluate_on"] = "workers"
     if dice.happens("stragglers", 0.3):
-        rank = dice.pick("straggler", range(min(workers, algorithm.max_workers or workers)))
+        most = 1 if algorithm.max_workers == 1 else workers
+        rank = dice.pick("straggler", range(most))
         drawn["hardware.stragglers"] = f"{{{rank}:3.0}}"
     return drawn
 

@@ -7,7 +7,7 @@ from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.split_models.trace import trace_of
 from algorithms.parts.step.gradient import GradientAlgorithm
-from harness.errors import UserError, require
+from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.outline import tied_names, whole_layout
 
@@ -27,10 +27,19 @@ def check_composition(algorithm: GradientAlgorithm, problem: Problem, axes: Sequ
         return
     for name, setting in vars(algorithm).items() if used else ():
         if isinstance(setting, Optimizer) and name != "optimizer":
-            rule = "must be elementwise, as sgd, nesterov and adam are, since each worker updates a shard with it"
-            require(setting.is_elementwise, f"algorithm.{name}", rule, type(setting).__name__)
+            _check_elementwise(name, setting)
         if isinstance(setting, Compression) and not setting.is_exact:
             _check_copies(f"algorithm/{name}", problem, used, cuts_flat)
+
+
+def _check_elementwise(name: str, optimizer: Optimizer) -> None:
+    """Refuse an outer optimizer that needs whole tensors."""
+    if not optimizer.is_elementwise:
+        raise UserError(
+            f"algorithm.{name} has the optimizer {type(optimizer).__name__}, which is not elementwise, but each worker "
+            f"updates a shard with it: use algorithm/optimizer@algorithm.{name}=sgd|nesterov|adam",
+            f"algorithm.{name}",
+        )
 
 
 def _check_copies(field: str, problem: Problem, used: set[str], cuts_flat: bool) -> None:
