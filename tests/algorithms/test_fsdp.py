@@ -89,10 +89,10 @@ def test_any_sequential_model_can_be_sharded(variant, problem):
     torch.testing.assert_close(*found, rtol=1e-12, atol=1e-13)
 
 
-@pytest.mark.parametrize("algorithm", ["fsdp", "zero1", "zero1_plain"])
+@pytest.mark.parametrize("algorithm", ["all_reduce", "fsdp", "zero1", "zero1_plain"])
 def test_linear_scaling_multiplies_the_learning_rate(algorithm):
-    weights, _ = run(algorithm, "sim_ethernet", 2, "algorithm.linear_scaling=true")
-    reference, _ = run("all_reduce", "sim_ethernet", 2, "algorithm.linear_scaling=true")
+    weights, _ = run(algorithm, "sim_ethernet", 2, "algorithm.learning_rate=0.05", "algorithm.linear_scaling=true")
+    reference, _ = run("all_reduce", "sim_ethernet", 2, "algorithm.learning_rate=0.1")
     torch.testing.assert_close(weights, reference, rtol=1e-12, atol=1e-13)
 
 

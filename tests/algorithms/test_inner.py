@@ -193,6 +193,13 @@ def test_compositions_that_would_train_the_model_wrongly_are_refused(make, inner
         run(checked, made(make, PLAN), inner, *([] if "algorithm=" in settings else ["algorithm=diloco"]), settings)
 
 
+@pytest.mark.parametrize(("period", "is_too_long"), [(4, False), (400, True)])
+def test_streaming_diloco_notes_a_budget_that_ends_within_its_first_period(period, is_too_long):
+    chosen = "algorithm=streaming_diloco", f"algorithm.period={period}", "algorithm.fragments=2", "budget.epochs=3"
+    _, notes = run(checked, made(hard_chain, PLAN), "fsdp", *chosen)
+    assert any(note.startswith(f"algorithm.period={period}: budget.epochs=3") for note in notes) == is_too_long
+
+
 def test_the_name_of_a_run_shows_the_changed_settings_of_its_inner_step():
     schedule = "algorithm/pipeline_schedule@algorithm.inner.pipeline_schedule=gpipe"
     setup, _ = run(checked, made(with_dropout, PLAN), "pipeline", "algorithm=diloco", schedule)

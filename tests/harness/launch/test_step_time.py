@@ -48,6 +48,11 @@ def test_a_script_that_has_ended_has_the_mean_of_steps_that_differ():
     assert of([SOME] * 4 + [MORE], is_cut=False) == {"perf/step_s": 4.0, "perf/mean_of_steps": 3}
 
 
+def test_a_step_that_sends_more_in_the_usual_time_leaves_the_median():
+    sent = [SOME] * 5 + [Sent(101, BOTH)] + [SOME] * 2
+    assert of(sent) == {"perf/step_s": 1.0}
+
+
 def test_groups_that_never_reach_each_other_have_no_figure():
     halves = [[Sent(100, frozenset([frozenset(pair)]))] * 4 for pair in ((0, 1), (0, 1), (2, 3), (2, 3))]
     assert [*step_time([1.0] * 3, Attempt(steps_s=[1.0, 2.0, 3.0, 4.0], sent=halves), True)] == ["run/warning"]
