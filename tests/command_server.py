@@ -19,6 +19,7 @@ import sys
 import tempfile
 import threading
 import traceback
+import weakref
 from multiprocessing import util
 from pathlib import Path
 from types import ModuleType
@@ -50,6 +51,8 @@ def warm_up():
     sys.modules["harness.problems.image_files"]._load_digits()
     sys.modules["harness.runner.baseline"]._own_code()
     compose_once()
+    for finalizer in list(weakref.finalize._registry):  # or every command would unregister torch's operators at its end
+        finalizer.atexit = False
     gc.freeze()
 
 
