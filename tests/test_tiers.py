@@ -18,8 +18,15 @@ def test_product(number): pass
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [0, 1])
 def test_only_slow(number): pass
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [0, 1])
+def test_listed_slow(number): pass
 """
-ROWS = "ci\t9\ttest_toy.py::test_long\nall\t9\ttest_toy.py::test_product[2]\n"
+ROWS = """ci\t9\ttest_toy.py::test_long
+all\t9\ttest_toy.py::test_product[2]
+all\t9\ttest_toy.py::test_listed_slow[0]
+ci\t2\ttest_toy.py::test_listed_slow[1]
+"""
 
 
 def test_each_case_has_one_tier_and_ci_runs_every_function(tmp_path):
@@ -33,8 +40,8 @@ def test_each_case_has_one_tier_and_ci_runs_every_function(tmp_path):
         selected[tier] = re.findall(r"^test_toy.py::test_(\S+)$", printed, re.M)
     assert selected == {
         "test": ["new", "product[0]"],
-        "ci": ["long", "with_packages", "only_slow[0]"],
-        "all": ["product[1]", "product[2]", "only_slow[1]"],
+        "ci": ["long", "with_packages", "only_slow[0]", "listed_slow[1]"],
+        "all": ["product[1]", "product[2]", "only_slow[1]", "listed_slow[0]"],
     }
 
 
@@ -60,7 +67,6 @@ def test_ci_keeps_every_function_and_every_block_and_spends_the_rest_of_its_budg
         "b[long]": (9, {4}),
     }
     cases = [Case(name, cpu_s, False, frozenset(blocks)) for name, (cpu_s, blocks) in measured.items()]
-    cases.append(Case("slow and long", 9, True, frozenset({6}), is_slow=True))
     least = choose_tiers(cases, test_budget_s=3, ci_budget_s=0)
     assert [name for name, tier in least.items() if tier == "test"] == ["quick", "a[wide]"]
     assert [name for name, tier in least.items() if tier == "ci"] == ["a[rare]", "b[cheap]"]

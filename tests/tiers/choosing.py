@@ -2,8 +2,7 @@
 
 `make test` gets the quick cases, and then those that run the most further blocks of code in a second, until its budget
 is spent. CI gets a case of every function, and every block that any case runs. The rest of its budget goes to the
-cases that run the most blocks which are new to their own function. A case that is marked `slow` and takes longer than
-`SLOW_S` is left to `make test-all`, even if its function has no other case.
+cases that run the most blocks which are new to their own function.
 """
 
 import heapq
@@ -16,7 +15,6 @@ from tiers.selecting import TABLE, group_by_function
 
 ROOT = Path(__file__).parents[2]
 QUICK_S = 0.25
-SLOW_S = 3.0
 # Processor time on a Xeon (2.0 GHz), without the start of pytest. `make tiers` on a faster machine needs less.
 TEST_BUDGET_S = 350
 CI_BUDGET_S = 2600  # of both tiers together
@@ -29,19 +27,17 @@ class Case:
     cpu_s: float
     is_for_ci: bool
     blocks: frozenset[int]
-    is_slow: bool = False
 
 
 def read_cases(folder: Path) -> list[Case]:
     rows = (json.loads(line) for path in folder.glob("*.jsonl") for line in path.read_text().splitlines())
-    cases = (Case(row["case"], row["cpu_s"], row["is_for_ci"], frozenset(row["blocks"]), row["slow"]) for row in rows)
+    cases = (Case(row["case"], row["cpu_s"], row["is_for_ci"], frozenset(row["blocks"])) for row in rows)
     return sorted(cases, key=lambda case: case.name)
 
 
 def choose_tiers(cases: list[Case], test_budget_s: float, ci_budget_s: float) -> dict[str, str]:
     """Return the tier of each case. CI exceeds its budget rather than lose a function or a block."""
     tiers = {case.name: "all" for case in cases}
-    cases = [case for case in cases if not (case.is_slow and case.cpu_s > SLOW_S)]
     quick = [case for case in cases if case.cpu_s < QUICK_S]
     test = [case for case in quick if not case.is_for_ci]
     test = extend(test, (case for case in cases if not case.is_for_ci), _get_blocks, test_budget_s)

@@ -25,7 +25,6 @@ def pytest_runtest_protocol(item):
         "case": item.nodeid,
         "cpu_s": round(read_cpu_s(os.getpid()) - before_s, 2),
         "is_for_ci": any(item.get_closest_marker(name) for name in ("ci", "slow")),
-        "slow": item.get_closest_marker("slow") is not None,
         "blocks": np.flatnonzero(BLOCKS.view(bool)).tolist(),
     }
     with (FOLDER / f"{os.getpid()}.jsonl").open("a") as file:

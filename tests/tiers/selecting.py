@@ -1,8 +1,8 @@
 """A pytest plugin: `--tier=test` and `--tier=ci` keep the cases of `make test` and of `make test-ci`.
 
 A case has the tier that cases.tsv gives it. Any other case is quick or new, and has the tier `test`. The marker `ci`
-or `slow` moves a case to the tier `ci` or `all`. CI runs the first case of a function whose cases are all slow,
-unless the table lists it under `all`.
+or `slow` moves a case to the tier `ci` or `all`. If all cases of a function are in the tier `all`, CI runs one of
+them: the first that the table lists under `ci`, or else the first.
 """
 
 from collections import Counter, defaultdict
@@ -47,8 +47,9 @@ def assign_tiers(markers: dict[str, set[str]], listed: dict[str, str]) -> dict[s
         marked = "all" if "slow" in names else "ci" if "ci" in names else "test"
         tiers[case] = max(marked, listed.get(case, "test"), key=TIERS.index)
     for cases in group_by_function(tiers).values():
-        if all(tiers[case] == "all" and case not in listed for case in cases):
-            tiers[cases[0]] = "ci"
+        if all(tiers[case] == "all" for case in cases):
+            chosen = next((case for case in cases if listed.get(case) == "ci"), cases[0])
+            tiers[chosen] = "ci"
     return tiers
 
 
