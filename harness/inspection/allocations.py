@@ -21,6 +21,11 @@ class Allocations(TorchDispatchMode):
         super().__init__()
         self.num_bytes = 0
 
+    def add_tensors(self, values: Any) -> None:
+        """Count the tensors in a nested value. A sparse tensor counts as a dense one of its shape."""
+        tensors = (each for each in tree_leaves(values) if isinstance(each, torch.Tensor))
+        self.num_bytes += sum(each.numel() * each.element_size() for each in tensors)
+
     @classmethod
     @override
     def _should_skip_dynamo(cls) -> bool:
@@ -30,6 +35,5 @@ class Allocations(TorchDispatchMode):
         results = func(*args, **kwargs or {})
         returns = func._schema.returns if hasattr(func, "_schema") else ()
         if not any(each.alias_info for each in returns):
-            tensors = (each for each in tree_leaves(results) if isinstance(each, torch.Tensor))
-            self.num_bytes += sum(each.numel() * each.element_size() for each in tensors)
+            self.add_tensors(results)
         return results

@@ -231,35 +231,38 @@ class Supervised(Layered):
         return measure(compute, samples.split(size), self.loss_terms, metrics, batches.field)
 
     def _choose_evaluation_batch_size(self) -> int:
-        """Return `minibatch_size`, or more for a small model whose loss does not depend on the batch size.
-
-        Batches do not grow with a `collate_fn`, which may pad, or in bfloat16, which rounds the loss of each batch.
-        """
+        """Return `minibatch_size`, or more for a small model whose loss does not depend on the batch size."""
+        size = self.minibatch_size
         if self.loss_terms.difference:
-            return self.minibatch_size
-        if self.loss_terms.is_untested or self.collate_fn or self.dtype == "bfloat16" or self.is_large:
-            return min(self.minibatch_size, current_share().batch_size)
-        names = ("dataset", "test_dataset") if self.test_dataset else ("dataset",)
-        sample_bytes = max(map(self._try_a_batch, names))
-        return min(max(self.minibatch_size, EVALUATION_BYTES // sample_bytes), current_share().batch_size)
+            return size
+        if self._batches_may_grow and not self.loss_terms.is_untested:
+            names = ("dataset", "test_dataset") if self.test_dataset else ("dataset",)
+            size = max(size, EVALUATION_BYTES // max(map(self._try_a_batch, names)))
+        return min(size, current_share().batch_size)
+
+    @property
+    def _batches_may_grow(self) -> bool:
+        """Whether larger batches are safe. A `collate_fn` may pad, and bfloat16 rounds the loss of each batch."""
+        return not (self.collate_fn or self.dtype == "bfloat16" or self.is_large)
 
     @cached_on_problem
     def _try_a_batch(self, name: str) -> int:
         """Refuse a model, a dataset and a loss that do not fit together, before any worker starts.
 
         Returns:
-            The bytes of a sample and of the tensors that its forward pass allocates.
+            The bytes of a sample and of the tensors that its forward pass allocates, if batches may grow.
         """
         with unwatched():
             batches = self._batches(name)
+        allocations = Allocations()
         with (
             trial_model(self, seed=self.seed) as model,
             warnings.catch_warnings(record=True, action="always") as warned,
             ExitStack() as stack,
         ):
-            batch = tree_map(on_trial_device, batches.read([0, len(batches.dataset) - 1]))
-            args, kwargs, targets = batch
-            allocations = stack.enter_context(Allocations())
+            args, kwargs, targets = tree_map(on_trial_device, batches.read([0, len(batches.dataset) - 1]))
+            if self._batches_may_grow:
+                stack.enter_context(allocations).add_tensors([args, kwargs, targets])
             fix = "correct the model, or choose its arguments with problem.inputs"
             with reported(f"problem.model fails on {_shapes([args, kwargs])} from {batches.field}", fix):
                 loss, outputs = own_loss(model, args, kwargs) if self.loss_ == OWN else (None, model(*args, **kwargs))
@@ -271,7 +274,7 @@ class Supervised(Layered):
         if not (isinstance(loss, torch.Tensor) and loss.dim() == 0 and loss.requires_grad):
             rule = "must return the loss of a batch, as a scalar that depends on a trainable parameter"
             raise UserError(f"problem.loss {rule}, got {_shapes(loss)}")
-        return (allocations.num_bytes + sum(each.nbytes for each in tree_leaves(batch))) // 2
+        return allocations.num_bytes // 2
 
     def _batches(self, name: str = "dataset") -> Batches:
         if name not in self._made:
