@@ -6,7 +6,7 @@ import sys
 
 from commands import ROOT
 from tiers.choosing import Case, choose_tiers
-from tiers.selecting import TABLE, TIERS, read_rows
+from tiers.selecting import NUM_SLICES, TABLE, TIERS, assign_tiers, read_rows
 
 TOY = """import pytest
 def test_new(): pass
@@ -43,6 +43,15 @@ def test_each_case_has_one_tier_and_ci_runs_every_function(tmp_path):
         "ci": ["long", "with_packages", "only_slow[0]", "listed_slow[1]"],
         "all": ["product[1]", "product[2]", "only_slow[1]", "listed_slow[0]"],
     }
+
+
+def test_the_slices_share_the_long_functions_whose_cases_are_all_slow():
+    rows = [["ci", str(4 + number), f"test_{number}"] for number in range(2 * NUM_SLICES)]
+    markers = {case: {"slow"} for _, _, case in rows}
+    assigned = [assign_tiers(markers, rows, number) for number in range(NUM_SLICES)]
+    slices = [[case for case, tier in tiers.items() if tier == "ci"] for tiers in assigned]
+    assert [len(cases) for cases in slices] == [2] * NUM_SLICES
+    assert {case for cases in slices for case in cases} == markers.keys()
 
 
 def test_the_table_names_only_functions_that_exist():
