@@ -118,7 +118,9 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> 
     Raises:
         UserError: if a file cannot be read, or does not fit the model.
     """
-    own, base, named = _state(model), base_of(model), f"{field}={path}"
+    own = _state(model)
+    base = base_of(model)
+    named = f"{field}={path}"
     saved = {_plain(name): each for name, each in read(path, field).items()}
     rest = read(_rest_of(path), field) if _rest_of(path).exists() else {}
     for name, buffer in model.named_buffers():

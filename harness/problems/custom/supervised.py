@@ -169,7 +169,8 @@ class Supervised(Layered):
 
     @override
     def samples_to_inspect(self) -> torch.Tensor:
-        usual, unusual = super().samples_to_inspect(), extreme_targets(self._batches().dataset)
+        usual = super().samples_to_inspect()
+        unusual = extreme_targets(self._batches().dataset)
         return usual if len(usual) == self.num_samples else torch.cat([usual[:4], unusual, usual[4:]])
 
     @override
@@ -218,10 +219,8 @@ class Supervised(Layered):
 
     @torch.no_grad()
     def _measure(self, model: nn.Module, batches: Batches, metrics: Mapping[str, Any]) -> dict[str, float]:
-        samples, device = (
-            subset(len(batches.dataset), self.evaluated_samples, self.seed),
-            next(model.parameters()).device,
-        )
+        samples = subset(len(batches.dataset), self.evaluated_samples, self.seed)
+        device = next(model.parameters()).device
 
         def compute(part: torch.Tensor) -> tuple[torch.Tensor, Any, Any]:
             batch = outside_of_loss(batches.read, part.tolist())
