@@ -1,5 +1,6 @@
 # The settings of a run. `twinclock run --help` lists the options of each group; `twinclock run --cfg job` prints the full config.
 defaults:
+  - hydra/twinclock
   - algorithm: hogwild
   - hardware: numa2
   - problem: logistic_regression
@@ -10,9 +11,6 @@ defaults:
   - experiment: null
   - optional experiment/by_algorithm@algorithm: ${experiment}_${algorithm}  # a preset's settings for one algorithm
   - sweep: null
-  - override hydra/hydra_logging: none
-  - override hydra/job_logging: none
-  - override hydra/sweeper: twinclock
 
 seed: 0  # of the model and the sampler; the data's is problem.seed
 budget:

@@ -164,6 +164,22 @@ def test_jobs_in_other_processes_are_reported_and_counted(tmp_path, launcher):
     assert [len(re.findall(f"  {status} ", done.stdout)) for status in ("failed", "finished")] == [1, 1]
 
 
+@pytest.mark.parametrize(
+    ("group", "option", "target"),
+    [
+        ("sweeper", "optuna", "OptunaSweeper"),
+        ("launcher", "joblib", "JoblibLauncher"),
+        ("launcher", "submitit_local", "LocalLauncher"),
+    ],
+)
+def test_an_experiment_file_chooses_hydras_sweeper_and_launcher(tmp_path, group, option, target):
+    (tmp_path / "experiment").mkdir()
+    text = f"# @package _global_\ndefaults:\n  - override /hydra/{group}: {option}\n"
+    (tmp_path / "experiment/search.yaml").write_text(text)
+    arguments = ["--config-dir", str(tmp_path), "experiment=search", "--cfg=hydra", f"--package=hydra.{group}"]
+    assert f".{target}\n" in command(*arguments, runs_dir=tmp_path).stdout
+
+
 def test_a_deleting_override_may_precede_a_flag():
     assert hydra_main.for_hydra(["~target.loss", "seed=1", "-m"]) == ["-m", "~target.loss", "seed=1"]
 
