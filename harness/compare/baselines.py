@@ -7,6 +7,7 @@ compared with that setting's run of its own seed.
 
 import math
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -16,7 +17,8 @@ from harness.compare.labels import depends_on_length, in_brackets, training
 from harness.compare.quantities import quantity, value
 from harness.compare.references import ID, OWN_ID, own_id, references
 from harness.compare.runs import Run
-from harness.records.metrics import compare
+from harness.errors import UserError
+from harness.records.metrics import COMMON_KEYS, compare, compare_at_common_value
 
 TUNED = "speedup/baseline_tuned"
 LIMIT = "speedup/baseline_limit"
@@ -79,12 +81,17 @@ def against(run: Run, baseline: Run | None) -> Run:
         # The same baseline on another network changes no number, so the summary's remarks on it still hold.
         if any(summary.get(key) != found.get(key) for key in _RESULT):
             summary = {key: each for key, each in summary.items() if not depends_on_baseline(key)}
+    if "speedup/time_to_target" not in found and "target/common_value" not in summary:
+        with suppress(UserError):  # a baseline whose folder is gone has no curve
+            found |= compare_at_common_value(run.evaluations, baseline.evaluations, run.target)
     return run.changed(summary=summary | found, baseline=baseline)
 
 
 def depends_on_baseline(key: str) -> bool:
     """Return whether a key of `summary.json` is out of date when a run gets another baseline."""
-    return key == "stat/efficiency_ratio" or (key.startswith("speedup/") and key not in _OF_ANY_BASELINE)
+    return key in ("stat/efficiency_ratio", *COMMON_KEYS) or (
+        key.startswith("speedup/") and key not in _OF_ANY_BASELINE
+    )
 
 
 def _compared(run: Run, best: Baseline | None) -> Run:

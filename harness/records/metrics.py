@@ -12,6 +12,7 @@ from __future__ import annotations  # the types below would import torch, which 
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from numbers import Real
 from typing import TYPE_CHECKING, Any
 
@@ -26,6 +27,8 @@ Row = dict[str, Any]
 Summary = dict[str, Any]
 
 TARGET_KEYS = KEYS
+COMMON_KEYS: tuple[str, ...] = ("speedup/time_to_common_value", "stat/efficiency_at_common_value")
+COMMON_KEYS += ("target/common_value", "target/common_uncertainty_frac")
 
 
 def history(
@@ -186,6 +189,32 @@ def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None =
         if ratio is not None:
             found |= {"speedup/self": ratio, "speedup/self_over": over}
     return found
+
+
+def compare_at_common_value(
+    rows: Sequence[Mapping[str, Any]], baseline: Sequence[Mapping[str, Any]], target: Target
+) -> Summary:
+    """Return the speedup and the statistical efficiency at the best value that a run and its baseline both reached.
+
+    The result is empty if either run never did better than its initial model.
+
+    Args:
+        rows, baseline: all evaluations of each run, in the order of their samples.
+        target: names the metric, and whether it should rise or fall. Its level is ignored.
+    """
+    curves = [[row[target.metric] for row in each if target.metric in row] for each in (rows, baseline)]
+    if not all(curves):
+        return {}
+    value = min(map(max, curves)) if target.rises else max(map(min, curves))
+    own, other = map(replace(target, value=value).summary, (rows, baseline))
+    if "target/samples_per_s" not in own or "target/samples_per_s" not in other:
+        return {}
+    return {
+        "speedup/time_to_common_value": other["target/time_s"] / own["target/time_s"],
+        "stat/efficiency_at_common_value": other["stat/epochs_to_target"] / own["stat/epochs_to_target"],
+        "target/common_value": value,
+        "target/common_uncertainty_frac": max(each["target/uncertainty_frac"] for each in (own, other)),
+    }
 
 
 def baseline_entries(baseline: Summary) -> Summary:

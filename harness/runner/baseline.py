@@ -2,8 +2,8 @@
 
 Both are found in the index of runs, or run first. A run is found only if everything that decides its result is equal:
 settings, code, data, library versions and, for real hardware, the host. With baseline=fresh both are run again. A
-baseline that cannot fit in memory is left out, and one that would take too long is measured over a few steps
-(`baseline_size.py`).
+baseline that cannot fit in memory is left out, and one that would take too long is measured over a few steps, as is the
+run on one worker, which gives only a throughput (`baseline_size.py`).
 """
 
 import math
@@ -152,6 +152,14 @@ class _Search:
             return None
         if kept.predates and (found := _of_earlier_version(wanted, self.index)):
             return found
+        if role == "alone" and (first_steps := size.for_throughput(wanted)):
+            found = self._measured(role, first_steps)
+            return found if found.limit else found.extrapolated_to(wanted.epochs * wanted.problem.num_samples)
+        return self._measured(role, wanted)
+
+    def _measured(self, role: str, wanted: Setup) -> Reference:
+        """Find a baseline in the index, or run as much of it as there is memory and time for."""
+        kept = self.kept
         if found := self._found(wanted):
             return found
         if kept.tries(role) > 1:
@@ -317,7 +325,7 @@ def _run(
         )
     if outcome.failure is not None:
         raise outcome.failure
-    return Reference(outcome.rows, outcome.summary)
+    return Reference.of(outcome)
 
 
 def _given(run_id: str, setup: Setup, index: RunIndex) -> Reference:

@@ -12,12 +12,14 @@ from algorithms.parts.optimizers.built_in import Optimizer
 from hardware.real.cores import cuda
 from harness.environment.limits import free_bytes
 from harness.runner.budget import Budget
+from harness.runner.budget_check import why_length_matters
 from harness.runner.setup import Setup
 from harness.runner.timed_as import why_untimed
 from harness.state.random_streams import forked_generators
 from harness.target import Target
 
 FEW_STEPS = 10  # the fewest steps of a shortened baseline
+TIMED_STEPS, TIMED_FRACTION = 64, 0.1  # the run with one worker takes these steps, or this much of the budget if more
 LONG_S = 300.0  # a real baseline is shortened if, at its measured speed, it would need longer than this
 PILOT_S = 10.0  # the training time over which the speed is measured, and about the length of a shortened baseline
 PAUSE_S = 1.0  # a longer gap between two progress reports counts as an evaluation
@@ -82,6 +84,21 @@ def shortened(wanted: Setup, samples: float = 0.0) -> Setup | None:
         return None
     settings = replace(wanted.settings, budget=Budget(epochs, 1), target=Target(None))
     return replace(wanted, settings=settings, stop_epochs=math.inf)
+
+
+def for_throughput(alone: Setup) -> Setup | None:
+    """Return the first steps of a run with one worker, which suffice for its throughput; None if it must run whole.
+
+    An algorithm runs whole if its steps depend on the budget, or if it may alternate between kernels as SVRG does.
+    """
+    algorithm = alone.algorithm
+    has_phases = algorithm.compared_with != "sgd" or (algorithm.releases_gil(alone.problem) and not algorithm.is_sgd)
+    if alone.settings.baseline == "full" or has_phases or why_length_matters(alone):
+        return None
+    samples = max(TIMED_STEPS * alone.stride, TIMED_FRACTION * alone.epochs * alone.problem.num_samples)
+    if (short := shortened(alone, samples)) is None:
+        return None
+    return replace(short, settings=replace(short.settings, budget=Budget(short.epochs, 2)))
 
 
 class TooLong(KeyboardInterrupt):

@@ -1,13 +1,13 @@
 """The runs that a run is compared with, and the speedups that they support."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from harness.environment.hidden import scrubbed
-from harness.records.metrics import Row, Summary, compare, retarget, time_to_best
+from harness.records.metrics import Row, Summary, compare, compare_at_common_value, retarget, time_to_best
 from harness.records.outcome import Outcome
 from harness.runner.advice import baseline_advice
-from harness.target import Target
+from harness.target import Target, in_order
 
 # Keyed by the fields of `References`.
 ROLES = {"baseline": "the sequential baseline", "alone": "the run with one worker"}
@@ -23,6 +23,7 @@ class Reference:
     """A run to compare with. Without rows it supports no comparison.
 
     Args:
+        rows: all evaluations of the run, including its probes.
         limit: why the run supports only a comparison of throughput, or none, such as "was left out, since ..."; "" if
             it ran in full.
     """
@@ -31,6 +32,11 @@ class Reference:
     summary: Summary
     is_reused: bool = False
     limit: str = ""
+
+    @classmethod
+    def of(cls, outcome: Outcome) -> "Reference":
+        """Return the reference for a run that has just ended."""
+        return cls(in_order(outcome.rows, outcome.probes), outcome.summary)
 
     @classmethod
     def left_out(cls, reason: str) -> "Reference":
@@ -46,6 +52,16 @@ class Reference:
     def extent(self) -> str:
         """The comparisons that this run supports: "full", "partial" for throughput only, or "none"."""
         return "none" if not self.rows else "partial" if self.limit else "full"
+
+    def extrapolated_to(self, samples: float) -> "Reference":
+        """Return the run with the throughput that it would have had over `samples` samples.
+
+        The first steps are slower than the others, so the missing samples get the rate of the run's last interval.
+        """
+        if len(self.rows) < 3 or not (rate := self.rows[-1].get("perf/samples_per_s")):
+            return self
+        total_s = self.summary["time/run_s"] + (samples - self.summary["progress/sample"]) / rate
+        return replace(self, summary=self.summary | {"perf/samples_per_s": samples / total_s})
 
 
 @dataclass(frozen=True)
@@ -67,14 +83,17 @@ class References:
 
     def compare(self, outcome: Outcome, target_loss: Target | float | None) -> Summary:
         """Return the known speedups and statistical efficiency against both baselines, at the run's target."""
-        own = Reference(outcome.rows, outcome.summary)
+        own = Reference.of(outcome)
         baseline, alone = self.baseline or own, self.alone or own
         found = _against(own, baseline, target_loss)
-        if "speedup/throughput" in (itself := _against(own, alone, target_loss)):
+        itself = _against(own, alone, target_loss) if "target/value" in alone.summary else _by_throughput(own, alone)
+        if "speedup/throughput" in itself:
             found |= {"speedup/self": itself["speedup/throughput"]}
             found |= {"speedup/self_over": itself["speedup/throughput_over"]}
         if baseline.extent == "full" and "search/trials" in own.summary:
             found |= time_to_best(own.rows, baseline.rows)
+        if baseline.extent == "full" and "speedup/throughput" in found and "speedup/time_to_target" not in found:
+            found |= compare_at_common_value(own.rows, baseline.rows, Target.of(own.summary))
         if baseline.extent == "full" and self.baseline and own.summary.get("target/reached"):
             at_target = retarget(baseline.summary, baseline.rows, target_loss)
             if not at_target["target/reached"]:
@@ -91,8 +110,12 @@ class References:
 
 
 def _against(own: Reference, other: Reference, target: Target | float | None) -> Summary:
+    if other.extent != "full":
+        return _by_throughput(own, other)
+    return compare(own.summary, retarget(other.summary, other.rows, target))
+
+
+def _by_throughput(own: Reference, other: Reference) -> Summary:
     if other.extent == "none":
         return {}
-    if other.extent == "partial":
-        return compare(retarget(own.summary, own.rows, None), retarget(other.summary, other.rows, None))
-    return compare(own.summary, retarget(other.summary, other.rows, target))
+    return compare(retarget(own.summary, own.rows, None), retarget(other.summary, other.rows, None))

@@ -41,7 +41,8 @@ def explained(setup: Setup, summary: Summary, references: References) -> Summary
     named = [first, *(each for each in others if each.cost >= NOTABLE)]
     found = {"speedup/cause": "; ".join(each.sentence for each in named)}
     reached = "target/time_s" in summary or "target/time_s" not in baseline
-    settings = remedy(first.kind, setup, reached, is_slower(summary, alone))
+    is_faster_alone = is_slower(summary, alone) or summary.get("speedup/self", 1) < 1
+    settings = remedy(first.kind, setup, reached, is_faster_alone)
     return found | ({"speedup/command": command(setup, settings)} if settings else {})
 
 

@@ -7,7 +7,7 @@ from typing import Any
 from rich.console import Console
 from rich.text import Text
 
-from harness.target import Target, is_rough
+from harness.target import ROUGH, Target, is_rough
 from harness.terminal.goodput import goodput
 from harness.terminal.numbers import seconds, written
 from harness.terminal.predicted import known_error, period, pipeline, predicted, server, timed_as
@@ -282,10 +282,26 @@ def _speedup(summary: dict[str, Any]) -> str:
     best = f"{summary['speedup/time_to_best']:.3g}x to the best loss; " if "speedup/time_to_best" in summary else ""
     if "speedup/baseline_limit" in summary:
         return f"{throughput}, {against}"
+    if "speedup/time_to_common_value" in summary:
+        return f"{best}{_at_common_value(summary)}, {against}; {_no_speedup(summary)}"
     if "speedup/time_to_target" not in summary:
         return f"{best}{throughput}, {against}; {_no_speedup(summary)}"
     efficiency = f"{summary['stat/efficiency_ratio']:.3g}x statistical efficiency"
     return f"{best}{summary['speedup/time_to_target']:.3g}x to target = {throughput} x {efficiency}, {against}"
+
+
+def _at_common_value(summary: dict[str, Any]) -> str:
+    """Return the speedup at the best value that the run and its baseline both reached, and its two factors.
+
+    >>> found = {"speedup/time_to_common_value": 1.5, "stat/efficiency_at_common_value": 0.5}
+    >>> _at_common_value(found | {"target/common_value": 0.41, "target/common_uncertainty_frac": 0.2})
+    'about 1.5x to train/loss 0.41, the best that both reached = 3x throughput x 0.5x statistical efficiency'
+    """
+    speedup, efficiency = summary["speedup/time_to_common_value"], summary["stat/efficiency_at_common_value"]
+    about = "about " if summary["target/common_uncertainty_frac"] > ROUGH else ""
+    value = f"{Target.of(summary).metric} {summary['target/common_value']:.4g}, the best that both reached"
+    factors = f"{speedup / efficiency:.3g}x throughput x {efficiency:.3g}x statistical efficiency"
+    return f"{about}{speedup:.3g}x to {value} = {factors}"
 
 
 def _baseline(summary: dict[str, Any]) -> str:
