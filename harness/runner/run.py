@@ -43,6 +43,7 @@ from harness.runner.stored_settings import as_it_was, first_weights_entry, keep_
 from harness.runner.timed_as import why_untimed
 from harness.runner.trial import execute, failed
 from harness.runner.tuned import tuned_once, tuning_entries
+from harness.runner.twin_command import twin_entries
 from harness.settings.folders import shown
 from harness.settings.from_environment import recorded_config, settings_from_environment, with_types
 from harness.settings.invocation import Invocation
@@ -258,6 +259,7 @@ def _compared(setup: Setup, info: RunInfo, progress: Progress, curves: Curves) -
     if info.kind == "simulated" and "perf/time_per_epoch_s" in outcome.summary and setup.timed_as is None:
         algorithm, hardware, problem, *_ = info.tags
         outcome.summary["sim/accuracy"] = accuracy.sentence(hardware, algorithm, problem, info.num_workers)
+    outcome.summary.update(twin_entries(setup))
     outcome.summary.update(data_advice(setup, outcome.summary))
     if references is not None and outcome.failure is None:
         outcome.summary.update(references.compare(outcome, setup.settings.target))

@@ -59,6 +59,7 @@ def show(console: Console, title: str, summary: dict[str, Any], files: str, trac
         ("try", summary.get("speedup/command", "")),
         ("disturbed", _disturbed(summary)),
         ("doubt", _doubt(summary)),
+        ("twin", _twin(summary)),
         ("files", files),
         ("W&B", tracking),
     ]
@@ -361,6 +362,12 @@ def _doubt(summary: dict[str, Any]) -> str:
         reasons.append(f"a baseline of {seconds(base_s, summary)} is too short to time")
     fix = "baseline=full" if "speedup/baseline_limit" in summary else "baseline=fresh, or raise budget.epochs"
     return f"{'; '.join(reasons)}: measure it again with {fix}" if reasons else ""
+
+
+def _twin(summary: dict[str, Any]) -> str:
+    """Return the command that simulates a real run, after the settings that the simulator lacks."""
+    ignored = f"without {summary['run/twin_ignores']}: " if "run/twin_ignores" in summary else ""
+    return ignored + summary.get("run/twin_command", "")
 
 
 def _count(number: int, what: str) -> str:
