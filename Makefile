@@ -42,7 +42,8 @@ docs: .venv/docs
 	.venv/bin/python -m sphinx --quiet --fail-on-warning --conf-dir docs/site . build/site
 
 .venv/bin/python:
-	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Twinclock needs Python >= 3.11, this is " + sys.version.split()[0])'
+	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Twinclock needs Python >= 3.11, this is " + sys.version.split()[0] + ": name another one, as in make run PYTHON=python3.13")'
+	$(PYTHON) -B -c 'import harness'  # refuses Windows
 	$(PYTHON) -m venv .venv
 
 # A build that TORCH names is compared with the installed one every time.

@@ -2,12 +2,21 @@
 
 import ctypes
 import os
+import tempfile
+
+from harness.environment.system import is_linux
 
 _CLOSE_ON_EXEC = 1  # MFD_CLOEXEC of linux/memfd.h
 
 
 def memory_file(name: str) -> int:
-    """Return the descriptor of a new empty file in memory. The name appears only in /proc."""
+    """Return the descriptor of a new empty file in memory. The name appears only in /proc.
+
+    Off Linux it is a deleted temporary file: macOS's own shared memory can neither grow nor be read as a file.
+    """
+    if not is_linux():
+        with tempfile.TemporaryFile() as file:
+            return os.dup(file.fileno())
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name, _CLOSE_ON_EXEC)
     # conda-forge's Python lacks os.memfd_create, even on systems that have the call

@@ -1,23 +1,30 @@
 """Runs `python run.py ...` and other commands as a user would, each in a process of its own.
 
 The processes are forked from `command_server.py`, which saves seconds of imports for each. A test of imports,
-or of variables that libraries read as they are imported, needs `subprocess`.
+or of variables that libraries read as they are imported, needs `subprocess`. Off Linux, where torch cannot be
+forked safely, each command starts a new Python.
 """
 
 import atexit
 import functools
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
+import pytest
 from patience import PATIENCE_S
 
+from harness.environment.system import is_linux
+
 ROOT = Path(__file__).parents[1]
+WITHOUT_LINUX = ROOT / "tests/without_linux"  # on PYTHONPATH, it imitates macOS
 CALIBRATION = str(Path(__file__).with_name("calibration.yaml"))  # of hardware=sim_here
+NEED_LINUX = r"hardware=torchrun|hardware\.simd=|torch\.distributed\.run|pretended_gpus\.py|[. ]launch "  # in commands
 _FIRST_ENVIRONMENT = {**os.environ, "PYTHONUNBUFFERED": ""}  # before any test has changed it
 
 
@@ -47,7 +54,7 @@ def python(*arguments, timeout_s=PATIENCE_S, cwd=None, **environment):
     with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as err:
         with Python(arguments, stdout=out, stderr=err, cwd=cwd, env=environment) as process:
             status = process.poll(timeout_s)
-            if status is None:
+            if status is None and is_linux():
                 process.send_signal(signal.SIGRTMAX)  # it prints the stacks of all its threads
                 process.poll(1)
         done = subprocess.CompletedProcess(arguments, status, out.read(), err.read())
@@ -55,7 +62,7 @@ def python(*arguments, timeout_s=PATIENCE_S, cwd=None, **environment):
     return done
 
 
-class Python(subprocess.Popen):
+class _Forked(subprocess.Popen):
     """A running `python *arguments`, with pipes of text by default. It is killed at the end of a `with` block.
 
     Args:
@@ -90,6 +97,42 @@ class Python(subprocess.Popen):
     def __exit__(self, *error):
         self.kill()
         super().__exit__(*error)
+
+
+class _Started(subprocess.Popen):
+    """Does what `_Forked` does, in a new Python. That imitates macOS too if this process does."""
+
+    def __init__(self, arguments, *, stdin=subprocess.DEVNULL, stdout=-1, stderr=-1, cwd=None, env=None, leads=None):
+        if found := re.search(NEED_LINUX, " ".join(map(str, arguments))):
+            skip_without_linux(found[0].strip())
+        env = dict(os.environ if env is None else env)
+        if str(WITHOUT_LINUX) in sys.path:
+            env["PYTHONPATH"] = os.pathsep.join(filter(None, [env.get("PYTHONPATH"), str(WITHOUT_LINUX)]))
+        leading = {None: {}, "group": {"process_group": 0}, "session": {"start_new_session": True}}[leads]
+        streams = {"stdin": stdin, "stdout": stdout, "stderr": stderr}
+        super().__init__([sys.executable, *map(str, arguments)], text=True, cwd=cwd, env=env, **streams, **leading)
+
+    def poll(self, timeout_s=0):
+        try:
+            return super().wait(timeout_s)
+        except subprocess.TimeoutExpired:
+            return None
+
+    def wait(self, timeout=None):
+        return super().wait(PATIENCE_S if timeout is None else timeout)
+
+    def __exit__(self, *error):
+        self.kill()
+        super().__exit__(*error)
+
+
+Python = _Forked if is_linux() else _Started
+
+
+def skip_without_linux(what):
+    """Skip the test that calls this, as the marker `linux` would."""
+    if not is_linux():
+        pytest.skip(f"needs Linux for {what}")
 
 
 def _ask(**request):

@@ -1,6 +1,6 @@
 """After every test: no process, thread, shared-memory file or listening port that was not there before it.
 
-A test whose marker names hardware that this machine lacks is skipped.
+A test whose marker names hardware or a system that this machine lacks is skipped.
 """
 
 import functools
@@ -17,7 +17,9 @@ import caches
 import pytest
 from browser import browser  # noqa: F401 - a fixture of every test
 from hypothesis import HealthCheck, settings
-from leftovers import SHARED, children, links, shared_by
+from leftovers import SHARED, children, command_of, links, listening_at, shared_by
+
+from harness.environment.system import allowed_cpus, is_linux
 
 settings.register_profile("repeatable", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("repeatable")
@@ -32,12 +34,13 @@ caches.cache_yaml()
 caches.compile_once()
 # One fork server starts the real workers of all tests, and it would import only what the first of them needs.
 _preload = forkserver.set_forkserver_preload
-forkserver.set_forkserver_preload = lambda names: _preload(["warm_imports", "pytest", *names])
+if sys.platform == "linux":  # macOS cannot fork torch safely
+    forkserver.set_forkserver_preload = lambda names: _preload(["warm_imports", "pytest", *names])
 gc.set_threshold(20_000)  # at 700, searching the objects of torch and pytest takes much of the time
 HELPERS = (
-    b"multiprocessing.forkserver",
-    b"multiprocessing.resource_tracker",
-    b"command_server",
+    "multiprocessing.forkserver",
+    "multiprocessing.resource_tracker",
+    "command_server",
 )  # live as long as pytest
 LISTENING = "0A"  # in /proc/net/tcp
 
@@ -47,6 +50,8 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # a shell's background jo
 
 def pytest_runtest_setup(item):
     for marker in item.iter_markers():
+        if marker.name == "linux" and not is_linux():
+            pytest.skip(f"needs Linux for {marker.args[0]}")
         if need := _unmet_need(marker.name):
             pytest.skip(need)
 
@@ -76,14 +81,14 @@ def _unmet_need(marker):
 
 @pytest.fixture(autouse=True)
 def leaves_nothing_behind():
-    before, affinity = _belongings(), os.sched_getaffinity(0)
+    before, affinity = _belongings(), allowed_cpus()
     yield
     gc.unfreeze()  # each later simulation would count the objects that a test has frozen
     deadline_s = time.monotonic() + SETTLE_S
     while (left := _left(before)) and time.monotonic() < deadline_s:
         time.sleep(0.02)
     assert not left, f"left behind: {sorted(left)}"
-    assert os.sched_getaffinity(0) == affinity, "the affinity of the main thread was not restored"
+    assert allowed_cpus() == affinity, "the affinity of the main thread was not restored"
 
 
 def _left(before):
@@ -98,32 +103,28 @@ def _left(before):
 
 def _belongings():
     processes = list(_descendants(os.getpid()))
-    opened = (link for pid in (os.getpid(), *(pid for pid, _ in processes)) for link in links(pid))
+    pids = [os.getpid(), *(pid for pid, _ in processes)]
+    if is_linux():
+        held = {f"{SHARED}{name}" for name in os.listdir(SHARED)}
+        held |= {link for pid in pids for link in links(pid) if link.startswith("socket:")}
+    else:  # on Linux this would take milliseconds in every test
+        held = {f"port {port}" for pid in pids for _, port in listening_at(pid)}
     return {
         *(f"process {pid} {command}" for pid, command in processes),
         *(f"thread {thread.ident} {thread.name}" for thread in threading.enumerate()),
-        *(f"{SHARED}{name}" for name in os.listdir(SHARED)),
-        *(link for link in opened if link.startswith("socket:")),
+        *held,
     }
 
 
 def _descendants(pid):
     for child in children(pid):
-        try:
-            command = Path(f"/proc/{child}/cmdline").read_bytes()
-        except OSError:  # gone meanwhile
+        command = command_of(child)
+        if command is None:
             continue
         # What the fork server forks has the fork server's own command line.
-        if not any(helper in command for helper in HELPERS) or command == _command(pid):
-            yield child, command.replace(b"\0", b" ").decode(errors="replace").strip()
+        if not any(helper in command for helper in HELPERS) or command == command_of(pid):
+            yield child, command
         yield from _descendants(child)
-
-
-def _command(pid):
-    try:
-        return Path(f"/proc/{pid}/cmdline").read_bytes()
-    except OSError:
-        return None
 
 
 def _listening():

@@ -4,6 +4,10 @@ import os
 import re
 from pathlib import Path
 
+import psutil
+
+from harness.environment.system import is_linux
+
 SHARED = "/dev/shm/"
 
 
@@ -30,8 +34,31 @@ def links(pid):
             continue
 
 
+def listening_at(pid):
+    """Return the addresses and ports at which a process accepts TCP connections."""
+    try:
+        return {tuple(each.laddr) for each in psutil.Process(pid).net_connections("tcp") if each.status == "LISTEN"}
+    except psutil.Error:  # the process has ended
+        return set()
+
+
+def command_of(pid):
+    """Return the command line of a process: "" for a zombie, and None if it is gone."""
+    try:
+        return " ".join(psutil.Process(pid).cmdline())
+    except (psutil.ZombieProcess, psutil.AccessDenied):
+        return ""
+    except psutil.NoSuchProcess:
+        return None
+
+
 def children(pid):
     """Return the child processes of all threads of a process; one that is ending has none."""
+    if not is_linux():  # psutil looks at every process of the machine, which is too slow to do around each test
+        try:
+            return [child.pid for child in psutil.Process(pid).children()]
+        except psutil.Error:
+            return []
     found = []
     for task in Path(f"/proc/{pid}/task").glob("*/children"):
         try:

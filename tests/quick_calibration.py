@@ -1,14 +1,14 @@
 """Lets calibrations take seconds, whatever comes of them."""
 
-import os
 from collections.abc import Iterator
 
 import pytest
 
 from harness.calibration import bandwidth, core, everything, loops, memory, messages, sharing
 from harness.calibration.deadlines import Deadlines
+from harness.environment.system import allowed_cpus
 
-needs_two_cores = pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs 2 cores")
+needs_two_cores = pytest.mark.skipif(len(allowed_cpus()) < 2, reason="needs 2 cores")
 QUICK = {
     everything: {"LEAST_ROUNDS": 1, "MEASURING_S": 0.0},
     memory: {"ROUNDS": 12, "UPDATES": 16, "MEMORY_BYTES": 1 << 24, "REPETITIONS": 4, "WARM": 2048},

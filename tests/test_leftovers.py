@@ -4,7 +4,10 @@ import mmap
 import os
 import tempfile
 
+import pytest
 from leftovers import SHARED, shared_by
+
+pytestmark = pytest.mark.linux("/dev/shm")
 
 
 def test_shared_memory_is_attributed_to_its_holder_or_creator():

@@ -4,7 +4,6 @@ import gzip
 import json
 import time
 from dataclasses import replace
-from pathlib import Path
 
 import numpy as np
 import pytest
@@ -20,6 +19,7 @@ from worlds import world
 from hardware.real.cores.rows_file import RowsFile
 from harness.core.checkpoints.attempt import Attempt
 from harness.core.worker.index_sampler import IndexSampler
+from harness.environment.processes import has_ended
 from harness.errors import UserError
 from harness.records.metrics import _fractions
 from harness.runner.loader_check import data_advice
@@ -182,10 +182,7 @@ def test_no_loader_outlives_its_run_and_a_loader_error_is_reported_in_one_senten
 
 
 def is_running(pid):
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except OSError:
-        return False
+    return not has_ended(int(pid))
 
 
 def test_rows_keep_their_values_and_strides_between_processes():

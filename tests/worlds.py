@@ -14,7 +14,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import torch
-from commands import ROOT, Python
+from commands import ROOT, Python, skip_without_linux
 from patience import PATIENCE_S
 from torch.distributed import distributed_c10d
 
@@ -45,6 +45,7 @@ def world(size):
 
     They have no command line, and read their components from a file.
     """
+    skip_without_linux("hardware=torchrun")
     distributed_c10d._world.group_count = 0  # a failed `init_process_group` has counted, and groups are named by it
     gc.freeze()  # so that `close_store` searches only newer objects
     environment, context = by_hand(size, free_port()), start_fork_server([])
@@ -145,18 +146,3 @@ def rows(runs):
 
 def parameters(execution):
     return torch.stack([seen.parameters for seen in execution.observations])
-
-
-def listening(pid):
-    """The addresses and ports at which a process accepts TCP connections."""
-    own = {os.path.realpath(link).rpartition("/")[2] for link in Path(f"/proc/{pid}/fd").iterdir()}
-    found = []
-    for name, family in (("tcp", socket.AF_INET), ("tcp6", socket.AF_INET6)):
-        table = Path(f"/proc/{pid}/net/{name}")
-        for line in table.read_text().splitlines()[1:] if table.exists() else ():
-            _, local, _, state, *_, inode = line.split()[:10]
-            address, port = local.split(":")
-            if state == "0A" and f"socket:[{inode}]" in own:
-                words = [int(address[at : at + 8], 16).to_bytes(4, sys.byteorder) for at in range(0, len(address), 8)]
-                found.append((socket.inet_ntop(family, b"".join(words)), int(port, 16)))
-    return found

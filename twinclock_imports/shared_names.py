@@ -52,6 +52,7 @@ def claim(*packages: str) -> None:
 
 def share(package: str) -> None:
     """Serve Twinclock's modules, their old names and the user's modules under a package that has been imported."""
+    _refuse_windows()
     module = sys.modules[package]
     claimed.add(package)
     if _is_ours(module):
@@ -66,6 +67,14 @@ def share(package: str) -> None:
             claimed.clear()
             raise
         import_module("harness.old_names").install()
+
+
+def _refuse_windows() -> None:
+    """End the process with a sentence on a system without POSIX. Every import of Twinclock's packages gets here."""
+    try:
+        import_module("fcntl")
+    except ImportError:
+        sys.exit("error: Twinclock does not run on Windows itself: install it in WSL, which `wsl --install` sets up")
 
 
 def release(*packages: str) -> None:

@@ -1,6 +1,5 @@
 """Hardware that consists of this machine's CUDA devices: workers are processes, time is the wall clock."""
 
-import os
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import asdict, dataclass
@@ -13,6 +12,7 @@ from hardware.base import Execution, Hardware, crowd
 from hardware.real.cores import cuda
 from hardware.real.workers.crew import Crew
 from harness.core.worker.program import Program
+from harness.environment.system import allowed_cpus
 from harness.errors import UserError, require
 from harness.rules import Count, Positive, optional
 
@@ -103,7 +103,7 @@ class Gpus(Hardware):
 
     @property
     def _crew(self) -> Crew:
-        workers, anywhere = self.workers_offered, tuple(sorted(os.sched_getaffinity(0)))
+        workers, anywhere = self.workers_offered, tuple(sorted(allowed_cpus()))
         return Crew(
             cpus=[anywhere] * workers,
             nodes=[0] * workers,

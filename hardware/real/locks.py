@@ -3,6 +3,7 @@
 A wait of more than hardware.timeout_s ends the run, since the holder may be waiting for something that never happens.
 """
 
+import errno
 import fcntl
 import os
 import struct
@@ -16,10 +17,12 @@ from typing import Protocol
 from hardware.real.cores.segment import Segment
 from hardware.real.timing.waits import Waits
 from hardware.timeline import LOCK
+from harness.environment.system import is_linux
 from harness.errors import WorkerFailed
 
 LOOK_S = 0.05  # how often a waiting thread checks whether the run is over
 WATCH_S = 0.25  # how often waits are checked against the time-out
+RETRY_S = 0.001  # the pause after the kernel has refused a wait
 OFFSET_BYTES = 7  # bytes of the hash of a lock's name; two locks with equal hashes would merely exclude each other
 
 
@@ -91,8 +94,6 @@ class LocalLocks:
 class SharedLocks:
     """Locks for processes and their threads: bytes of a file, which the kernel releases if the holder is killed.
 
-    The locks belong to an open file (F_OFD_SETLK, fcntl(2)), not to a process, so every thread has its own open file.
-
     Args:
         segment: a file that all processes have in common, whose content does not matter.
         timeout_s: the longest wait.
@@ -102,7 +103,7 @@ class SharedLocks:
 
     def __init__(self, segment: Segment, timeout_s: float, tell: Callable[[WorkerFailed], None]) -> None:
         self._timeout_s, self._tell = timeout_s, tell
-        self._own = _OwnFile(segment)
+        self._bytes = _ThreadsBytes(segment) if is_linux() else _ProcessBytes(segment)
         # by thread: the start of its wait, the worker's name, the lock's name
         self._waiting: dict[int, tuple[float, str, str]] = {}
         self._watching = threading.Lock()  # held while the watchdog thread runs
@@ -110,7 +111,7 @@ class SharedLocks:
     def try_acquire(self, name: str) -> bool:
         """Take the lock if it is free; return whether it was taken."""
         try:
-            self._call(fcntl.F_OFD_SETLK, fcntl.F_WRLCK, name)
+            self._bytes.lock(_find_offset(name), waits=False)
         except BlockingIOError:
             return False
         return True
@@ -121,18 +122,13 @@ class SharedLocks:
         if self._watching.acquire(blocking=False):
             threading.Thread(target=self._watch, name="watch over locks", daemon=True).start()
         try:
-            self._call(fcntl.F_OFD_SETLKW, fcntl.F_WRLCK, name)
+            self._bytes.lock(_find_offset(name), waits=True)
         finally:
             del self._waiting[threading.get_ident()]
 
     def release(self, name: str) -> None:
         """Release the lock."""
-        self._call(fcntl.F_OFD_SETLK, fcntl.F_UNLCK, name)
-
-    def _call(self, command: int, kind: int, name: str) -> None:
-        offset = int.from_bytes(blake2b(name.encode(), digest_size=OFFSET_BYTES).digest(), "little")
-        flock = struct.pack("hhqqi", kind, os.SEEK_SET, offset, 1, 0)  # struct flock of 64-bit Linux
-        fcntl.fcntl(self._own.file.fd, command, flock)
+        self._bytes.unlock(_find_offset(name))
 
     def _watch(self) -> None:
         """Report waits that exceed the timeout. This watchdog starts with the first wait."""
@@ -144,11 +140,60 @@ class SharedLocks:
                     return
 
 
-class _OwnFile(threading.local):
-    """An open file for each thread."""
+class _ThreadsBytes(threading.local):
+    """Locks on bytes that belong to an open file (F_OFD_SETLK, fcntl(2)), of which every thread has its own."""
 
     def __init__(self, segment: Segment) -> None:
-        self.file = segment.reopen()
+        self._file = segment.reopen()
+
+    def lock(self, offset: int, waits: bool) -> None:
+        """Lock a byte. If it is taken, wait or raise `BlockingIOError`."""
+        self._call(fcntl.F_OFD_SETLKW if waits else fcntl.F_OFD_SETLK, fcntl.F_WRLCK, offset)
+
+    def unlock(self, offset: int) -> None:
+        self._call(fcntl.F_OFD_SETLK, fcntl.F_UNLCK, offset)
+
+    def _call(self, command: int, kind: int, offset: int) -> None:
+        flock = struct.pack("hhqqi", kind, os.SEEK_SET, offset, 1, 0)  # struct flock of 64-bit Linux
+        fcntl.fcntl(self._file.fd, command, flock)
+
+
+class _ProcessBytes:
+    """POSIX locks on bytes, for other systems than Linux. They belong to a process, so each has a thread lock too."""
+
+    def __init__(self, segment: Segment) -> None:
+        self._file = segment
+        self._threads: dict[int, threading.Lock] = {}
+
+    def lock(self, offset: int, waits: bool) -> None:
+        """Lock a byte. If it is taken, wait or raise `BlockingIOError`."""
+        if not self._threads.setdefault(offset, threading.Lock()).acquire(blocking=waits):
+            raise BlockingIOError
+        try:
+            self._lock_for_process(offset, waits)
+        except BaseException:
+            self._threads[offset].release()
+            raise
+
+    def unlock(self, offset: int) -> None:
+        fcntl.lockf(self._file.fd, fcntl.LOCK_UN, 1, offset)
+        self._threads[offset].release()
+
+    def _lock_for_process(self, offset: int, waits: bool) -> None:
+        while True:
+            try:
+                fcntl.lockf(self._file.fd, fcntl.LOCK_EX if waits else fcntl.LOCK_EX | fcntl.LOCK_NB, 1, offset)
+                return
+            except OSError as error:
+                # The kernel sees a deadlock if two processes wait for each other, even if other threads hold the
+                # locks and will release them. A true deadlock ends at the time-out.
+                if error.errno != errno.EDEADLK:
+                    raise
+            time.sleep(RETRY_S)
+
+
+def _find_offset(name: str) -> int:
+    return int.from_bytes(blake2b(name.encode(), digest_size=OFFSET_BYTES).digest(), "little")
 
 
 def _lock_timed_out(who: str, name: str, timeout_s: float) -> WorkerFailed:

@@ -15,7 +15,7 @@ from hardware.real.stragglers import check_stragglers
 from hardware.real.workers.crew import Crew
 from harness.core.worker.program import Program
 from harness.environment.limits import cpu_quota
-from harness.environment.system import UNPINNED, may_pin, require_linux
+from harness.environment.system import OFF_LINUX, UNPINNED, is_linux, may_pin
 from harness.errors import UserError
 from harness.rules import Count, Positive
 
@@ -91,13 +91,12 @@ class RealMachine(Hardware):
 
     @cached_property
     def topology(self) -> Topology:
-        """The cores in use."""
+        """The cores in use. Off Linux they are one node, since no worker could be kept on a virtual socket."""
         machine = read_topology()
-        return machine if self.num_nodes is None else machine.with_sockets(self.num_nodes)
+        return machine if self.num_nodes is None or not is_linux() else machine.with_sockets(self.num_nodes)
 
     @override
     def check_there(self) -> None:
-        require_linux("real hardware")
         if self._pins:
             self.topology.check_policy(self.pin_policy)
 
@@ -170,6 +169,8 @@ class RealMachine(Hardware):
         return f"{has} and {_count(cores, 'core')}, which {sockets} virtual sockets share"
 
     def _unpinned_policy(self) -> str:
+        if not is_linux() and (self.pinning or self.num_nodes not in (None, 1)):
+            return OFF_LINUX
         if self.pinning and not self._pins:
             return UNPINNED
         if self.pinning or self.pin_policy == "spread":

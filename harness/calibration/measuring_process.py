@@ -4,7 +4,6 @@ The process does not import the caller's main script, and so neither do its work
 measurements, since it takes seconds to import torch and to compile the probes.
 """
 
-import ctypes
 import os
 import shutil
 import signal
@@ -17,10 +16,10 @@ from multiprocessing import Pipe, util
 from multiprocessing.connection import Connection
 from typing import Any
 
+from harness.environment.processes import die_with
+from harness.environment.system import is_linux
 from harness.errors import TwinclockError, Unexpected
 from twinclock_imports.shared_names import BEGIN
-
-PR_SET_PDEATHSIG = 1  # prctl(2)
 
 
 class MeasuringProcess:
@@ -47,7 +46,7 @@ class MeasuringProcess:
 
 def _kill(process: subprocess.Popen, connection: Connection, folders: list[str]) -> None:
     """Kill the process and its group. Workers that have left the group die with their parent."""
-    with suppress(ProcessLookupError):
+    with suppress(ProcessLookupError, PermissionError):  # macOS refuses to signal a group of zombies
         os.killpg(process.pid, signal.SIGKILL)
     process.wait()
     connection.close()
@@ -62,10 +61,9 @@ def temporary_folder() -> str:
 
 def serve(descriptor: int, parent: int) -> None:
     """Answer the calls that come through a socket, until the parent closes it or ends."""
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-    if os.getppid() != parent:
-        return
-    if (priority := os.sched_getparam(0).sched_priority) > 1:  # under `chrt`, spinning threads would starve the parent
+    die_with(parent)
+    priority = os.sched_getparam(0).sched_priority if is_linux() else 0
+    if priority > 1:  # under `chrt`, spinning threads would starve the parent
         os.sched_setparam(0, os.sched_param(priority - 1))
     os.set_inheritable(descriptor, False)
     with Connection(descriptor) as connection, suppress(EOFError, ConnectionError):

@@ -24,7 +24,7 @@ from hardware.real.cores.topology import Topology
 from hardware.simulated.shared_memory.memory import THREADS
 from harness.calibration import core, probes
 from harness.calibration.constant import LOW, Constant, repeated
-from harness.environment.system import may_pin, require_linux
+from harness.environment.system import is_linux, may_pin, read_sysctl
 from harness.errors import UserError
 from harness.kernels.access import lock_words, open_mutex
 from harness.kernels.native import SPINS
@@ -50,6 +50,12 @@ NUMBERS_PER_LINE = 16  # float32 values per cache line
 ONE_CORE = "not measured, since there is one core"
 Pair = tuple[int, int]  # the indices of two CPUs
 _SYSFS = Path("/sys/devices/system/cpu")
+_SYSCTL = {  # macOS's names, by Linux's name and the level; perflevel0 is the performance cores
+    ("coherency_line_size", 0): "hw.cachelinesize",
+    ("size", 1): "hw.perflevel0.l1dcachesize",
+    ("size", 2): "hw.perflevel0.l2cachesize",
+    ("size", 3): "hw.perflevel0.l3cachesize",
+}
 
 
 def constants(topology: Topology) -> Iterator[Constant]:
@@ -65,10 +71,9 @@ def constants(topology: Topology) -> Iterator[Constant]:
 
 
 def check_system() -> None:
-    """Refuse a system on which threads cannot be bound to the cores that they are to measure."""
+    """Refuse a Linux that does not let threads be bound to cores. Other systems are measured unpinned."""
     instead = "use hardware=sim_cpu, or name the calibration of another machine in TWINCLOCK_CALIBRATION"
-    require_linux("calibrating this machine", instead)
-    if not may_pin():
+    if is_linux() and not may_pin():
         raise UserError(f"calibrating this machine needs sched_setaffinity, which this system denies: {instead}")
 
 
@@ -375,12 +380,14 @@ def cache_size(cpu: int, level: int) -> int:
 
 
 def _word(cpu: int, level: int, name: str, missing: int | None = None) -> int:
-    """Return a number that Linux reports about the cache of this level, or about any cache if `level` is 0."""
+    """Return a number that the kernel reports about a cache of this level, or about any cache if `level` is 0."""
     for folder in sorted((_SYSFS / f"cpu{cpu}" / "cache").glob("index*")):
         kind, own = (folder / "type").read_text().strip(), int((folder / "level").read_text())
         if kind != "Instruction" and own >= level and (folder / name).exists():
             text = (folder / name).read_text().strip()
             return int(text.rstrip("K")) * (1024 if text.endswith("K") else 1)
+    if reported := (name, level) in _SYSCTL and read_sysctl(_SYSCTL[name, level]):
+        return int(reported)
     if missing is not None:
         return missing
     raise UserError(f"the kernel does not report the caches of CPU {cpu} ({_SYSFS}): measure on another machine")

@@ -14,18 +14,19 @@ from typing import Any
 import numpy as np
 from numba import njit, types
 
+from harness.environment.system import is_linux
 from harness.kernels.access import MUTEX, SPIN
 from harness.kernels.native import atomic_add, load_acquire, lock_mutex, store_release, unlock_mutex, wait_a_little
 from harness.kernels.numbers import hashed
 
 WORDS = 8  # int64 words in a cache line of 64 bytes
-_MONOTONIC = time.CLOCK_MONOTONIC
+_MONOTONIC = getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)  # on macOS the latter counts whole microseconds
 
 _read_clock = types.ExternalFunction("clock_gettime", types.int32(types.int32, types.intp))
 
 
 def on_cores(cpus: Sequence[int], bodies: Sequence[Callable[[], Any]]) -> None:
-    """Run each body in a thread of its own, bound to a CPU, and wait for all of them.
+    """Run each body in a thread of its own, bound to a CPU on Linux, and wait for all of them.
 
     No body begins before all threads are bound.
 
@@ -36,7 +37,8 @@ def on_cores(cpus: Sequence[int], bodies: Sequence[Callable[[], Any]]) -> None:
 
     def run(cpu: int, body: Callable[[], Any]) -> None:
         try:
-            os.sched_setaffinity(0, {cpu})
+            if is_linux():
+                os.sched_setaffinity(0, {cpu})
             bound.wait()
             body()
             ends.put(None)

@@ -17,6 +17,7 @@ from hardware.base import Hardware
 from harness.calibration import loops, step_kinds, steps, twins
 from harness.calibration.constant import Constant
 from harness.core.worker import Worker
+from harness.environment.system import is_linux
 from harness.problems.base import Problem
 
 MEETINGS, ANSWERS = 50, 15
@@ -51,7 +52,7 @@ class Answers(Algorithm):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         # Under `chrt` a computing worker would never give up its core.
-        if os.sched_getscheduler(0) in (os.SCHED_FIFO, os.SCHED_RR):
+        if is_linux() and os.sched_getscheduler(0) in (os.SCHED_FIFO, os.SCHED_RR):
             os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
         number, answered = torch.zeros(1), threading.Event()
         compute = partial(step_kinds.whole(worker, problem), torch.arange(loops.BATCH))

@@ -12,9 +12,12 @@ import sysconfig
 import tempfile
 from contextlib import suppress
 from importlib.util import source_from_cache
+from multiprocessing import util
+from pathlib import Path
 from types import FrameType
 
 from harness.data_files.stamps import file_stamp, listing_stamp
+from harness.environment.system import is_linux
 from twinclock_imports import HOME, ROOT
 from twinclock_imports.users_modules import is_ours
 
@@ -35,7 +38,8 @@ _KINDS = {
 
 packages: set[str] = set()  # the top-level packages that settings have named
 _first: dict[str, str] = {}  # the first stamp of each "kind:name"
-_log = -1  # the descriptor of an unnamed file, to which this process and its workers append what they read
+_log = -1  # the descriptor of a file to which this process and its workers append what they read
+_log_name = ""  # only off Linux does that file keep its name, by which workers open it
 
 
 def is_users(module: str) -> bool:
@@ -48,13 +52,12 @@ def watch(module: str) -> None:
     if is_users(module):
         packages.add(module.partition(".")[0])
         if _log < 0:
-            with tempfile.NamedTemporaryFile() as file:
-                _start(file.name)
+            _create_log()
 
 
 def environment() -> dict[str, str]:
     """Return the environment variables with which a worker on this machine reports what it reads."""
-    return {} if _log < 0 else {_VARIABLE: json.dumps([f"/proc/{os.getpid()}/fd/{_log}", *packages])}
+    return {} if _log < 0 else {_VARIABLE: json.dumps([_log_name or f"/proc/{os.getpid()}/fd/{_log}", *packages])}
 
 
 def report_to_parent() -> None:
@@ -72,6 +75,15 @@ def first_stamps() -> dict[str, str]:
             _first.setdefault(*json.loads(line))
         os.ftruncate(_log, 0)
     return dict(_first)
+
+
+def _create_log() -> None:
+    global _log_name
+    with tempfile.NamedTemporaryFile(prefix="twinclock-reads-", delete=is_linux()) as file:
+        _start(file.name)
+    if not is_linux():
+        _log_name = file.name
+        util.Finalize(None, Path(file.name).unlink, kwargs={"missing_ok": True}, exitpriority=0)  # not in forks
 
 
 def _start(path: str) -> None:

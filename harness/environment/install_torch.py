@@ -143,6 +143,8 @@ def main(arguments: Sequence[str]) -> None:
     (pin,) = (line for line in known.constraints.read_text().split() if line.startswith("torch=="))
     if sys.platform == "linux":
         _provide(pin.removeprefix("torch=="), ON_PYPI if known.build == "cuda" else known.build, known.index)
+    elif known.build not in ("auto", "cpu"):  # pip installs PyPI's only build with the other dependencies
+        sys.exit(f"error: TORCH={known.build} needs Linux, since torch has no CUDA build for macOS: leave out TORCH")
 
 
 def _provide(version: str, asked: str, index: str) -> None:

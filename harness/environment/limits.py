@@ -6,7 +6,10 @@ on each of them, but has to wait once it has used two seconds of processor time 
 
 import resource
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
+
+import psutil
 
 GROUPS, PROC = Path("/sys/fs/cgroup"), Path("/proc")
 MEMORY = (("memory.max", "memory.current"), ("memory.limit_in_bytes", "memory.usage_in_bytes"))  # cgroup v2, v1
@@ -48,8 +51,8 @@ def allow_files_for(num_processes: int) -> None:
 
 
 def _free() -> Iterator[int]:
-    for available in _numbers(PROC / "meminfo", "MemAvailable:"):
-        yield 1024 * available
+    with suppress(OSError):  # a sandbox may have no /proc
+        yield psutil.virtual_memory().available
     soft, _ = resource.getrlimit(resource.RLIMIT_AS)  # ulimit -v
     if soft != resource.RLIM_INFINITY:
         yield from (soft - 1024 * taken for taken in _numbers(PROC / "self/status", "VmSize:"))

@@ -4,12 +4,12 @@ docs/reference/options.md lists them all. This module imports nothing heavy.
 """
 
 import math
-import os
 import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from harness.environment.limits import cpu_quota
+from harness.environment.system import allowed_cpus
 from harness.errors import UserError
 
 
@@ -104,7 +104,7 @@ def check_model_config(config: Mapping[str, Any], source: str) -> None:
 
 def check_on_cores(limit: Limit, count: int, cause: str, fix: str) -> None:
     """Refuse more `PROCESSES` or `THREADS` than the limit per core allows on this process's cores."""
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    cores = len(allowed_cpus())
     cores = min(cores, math.ceil(cpu_quota() or cores))
     what = f"{limit.what} on {cores} core{'s' if cores > 1 else ''}"
     Limit(limit.most * cores, what).check(count, cause, f"{fix} ({limit.most:,} for each core at most)")

@@ -3,15 +3,20 @@
 import ctypes
 import os
 import platform
+import signal
+import subprocess
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 from harness.errors import UserError
 
 CPUINFO = Path("/proc/cpuinfo")
+SIGRTMAX = signal.NSIG - 1  # macOS lacks the name, and must be able to import the modules that use it on Linux
 UNPINNED = "hardware.pinning=true has no effect: this system denies sched_setaffinity, so workers run on any core"
+OFF_LINUX = "workers run unpinned and on one node, since only Linux can bind them to cores and NUMA nodes"
 
 
 def is_linux() -> bool:
@@ -31,9 +36,9 @@ def return_freed_memory() -> None:
         trim(0)
 
 
-def allowed_cpus() -> set[int]:
-    """Return the hardware threads on which the calling thread may run."""
-    return os.sched_getaffinity(0) if is_linux() else set(range(os.cpu_count() or 1))
+def allowed_cpus(pid: int = 0) -> set[int]:
+    """Return the hardware threads on which a process may run; with 0, those of the calling thread."""
+    return os.sched_getaffinity(pid) if is_linux() else set(range(os.cpu_count() or 1))
 
 
 def pin(cpus: Iterable[int]) -> bool:
@@ -58,4 +63,16 @@ def processor() -> str:
             key, _, value = line.partition(":")
             fields.setdefault(key.strip(), value.strip())
     numbers = [fields[key] for key in ("CPU implementer", "CPU part") if key in fields]
-    return fields.get("model name") or " ".join([platform.machine(), *numbers])
+    name = fields.get("model name") or read_sysctl("machdep.cpu.brand_string")
+    return name or " ".join([platform.machine(), *numbers])
+
+
+@cache
+def read_sysctl(name: str) -> str:
+    """Return what macOS reports about its hardware under a name; "" if it reports nothing, and on Linux."""
+    if is_linux():
+        return ""
+    try:
+        return subprocess.run(["sysctl", "-n", name], capture_output=True, text=True, check=True).stdout.strip()
+    except (OSError, subprocess.CalledProcessError):
+        return ""

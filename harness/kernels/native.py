@@ -20,6 +20,7 @@ SPINS = 64  # polls of a waiting worker before it yields its core between polls
 _PAUSES = {
     "x86_64": ("llvm.x86.sse2.pause", []),
     "aarch64": ("llvm.aarch64.hint", [1]),
+    "arm64": ("llvm.aarch64.hint", [1]),  # macOS's name for it
 }  # spinning hints
 
 lock_mutex = types.ExternalFunction("pthread_mutex_lock", types.int32(types.intp))

@@ -15,6 +15,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+import psutil
+
 from harness.errors import UserError
 from harness.settings.folders import shown
 
@@ -69,7 +71,7 @@ def _holder(directory: Path) -> _Holder | None:
 
 def _is_alive(holder: _Holder, is_locked: bool | None, directory: Path) -> bool:
     if holder.host == platform.node():
-        exists = Path(f"/proc/{holder.pid}").exists()
+        exists = psutil.pid_exists(holder.pid)
         if is_locked is False or (is_locked is None and not exists):
             return False
         if is_locked and exists:

@@ -1,6 +1,5 @@
 """Coordinate descent ends where liblinear does."""
 
-import os
 from functools import cache
 
 import numpy as np
@@ -14,6 +13,7 @@ from sklearn.svm import LinearSVC
 
 from algorithms.coordinate_descent import features_of
 from hardware.simulated.costs.compute import Roofline
+from harness.environment.system import allowed_cpus
 from harness.errors import UserError
 from harness.kernels.coordinate_descent import DualKernel, logistic_dual
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
@@ -38,7 +38,7 @@ LOSSES = {
 }
 DUAL, PRIMAL = "algorithm=dual_coordinate_descent", "algorithm=coordinate_descent"
 METHODS = [*((DUAL, loss) for loss in LOSSES), *((PRIMAL, loss) for loss in LOSSES if loss != "hinge")]
-FOUR = pytest.mark.skipif(len(os.sched_getaffinity(0)) < 4, reason="needs 4 cores")
+FOUR = pytest.mark.skipif(len(allowed_cpus()) < 4, reason="needs 4 cores")
 
 
 def value(problem, weights):

@@ -11,6 +11,8 @@ from patience import wait_for
 
 from hardware.real.cores import scheduling
 
+pytestmark = pytest.mark.linux("its scheduling policies")
+
 PARENT = """
 import signal
 signal.signal(signal.SIGTSTP, signal.SIG_DFL)  # as in a terminal

@@ -11,6 +11,8 @@ from hardware.real.workers import gloo_threads
 from hardware.real.workers.gloo_threads import NAMES
 from tests.hardware.toys import wait_until
 
+pytestmark = pytest.mark.linux("its scheduling policies")
+
 
 @pytest.fixture
 def group():

@@ -12,6 +12,8 @@ from pretended_gpus import COUNT, pretend
 
 from algorithms.flat import flatten_
 
+pytestmark = pytest.mark.linux("simulated CUDA devices")
+
 SMALL = "problem=digits_mlp problem.dtype=float64 budget.epochs=0.1 budget.observations=2 tracking=none"
 DEEP = "problem.hidden_sizes=[8,8,8]"
 KERNELS_ONLY = {"coordinate_descent", "dual_coordinate_descent"}

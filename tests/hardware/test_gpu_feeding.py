@@ -14,6 +14,8 @@ from pretended_gpus import pretend
 
 from harness.records.manifest import RunInfo
 
+pytestmark = pytest.mark.linux("simulated CUDA devices")
+
 SMALL = "hardware.num_workers=2 budget.steps=6 budget.observations=1 tracking=none problem.dtype=float64"
 CLIPPED = "algorithm/optimizer=adamw algorithm.max_grad_norm=1"
 CASES = [

@@ -11,7 +11,10 @@ from hardware.launcher.simulated.cuda import library
 from harness.deprecated.launch_command import main
 
 PROGRAMS = Path(__file__).parent / "launcher" / "gpus"
-pytestmark = pytest.mark.skipif(shutil.which("g++") is None, reason="needs a C++ compiler, g++")
+pytestmark = [
+    pytest.mark.linux("the launcher"),
+    pytest.mark.skipif(shutil.which("g++") is None, reason="needs a C++ compiler, g++"),
+]
 
 
 @pytest.fixture

@@ -8,6 +8,8 @@ from commands import ROOT, command, python
 from composed import unchecked
 from safetensors.torch import load_file
 
+pytestmark = pytest.mark.linux("simulated CUDA devices")
+
 RUN = "algorithm=fsdp algorithm.checkpointing=true algorithm.batch_size=1 baseline=none tracking=files target.loss=null"
 RUN += " problem=transformer_8b problem.dtype=float32 problem.width=128 problem.hidden=256"
 RUN += " problem.heads=2 problem.key_value_heads=2 problem.vocabulary=64 problem.context=8"

@@ -21,6 +21,7 @@ from harness.compare.runs import read_runs
 from harness.errors import UserError
 
 pytestmark = [
+    pytest.mark.linux("network namespaces"),
     pytest.mark.netns,
     pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to make network namespaces"),
 ]

@@ -4,6 +4,8 @@ import pytest
 
 from harness.deprecated.launch_command import main
 
+pytestmark = pytest.mark.linux("the launcher")
+
 BEGINNING = """
 import torch, torch.distributed as dist
 from torch.distributed import P2POp, batch_isend_irecv, irecv, isend

@@ -114,12 +114,14 @@ def sandbox(monkeypatch):
     monkeypatch.setattr(os, "sched_setaffinity", deny)
 
 
+@pytest.mark.linux("sched_setaffinity")
 def test_denied_pinning_is_noted_and_recorded(sandbox):
     assert any(system.UNPINNED in note for note in checked("hardware=cpu", *TINY)[1])
     done = execution("hardware=cpu", "hardware.num_workers=2", *TINY)
     assert done.failure is None and done.facts["pinning"] is None
 
 
+@pytest.mark.linux("sched_setaffinity")
 def test_simulations_run_without_pinning_and_calibration_says_that_it_needs_pinning(sandbox):
     assert execution(*twin("all_reduce", 2, cores=2)).failure is None
     with pytest.raises(UserError, match="needs sched_setaffinity"):

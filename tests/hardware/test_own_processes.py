@@ -18,11 +18,11 @@ from hardware.real.workers.fork_server import _preloaded
 
 LISTED = """
 import json, os
-from worlds import listening
+from leftovers import listening_at
 
 
 def note(folder):
-    found = [address for pid in (os.getpid(), os.getppid()) for address, _ in listening(pid)]
+    found = [address for pid in (os.getpid(), os.getppid()) for address, _ in listening_at(pid)]
     with open(f"{folder}/listens-{os.getpid()}", "w") as file:
         json.dump({"addresses": found, "nccl": os.environ.get("NCCL_SOCKET_IFNAME"), "parent": os.getppid()}, file)
 """
@@ -81,6 +81,7 @@ def test_workers_listen_on_loopback_and_import_the_users_module_themselves(tmp_p
 
 @pytest.mark.slow
 @pytest.mark.parametrize("flag", ["--standalone", "--master-port={}"])
+@pytest.mark.linux("the launcher")
 def test_a_launched_script_and_its_torchrun_listen_on_loopback(tmp_path, flag):
     (tmp_path / "listed.py").write_text(f"import sys; sys.path += {[str(ROOT), str(ROOT / 'tests')]}\n{LISTED}")
     (tmp_path / "script.py").write_text(SCRIPT)

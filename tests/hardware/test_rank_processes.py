@@ -17,8 +17,11 @@ from patience import PATIENCE_S, wait_for
 from hardware.launcher.common.guard import children
 from hardware.launcher.simulated.ranks import arena, huge_pages, wire
 from harness.deprecated.launch_command import main
+from harness.environment.processes import has_ended
 from harness.settings.build import build
 from harness.settings.composing import composed
+
+pytestmark = pytest.mark.linux("the launcher")
 
 PROGRAMS = Path(__file__).parent / "launcher" / "programs"
 NEED_PACKAGES = ("accelerate_state", "lightning_metrics")
@@ -212,10 +215,7 @@ def below(pid):
 
 
 def runs(pid):
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except OSError:
-        return False
+    return not has_ended(int(pid))
 
 
 def test_a_rank_ends_as_python_does(launch, tmp_path):

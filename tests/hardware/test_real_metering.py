@@ -1,12 +1,12 @@
 """The breakdown of time, and the small parts it stands on."""
 
-import os
 import time
 from array import array
 from concurrent.futures import ThreadPoolExecutor
 
 import composed
 import numpy as np
+import psutil
 import pytest
 import torch
 
@@ -220,9 +220,9 @@ def test_a_parcel_cannot_be_corrupted():
 
 
 def test_shared_memory_segments_leak_no_file_descriptor():
-    before = len(os.listdir("/proc/self/fd"))
+    before = psutil.Process().num_fds()
     segment = Segment(4096)
     assert segment.grow(10) == 4096 and segment.append(memoryview(b"abc")) == 4160
     assert bytes(segment.map(3, 0)) == bytes(3)
     del segment
-    assert len(os.listdir("/proc/self/fd")) == before
+    assert psutil.Process().num_fds() == before

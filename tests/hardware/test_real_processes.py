@@ -6,8 +6,10 @@ import signal
 import subprocess
 import sys
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 
+import psutil
 import pytest
 import torch
 from commands import Python, python
@@ -16,6 +18,8 @@ from naming import lacks
 from patience import PATIENCE_S, wait_for
 
 from hardware.real.workers.fork_server import FOLDER_VARIABLE
+from harness.environment.processes import has_ended
+from harness.environment.system import allowed_cpus
 from harness.errors import Diverged, UserError, WorkerFailed
 from tests.hardware.toys import (
     Averaging,
@@ -111,13 +115,13 @@ def test_every_worker_is_pinned():
 
 
 def test_a_run_with_more_workers_than_cores_is_tagged_as_oversubscribed():
-    workers = len(os.sched_getaffinity(0)) + 1
+    workers = len(allowed_cpus()) + 1
     execution = run(num_workers=workers)
     assert execution.failure is None and execution.tags == ["oversubscribed"]
 
 
 def test_a_run_on_virtual_sockets_gets_a_tag():
-    execution = run(settings={"num_nodes": len(os.sched_getaffinity(0)) * 100})
+    execution = run(settings={"num_nodes": len(allowed_cpus()) * 100})
     assert "virtual-sockets" in execution.tags and execution.facts["virtual_sockets"] is True
 
 
@@ -284,11 +288,8 @@ def test_a_terminated_parent_leaves_no_workers(tmp_path, temporary, how):
 def session(leader):
     """Processes of a session, helpers of multiprocessing included."""
     members = []
-    for stat in Path("/proc").glob("[0-9]*/stat"):
-        try:
-            fields = stat.read_text().rpartition(")")[2].split()
-        except OSError:  # gone meanwhile
-            continue
-        if int(fields[3]) == leader and fields[0] != "Z":
-            members.append(stat.parent.name)
+    for pid in psutil.pids():
+        with suppress(OSError):  # gone meanwhile
+            if os.getsid(pid) == leader and not has_ended(pid):
+                members.append(str(pid))
     return members

@@ -9,6 +9,7 @@ import torch
 from naming import lacks
 from patience import PATIENCE_S
 
+from harness.environment.system import allowed_cpus
 from harness.errors import UserError, WorkerFailed
 from tests.hardware.toys import (
     StuckWithLock,
@@ -55,7 +56,7 @@ def seen(monkeypatch):
 
     def interfere(self, worker):
         if worker.rank not in seen:
-            seen[worker.rank] = os.sched_getaffinity(0)
+            seen[worker.rank] = allowed_cpus()
             worker.barrier()
 
     monkeypatch.setattr(Wild, "interfere", interfere)
@@ -70,7 +71,7 @@ def test_each_thread_is_pinned(seen):
 
 def test_unpinned_threads_may_run_anywhere(seen):
     execution = machine(2, pinning=False).execute(program(Wild), no_progress)
-    assert seen == dict.fromkeys(range(2), os.sched_getaffinity(0))
+    assert seen == dict.fromkeys(range(2), allowed_cpus())
     assert execution.facts["pinning"] is None
 
 

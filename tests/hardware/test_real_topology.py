@@ -1,10 +1,9 @@
 """Topology from fake kernel trees, and the pinning computed from it."""
 
-import os
-
 import pytest
 
 from hardware.real.cores.topology import Core, Topology, parse_cpu_list, read_topology
+from harness.environment.system import allowed_cpus
 from harness.errors import UserError
 from tests.hardware.toys import machine
 
@@ -213,7 +212,7 @@ def test_memory_on_a_numa_node_that_does_not_exist_is_refused():
 
 def test_the_topology_of_this_machine_is_read():
     topology = read_topology()
-    assert {cpu for core in topology.cores for cpu in core.cpus} == os.sched_getaffinity(0)
+    assert {cpu for core in topology.cores for cpu in core.cpus} == allowed_cpus()
 
 
 @pytest.mark.numa

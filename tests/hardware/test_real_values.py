@@ -1,9 +1,9 @@
 """`hardware.values_on` changes where a simulation computes its values, and neither these nor virtual times."""
 
-import os
 import pickle
 from concurrent.futures import ProcessPoolExecutor
 
+import psutil
 import pytest
 import torch
 from composed import setup
@@ -11,6 +11,7 @@ from pretended_gpus import simulate_with_gpu
 from simulated_ranks import results
 
 from hardware.real.workers.fork_server import start_fork_server
+from harness.environment.system import allowed_cpus
 from harness.errors import UserError
 
 RUN = (
@@ -29,8 +30,8 @@ def assert_as_on_one_thread(run_s, parameters, *words):
 
 def test_simulated_ranks_get_the_threads_of_values_on_and_all_cores():
     before = torch.get_num_threads()
-    seen = results(lambda worker: (torch.get_num_threads(), os.sched_getaffinity(0)), 2, values_on=3)
-    assert seen == [(3, os.sched_getaffinity(0))] * 2 and torch.get_num_threads() == before
+    seen = results(lambda worker: (torch.get_num_threads(), allowed_cpus()), 2, values_on=3)
+    assert seen == [(3, allowed_cpus())] * 2 and torch.get_num_threads() == before
 
 
 def test_a_rank_that_waits_keeps_no_threads():
@@ -38,9 +39,9 @@ def test_a_rank_that_waits_keeps_no_threads():
         torch.ones(2**18).exp()
         worker.barrier()
         torch.ones(2**18).exp()
-        return len(os.listdir("/proc/self/task"))
+        return psutil.Process().num_threads()
 
-    before = len(os.listdir("/proc/self/task"))
+    before = psutil.Process().num_threads()
     assert (
         max(results(count_threads, 4, values_on=8)) < before + 4 + 3 * 7
     )  # torch has another pool; OpenMP alone would add 4 * 7

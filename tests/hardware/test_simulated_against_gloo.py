@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from commands import forked_torchrun, module
 
+pytestmark = pytest.mark.linux("the launcher")
+
 SCRIPT = Path(__file__).parent / "launcher" / "parallel_programs.py"
 NUM_RANKS = [3, *(pytest.param(each, marks=pytest.mark.slow) for each in (2, 4))]
 

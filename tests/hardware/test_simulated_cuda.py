@@ -27,6 +27,7 @@ REPORTED = {"times": ("sort", "note: flex_attention is timed as"), "names": ("se
 REPORTED["stand_ins"] = ("FlashAttention-2 was replaced", "FlashAttention-3 was replaced", "layer_norm_fn was replaced")
 REPORTED["triton_values"] = ("Triton's kernel matmul was interpreted", "triton.autotune measured nothing")
 pytestmark = [
+    pytest.mark.linux("simulated CUDA devices"),
     pytest.mark.skipif(shutil.which("g++") is None, reason="needs a C++ compiler, g++"),
     pytest.mark.filterwarnings("ignore"),  # ranks inherit the filters
 ]

@@ -27,6 +27,8 @@ from hardware.timeline import Exchanged
 from harness.deprecated.launch_command import main
 from harness.settings.folders import CONF
 
+pytestmark = pytest.mark.linux("the launcher")
+
 TRAIN = """
     import argparse
     import torch

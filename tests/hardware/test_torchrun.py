@@ -22,6 +22,8 @@ from hardware.real.world.world_clock import WorldClock
 from harness.commands.run.hydra_main import say
 from harness.errors import UserError
 
+pytestmark = pytest.mark.linux("hardware=torchrun")
+
 MLP = ["problem=digits_mlp", "problem.dtype=float64", "budget.epochs=0.2", "budget.observations=3"]
 TWO = ["algorithm=all_reduce", "algorithm.batch_size=12", "algorithm.learning_rate=0.1", *MLP]
 FILES = ["hardware=torchrun", "tracking=files"]

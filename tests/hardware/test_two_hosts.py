@@ -20,6 +20,7 @@ ADDRESSES = ("10.213.77.1", "10.213.77.2")
 AHEAD_S = 1000  # of the second host's clock
 
 pytestmark = [
+    pytest.mark.linux("network namespaces"),
     pytest.mark.netns,
     pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to make network namespaces"),
     pytest.mark.skipif(shutil.which("ip") is None, reason="needs `ip netns` (iproute2)"),

@@ -1,40 +1,133 @@
-"""Simulated runs, sweeps and comparisons need nothing that only Linux has; the rest says that it does."""
+"""Twinclock under the imitation of macOS in tests/without_linux, and its refusal of Windows."""
 
+import json
 import os
+import signal
 import subprocess
 import sys
-from pathlib import Path
 
+import psutil
 import pytest
+from commands import ROOT, WITHOUT_LINUX
 from composed import setup
+from patience import PATIENCE_S, started, wait_for
 
-from harness.commands.calibrate import main as calibrate
 from harness.deprecated.launch_command import main as launch
+from harness.environment.processes import has_ended
+from harness.environment.system import OFF_LINUX
 from harness.errors import UserError
 
-ROOT = Path(__file__).parents[2]
+pytestmark = pytest.mark.linux("the imitation of macOS")
+SMALL = ("problem.synthetic_samples=2000", "budget.epochs=1", "budget.observations=2", "tracking=files")
+SAMPLE = (  # of `make test`: each needs a fallback, or Linux
+    "tests/hardware/test_memory_file.py",
+    "tests/hardware/test_real_metering.py",
+    "tests/hardware/test_real_threads.py",
+    "tests/hardware/test_gloo_threads.py",
+    "tests/hardware/test_shared_locks.py",
+    "tests/harness/test_limits.py",
+)
+
+
+def imitating(**more):
+    """Return the environment in which every Python process imitates macOS."""
+    kept = {key: value for key, value in os.environ.items() if not key.startswith("PYTEST")}
+    return kept | {"PYTHONPATH": str(WITHOUT_LINUX), "COLUMNS": "200"} | more
+
+
+def run_as_on_macos(*arguments):
+    """Return the output of `python *arguments`, which must succeed."""
+    command = [sys.executable, *arguments]
+    done = subprocess.run(command, cwd=ROOT, env=imitating(), capture_output=True, text=True, timeout=PATIENCE_S)
+    assert done.returncode == 0 and "Traceback" not in done.stderr, done.stdout + done.stderr
+    return done.stdout + done.stderr
 
 
 @pytest.mark.ci
+def test_the_run_of_make_run_trains_unpinned_on_one_node_with_a_note(tmp_path):
+    words = (ROOT / "Makefile").read_text().partition("ARGS ?= ")[2].splitlines()[0].split()
+    said = run_as_on_macos("run.py", *words, *SMALL, f"runs_dir={tmp_path}", f"hydra.run.dir={tmp_path}/run")
+    assert OFF_LINUX in said and "virtual sockets" not in said
+    manifest = json.loads((tmp_path / "run/manifest.json").read_text())
+    assert manifest["host"]["cpu"] == "Imitated Mac" and "numa_nodes" not in manifest["host"]
+    assert '"pinning": null' in json.dumps(manifest)
+    assert json.loads((tmp_path / "run/summary.json").read_text())["speedup/throughput"] > 0
+
+
+@pytest.mark.slow
+def test_all_tests_of_make_test_are_collected():
+    said = run_as_on_macos("-m", "pytest", "--collect-only", "-q", "--tier", "test", "-p", "no:cacheprovider")
+    assert "tests/hardware/test_simulated_launch.py::" in said
+
+
+@pytest.mark.ci
+def test_a_sample_of_make_test_passes_or_skips_with_a_reason(tmp_path):
+    said = run_as_on_macos(
+        "-m", "pytest", "-qrs", "--tier=test", "-pno:cacheprovider", f"--basetemp={tmp_path}", *SAMPLE
+    )
+    assert " passed" in said and "needs Linux for its scheduling policies" in said
+
+
+@pytest.mark.slow
 def test_a_simulated_sweep_runs_and_is_compared(tmp_path):
-    environment = os.environ | {"PYTHONPATH": str(Path(__file__).with_name("without_linux"))}
     sweep = ["algorithm=hogwild,my_local_sgd,parameter_server", "hardware=sim_numa2", "hardware.num_workers=2"]
-    small = ["problem.synthetic_samples=2000", "budget.epochs=1", "budget.observations=2", "tracking=files"]
-    run = ["run.py", "--config-dir", "tests/written_before", "-m", *sweep, *small, f"runs_dir={tmp_path}"]
+    run = ["run.py", "--config-dir", "tests/written_before", "-m", *sweep, *SMALL, f"runs_dir={tmp_path}"]
     for arguments in (run, ["-m", "harness.compare", tmp_path]):
-        done = subprocess.run([sys.executable, *arguments], cwd=ROOT, env=environment, capture_output=True, text=True)
-        assert done.returncode == 0 and "parameter_server" in done.stdout, done.stdout + done.stderr
-    assert not any("numa_nodes" in path.read_text() for path in tmp_path.rglob("manifest.json"))  # /sys was hidden
+        assert "parameter_server" in run_as_on_macos(*arguments)
 
 
-@pytest.mark.parametrize("hardware", ["cpu", "numa2", "netns4"])
-def test_real_hardware_says_that_it_needs_linux(monkeypatch, hardware):
-    monkeypatch.setattr("harness.environment.system.is_linux", lambda: False)
-    with pytest.raises(UserError, match=r"needs Linux: .*hardware=sim_"):
-        setup("algorithm=all_reduce", f"hardware={hardware}")
+@pytest.mark.slow
+def test_workers_and_their_loaders_train_and_end_with_a_killed_run(tmp_path_factory):
+    runs, temporary = tmp_path_factory.mktemp("runs"), tmp_path_factory.mktemp("t")
+    words = "algorithm=all_reduce hardware=cpu hardware.num_workers=2 problem=digits_mlp loader.num_workers=1"
+    endless = "budget.epochs=100000 budget.observations=100000 baseline=none tracking=files"
+    command = [
+        sys.executable,
+        "run.py",
+        *words.split(),
+        *endless.split(),
+        f"hydra.run.dir={runs}/run",
+        f"runs_dir={runs}",
+    ]
+    with started(command, cwd=ROOT, env=imitating(TMPDIR=str(temporary))) as run:
+        history = runs / "run/history.jsonl"
+        wait_for(lambda: run.poll() is not None or (history.exists() and history.read_text().count("\n") > 2))
+        assert run.poll() is None
+        family = psutil.Process(run.pid).children(recursive=True)
+        assert len(family) >= 5  # the fork server, two workers and two loaders
+        run.send_signal(signal.SIGKILL)
+    wait_for(lambda: all(has_ended(each.pid) for each in family))
+    assert not list(temporary.rglob("rendezvous-*"))
 
 
-def test_the_launcher_and_the_calibration_say_that_they_need_linux(monkeypatch, capsys):
-    monkeypatch.setattr("harness.environment.system.is_linux", lambda: False)
-    assert (launch(["--hardware", "sim_dgx", __file__]), calibrate([])) == (1, 1)
-    assert capsys.readouterr().err.count("needs Linux") == 2
+@pytest.mark.parametrize("words", ["hardware=netns4", "hardware=cpu hardware.simd=avx2"])
+def test_hardware_that_needs_linux_says_so(monkeypatch, words):
+    monkeypatch.delattr(os, "sched_getaffinity")
+    with pytest.raises(UserError, match=rf"{words.split()[-1]} needs Linux: use .*hardware"):
+        setup("algorithm=all_reduce", *words.split())
+
+
+def test_the_launcher_says_that_it_needs_linux(monkeypatch, capsys):
+    monkeypatch.delattr(os, "sched_getaffinity")
+    assert launch(["--hardware", "sim_dgx", __file__]) == 1
+    assert "the launcher needs Linux" in capsys.readouterr().err
+
+
+ENTRIES = {
+    "run.py": ["run.py", "algorithm=hogwild"],
+    "command": ["-c", "from twinclock_imports.own_process import main; main()", "tune"],
+    "module": ["-m", "harness.commands.compare"],
+    "lecture": ["-m", "experiments.lectures"],
+    "library": ["-c", "import twinclock; twinclock.run()"],
+    "subclass": ["-c", "from algorithms.base import Algorithm"],
+}
+
+
+@pytest.mark.parametrize("entry", ENTRIES)
+def test_windows_gets_one_sentence_that_names_wsl(entry, tmp_path):
+    lacks = "import signal, sys; del signal.SIGUSR1, signal.SIGKILL; sys.modules.update(fcntl=None, resource=None)"
+    (tmp_path / "sitecustomize.py").write_text(lacks)
+    environment = os.environ | {"PYTHONPATH": str(tmp_path)}
+    done = subprocess.run([sys.executable, *ENTRIES[entry]], cwd=ROOT, env=environment, capture_output=True, text=True)
+    (sentence,) = done.stderr.splitlines()
+    assert done.returncode == 1 and sentence.startswith("error: ") and "WSL" in sentence

@@ -14,7 +14,8 @@ from typing import get_type_hints
 import pytest
 from commands import ROOT
 from composed import setup, unchecked
-from worlds import by_hand, close_store, directory, free_port, listening, summary, together
+from leftovers import listening_at
+from worlds import by_hand, close_store, directory, free_port, summary, together
 
 from hardware.real.world import follower, world_store
 from hardware.real.world.card import own_card
@@ -169,7 +170,7 @@ def test_on_one_host_the_store_and_gloo_listen_on_loopback():
     port = free_port()
     world = find_world(SLURM | {"SLURM_NODELIST": socket.gethostname(), "MASTER_PORT": str(port)})
     store_of(world).put("card 0", own_card(world))
-    assert [address for address, own in listening(os.getpid()) if own == port] == ["127.0.0.1"]
+    assert [address for address, own in listening_at(os.getpid()) if own == port] == ["127.0.0.1"]
     assert store_of(replace(world, rank=1, hosts_store=False)).get("card 0").address == "127.0.0.1"
     close_store()
 

@@ -21,6 +21,7 @@ from algorithms.flat import flat_parameters
 from hardware.real.machine import RealMachine
 from hardware.real.workers import gloo_threads
 from harness.core.worker.program import Program
+from harness.environment.system import allowed_cpus
 from harness.kernels.access import COORDINATES, MUTEX, SPIN, TICKET, Access, lock_words, open_mutex
 from harness.kernels.base import Kernel
 from harness.kernels.functions import prefetch_sample, read, write
@@ -254,7 +255,7 @@ class ReportsCPUs(Averaging):
 
     def train(self, worker, problem):
         masks = torch.zeros(worker.num_workers, dtype=torch.float64)
-        masks[worker.rank] = sum(2.0**cpu for cpu in os.sched_getaffinity(0))
+        masks[worker.rank] = sum(2.0**cpu for cpu in allowed_cpus())
         dist.all_reduce(masks)
         for batch in worker.batches(problem, self.batch_size):
             worker.observe(masks, samples=len(batch))

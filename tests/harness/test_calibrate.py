@@ -1,7 +1,5 @@
 """This machine is measured, quickly and badly, and the simulator takes what comes of it."""
 
-import os
-
 import numpy as np
 import pytest
 from composed import execution
@@ -11,6 +9,7 @@ from hardware.real.cores.topology import Core, Topology, read_topology
 from harness.calibration import core, files, memory
 from harness.calibration.constant import Constant, repeated, warning
 from harness.commands.calibrate import main
+from harness.environment.system import allowed_cpus
 from harness.errors import UserError
 from harness.settings.build import build
 from harness.settings.composing import composed
@@ -126,7 +125,7 @@ def test_every_memory_constant_is_measured_on_this_topology(quick):
 @needs_two_cores
 def test_two_threads_of_a_core_are_timed_together(quick):
     """Two cores stand for them: some processors have none."""
-    assert 0 < core.throughput_together(sorted(os.sched_getaffinity(0))[:2]) <= 2
+    assert 0 < core.throughput_together(sorted(allowed_cpus())[:2]) <= 2
 
 
 def test_repeated_constants_are_medians_with_their_spread():

@@ -8,7 +8,6 @@ import threading
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -23,6 +22,8 @@ from harness.calibration.deadlines import Deadlines, Overdue
 from harness.calibration.rounds import Rounds
 from harness.commands.calibrate import main
 from harness.core.worker.program import Program
+from harness.environment.processes import has_ended
+from harness.environment.system import allowed_cpus
 from harness.errors import Unexpected, UserError, require
 from harness.sampling.policies import Partitioned
 
@@ -38,10 +39,7 @@ def timed(monkeypatch):
 
 
 def is_gone(pid):
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].startswith("Z")
-    except OSError:
-        return True
+    return has_ended(int(pid))
 
 
 def test_a_measurement_that_hangs_in_native_code_is_killed_repeated_and_named(timed, tmp_path, monkeypatch):
@@ -126,14 +124,14 @@ def test_earlier_rounds_are_kept_if_a_measurement_does_not_end():
 def test_no_probe_begins_if_its_partner_cannot_be_bound():
     begun = []
     with pytest.raises(OSError, match="Invalid argument"):
-        probes.on_cores([min(os.sched_getaffinity(0)), 2**16], [partial(begun.append, 1)] * 2)
+        probes.on_cores([min(allowed_cpus()), 2**16], [partial(begun.append, 1)] * 2)
     assert begun == []
 
 
 def test_the_error_of_a_probe_is_raised_while_its_partner_waits():
     partner = threading.Event()
     with pytest.raises(ZeroDivisionError):
-        probes.on_cores([min(os.sched_getaffinity(0))] * 2, [partner.wait, partial(divmod, 1, 0)])
+        probes.on_cores([min(allowed_cpus())] * 2, [partner.wait, partial(divmod, 1, 0)])
     partner.set()
 
 

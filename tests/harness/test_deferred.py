@@ -110,6 +110,7 @@ def test_a_deferred_build_gives_the_values_of_an_ordinary_build(name):
 
 
 @pytest.mark.parametrize("kind", ["safetensors", "pickle"])
+@pytest.mark.linux("/proc/self/maps")
 def test_weights_of_a_file_are_read_when_they_are_needed(kind, tmp_path):
     path, state = tmp_path / "weights", nn.Linear(20, 30).bfloat16().state_dict()
     (save_file if kind == "safetensors" else torch.save)(state, path)

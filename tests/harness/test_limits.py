@@ -1,7 +1,9 @@
 """What the machine, the shell and control groups leave, as Linux shows it on hosts and in containers."""
 
 import resource
+from types import SimpleNamespace
 
+import psutil
 import pytest
 
 from harness.environment import limits
@@ -68,7 +70,7 @@ GROUPS = {  # /proc/self/cgroup, files below /sys/fs/cgroup, CPUs, bytes allowed
 @pytest.fixture
 def kernel(tmp_path, monkeypatch):
     """A machine whose kernel's files are ours: 8 GB are free, and no limit is set."""
-    write(tmp_path / "proc/meminfo", "MemTotal: 16000000 kB\nMemAvailable: 8000000 kB")
+    monkeypatch.setattr(psutil, "virtual_memory", lambda: SimpleNamespace(available=8_000_000 * 1024))
     write(tmp_path / "proc/self/status", "Name: python\nVmSize: 1000000 kB")
     monkeypatch.setattr(limits, "PROC", tmp_path / "proc")
     monkeypatch.setattr(limits, "GROUPS", tmp_path / "groups")

@@ -2,7 +2,6 @@
 
 import json
 import shlex
-import sys
 from itertools import product
 
 import pytest
@@ -193,7 +192,7 @@ def test_if_nothing_fits_it_names_the_shortage_and_the_fewest_gpus(planned):
 
 
 @pytest.mark.ci
-@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux for its worker processes")
+@pytest.mark.linux("the planner's forked processes")
 def test_the_command_writes_its_files(tmp_path):
     files = "--json", str(tmp_path / "a.json"), "--html", str(tmp_path / "a.html")
     pins = (

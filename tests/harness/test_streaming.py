@@ -255,6 +255,7 @@ def test_unsupported_streaming_is_refused_in_one_sentence(overrides, words):
         setup(*MLP, STREAMED, *overrides)
 
 
+@pytest.mark.linux("hardware.simd")
 def test_rows_are_streamed_to_processes_with_any_simd_setting():
     composed = setup(
         *MLP, "algorithm=all_reduce", STREAMED, "hardware=cpu", "hardware.num_workers=2", "hardware.simd=default"

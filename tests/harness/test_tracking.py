@@ -6,10 +6,12 @@ import shlex
 import subprocess
 import sys
 import threading
+from contextlib import suppress
 from dataclasses import replace
 from itertools import product
 from pathlib import Path
 
+import psutil
 import pytest
 from cases import only
 from composed import config
@@ -92,14 +94,10 @@ def without_internals(values):
 
 def service():
     """Process id of the W&B service, a child of this process."""
-    for stat in Path("/proc").glob("[0-9]*/stat"):
-        try:
-            name, _, fields = stat.read_text().rpartition(") ")
-        except OSError:
-            continue  # it has ended since
-        state, parent = fields.split()[:2]
-        if parent == str(os.getpid()) and "wandb-core" in name and state != "Z":
-            return int(stat.parent.name)
+    for child in psutil.Process().children():
+        with suppress(psutil.NoSuchProcess):  # it has ended since
+            if "wandb-core" in child.name() and child.status() != psutil.STATUS_ZOMBIE:
+                return child.pid
     return None
 
 

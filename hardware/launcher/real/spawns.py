@@ -24,9 +24,10 @@ from hardware.launcher.common import spawning
 from hardware.launcher.common.role import Role, Stage
 from hardware.launcher.common.steps import Stopped
 from hardware.launcher.real.files import RankFiles, RoleFiles
+from harness.environment.system import SIGRTMAX
 from twinclock_imports.shared_names import BEGIN
 
-STOP = signal.SIGRTMAX - 1  # tells the parent that a rank has taken the steps of --steps
+STOP = SIGRTMAX - 1  # tells the parent that a rank has taken the steps of --steps
 _START = BaseProcess.start
 _AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"
 _LOOK_S = 0.02  # between two looks at the decision of rank 0

@@ -19,6 +19,7 @@ from math import prod
 import numpy as np
 import torch
 
+from harness.environment.system import is_linux
 from harness.kernels.pages import HUGE_BYTES
 
 MBIND = {"x86_64": 237, "aarch64": 235}
@@ -65,9 +66,9 @@ def apply_policy(tensor: torch.Tensor, policy: str, nodes: Sequence[int]) -> str
     """
     if policy == "first_touch" or tensor.numel() == 0:
         return policy
-    number = MBIND.get(platform.machine())
+    number = MBIND.get(_name_architecture())
     if number is None:
-        return f"unproved: mbind is not known on {platform.machine()}"
+        return f"unproved: mbind is not known on {_name_architecture()}"
     chosen = nodes if policy == "interleave" else [int(node) for node in policy.removeprefix("bind:").split(",")]
     mask = np.zeros(MASK_BITS // 64, dtype=np.uint64)
     for node in chosen:
@@ -86,9 +87,9 @@ def prove(tensor: torch.Tensor) -> dict[str, int] | str:
         the number of pages by node, such as {"0": 12, "1": 12}, with untouched pages under "untouched"; or "unproved:
         <reason>".
     """
-    number = MOVE_PAGES.get(platform.machine())
+    number = MOVE_PAGES.get(_name_architecture())
     if number is None:
-        return f"unproved: move_pages is not known on {platform.machine()}"
+        return f"unproved: move_pages is not known on {_name_architecture()}"
     first = tensor.data_ptr() // mmap.PAGESIZE * mmap.PAGESIZE
     pages = np.arange(first, tensor.data_ptr() + tensor.nbytes, mmap.PAGESIZE, dtype=np.uint64)
     status = np.full(len(pages), -1, dtype=np.int32)
@@ -96,6 +97,11 @@ def prove(tensor: torch.Tensor) -> dict[str, int] | str:
     if refusal:
         return refusal
     return {str(node) if node >= 0 else "untouched": n for node, n in sorted(Counter(status.tolist()).items())}
+
+
+def _name_architecture() -> str:
+    """Return what decides the numbers of system calls. On other systems, Linux's numbers would mean other calls."""
+    return platform.machine() if is_linux() else "other systems than Linux"
 
 
 def _call(number: int, *arguments: int | None) -> str:

@@ -13,6 +13,8 @@ from typing import Any
 import numpy as np
 import torch
 
+from hardware.memory_file import memory_file
+
 SLOT_BYTES = 2**40
 _HEADER = struct.Struct("qq")  # the offset and the length of the pickle
 
@@ -21,7 +23,7 @@ class RowsFile:
     """A file that a forked process writes, and its parent reads."""
 
     def __init__(self) -> None:
-        self._descriptor = os.memfd_create("twinclock rows")
+        self._descriptor = memory_file("twinclock rows")
 
     def write(self, slot: int, content: Any) -> None:
         """Replace the content of a slot."""

@@ -11,6 +11,7 @@ from typing import Literal
 
 import torch
 
+from harness.environment.system import require_linux
 from harness.errors import WorkerFailed, require
 
 LevelName = Literal["default", "avx2", "avx512"]
@@ -57,6 +58,7 @@ def check_level(level: str | None, cpuinfo: Path = Path("/proc/cpuinfo")) -> Non
     """
     if level is None:
         return
+    require_linux(f"hardware.simd={level}", "use hardware.simd=null")
     having = supported(cpuinfo)
     require(
         level in having, "hardware.simd", f"must be null or a level that this processor has: {', '.join(having)}", level

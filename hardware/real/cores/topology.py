@@ -1,17 +1,16 @@
 """The machine's NUMA nodes, cores and hardware threads, which the kernel lists under /sys/devices/system.
 
 Only the CPUs that this process may use count (`os.sched_getaffinity`). In a container or a batch job these are fewer
-than the machine has.
+than the machine has. Without that folder, as on macOS, every CPU counts as a core of one node.
 """
 
-import os
 from collections import Counter
 from collections.abc import Iterator, Set
 from dataclasses import dataclass, replace
 from itertools import count, islice
 from pathlib import Path
 
-from harness.environment.system import require_linux
+from harness.environment.system import allowed_cpus
 from harness.errors import UserError
 
 SYSFS = Path("/sys/devices/system")
@@ -145,8 +144,7 @@ def read_topology(root: Path = SYSFS, allowed: Set[int] | None = None) -> Topolo
         root: the folder with the kernel's `node` and `cpu` folders.
         allowed: the hardware threads to use; None for those this process may run on.
     """
-    require_linux("real hardware")
-    allowed = os.sched_getaffinity(0) if allowed is None else allowed
+    allowed = allowed_cpus() if allowed is None else allowed
     nodes = {cpu: node for node, cpus in _nodes(root) for cpu in cpus}
     siblings = {_siblings(root, cpu, allowed) for cpu in allowed}
     numbered = {node: socket for socket, node in enumerate(sorted({nodes.get(cpu, 0) for cpu in allowed}))}

@@ -5,7 +5,7 @@ must find the same modules as this process, and the folder of the server's socke
 is killed.
 
 The server runs no module of a user and no unknown library: after a call such as `torch.cuda.is_available()` there, no
-worker could use CUDA.
+worker could use CUDA. Off Linux it does not import torch either, since macOS's own libraries do not survive a fork.
 """
 
 import multiprocessing
@@ -18,6 +18,7 @@ from multiprocessing import forkserver, spawn, util
 from types import ModuleType
 from typing import Any
 
+from harness.environment.system import is_linux
 from harness.errors import UserError, WorkerFailed
 from twinclock_imports.users_modules import is_ours
 
@@ -53,8 +54,9 @@ def start_fork_server(modules: Sequence[str]) -> Any:
     """
     spawn.get_preparation_data("fork server")  # raises if this is a worker that is still importing the main script
     context = multiprocessing.get_context("forkserver")
+    preloaded = _preloaded(modules) if is_linux() else []
     context.set_forkserver_preload(
-        ["twinclock_imports.own_process", "hardware.real.workers.fork_server_preload", *_preloaded(modules)]
+        ["twinclock_imports.own_process", "hardware.real.workers.fork_server_preload", *preloaded]
     )
     folder = util.get_temp_dir()
     with _environment(

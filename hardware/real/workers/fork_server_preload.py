@@ -6,14 +6,16 @@ import shutil
 import signal
 
 from hardware.real.workers.fork_server import FOLDER_VARIABLE, SAFE_VARIABLE
+from harness.environment.system import is_linux
 
 signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches every process of the terminal; the parent handles it
 for number in (signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2):
     signal.signal(number, signal.SIG_IGN)  # Slurm signals all processes; workers would die with the fork server
 
-from hardware.real.workers.worker_process import import_optimizers  # noqa: E402 - slow, so after the signals
+if is_linux():
+    from hardware.real.workers.worker_process import import_optimizers  # slow, so after the signals
 
-import_optimizers()  # import once here, for all workers
+    import_optimizers()  # import once here, for all workers
 del os.environ[SAFE_VARIABLE]  # programs that workers start find modules as usual
 
 # Workers end by os._exit, which skips this handler. The server runs the handler once its parent and all workers have

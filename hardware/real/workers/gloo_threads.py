@@ -9,7 +9,7 @@ threads interrupt nobody, the worker yields to them wherever other ranks may be 
 If other programs keep the core busy, a thread that may not interrupt them waits for milliseconds at every message. The
 threads then get the normal policy back. Both they and the worker get the shortest time slice, so that they run soon
 and spin briefly. They may run on other cores, and get as large a share of them as under torchrun.
-`experiments/benchmarks/overhead.py` measures both cases.
+`experiments/benchmarks/overhead.py` measures both cases. Other systems than Linux have no such policies.
 """
 
 import os
@@ -19,6 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from hardware.real.cores import scheduling
+from harness.environment.system import is_linux
 
 NAMES = ("gloo_tcp_loop", "pt_gloo_runloop")  # the names of gloo's threads in torch 2.13
 LOOK_EVERY_S = 0.5
@@ -39,6 +40,8 @@ def keep_quiet(everywhere: set[int], shared: bool = False, num_peers: int = 0) -
         shared: whether there are more workers than CPUs. Workers would count as other programs, so nothing is adapted.
         num_peers: the other workers that run on the same CPUs, as unpinned ones do.
     """
+    if not is_linux():
+        return
     cpus = os.sched_getaffinity(0)
     _released.clear()
     if shared:

@@ -1,11 +1,10 @@
 """The loader processes of a real worker, which read its batches ahead.
 
 They are forked, as those of torch's `DataLoader` are, before the worker reads a sample or connects to the others. Each
-answers its requests in order, and leaves the rows in a slot of its `RowsFile`. The kernel kills them when the thread
-that trains ends, however that happens.
+answers its requests in order, and leaves the rows in a slot of its `RowsFile`. They are killed when their worker
+ends, however that happens.
 """
 
-import ctypes
 import fcntl
 import gc
 import os
@@ -27,11 +26,12 @@ from hardware.real.cores.rows_file import RowsFile
 from hardware.real.workers.crew import as_failure
 from hardware.real.workers.rank_place import RankPlace
 from harness.core.worker.program import Program
+from harness.environment.processes import die_with, find_open_files
+from harness.environment.system import allowed_cpus, pin
 from harness.errors import TwinclockError, WorkerFailed
 from harness.problems.base import Problem
 from harness.state.random_streams import RandomStream
 
-PR_SET_PDEATHSIG = 1  # prctl(2)
 GRACE_S = 5.0  # seconds to wait for a killed process to end
 # loaders ignore these signals, since their worker runs on until it has saved a checkpoint
 FOR_THE_RUN = signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2
@@ -131,18 +131,18 @@ class _Process:
 
     def close(self) -> None:
         """Close the loader's files once it has ended. A loader that hangs in a file system is left to the kernel."""
-        if self._status is None and self._has_ended():
-            self._exit_code()
+        self._collect_status()
         for each in (self._requests, self._answers, self._file):
             each.close()
 
-    def _has_ended(self) -> bool:
+    def _collect_status(self) -> None:
         deadline_s = time.monotonic() + GRACE_S
-        while not os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
-            if time.monotonic() > deadline_s:
-                return False
-            time.sleep(0.001)
-        return True
+        while self._status is None and time.monotonic() < deadline_s:
+            ended, status = os.waitpid(self.pid, os.WNOHANG)
+            if ended:
+                self._status = status
+            else:
+                time.sleep(0.001)
 
     def _exit_code(self) -> int:
         if self._status is None:
@@ -193,33 +193,30 @@ class _Loaders:
 
 def _cpus(place: RankPlace) -> set[int]:
     """Return the CPUs to which no worker is pinned, or all CPUs if that leaves fewer than one per worker."""
-    everywhere = os.sched_getaffinity(os.getppid()) | {*place.crew.cpus[place.rank]}  # the parent is not pinned
+    everywhere = allowed_cpus(os.getppid()) | {*place.crew.cpus[place.rank]}  # the parent is not pinned
     free = everywhere.difference(*place.crew.cpus)
     return free if len(free) >= len({*place.crew.cpus}) else everywhere
 
 
 def _leave(parent: int, cpus: set[int]) -> None:
     """Turn a newly forked process into a loader: set its signals, threads, CPUs and files."""
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-    if os.getppid() != parent:
-        os._exit(1)
+    die_with(parent)
     signal.set_wakeup_fd(-1)
     for number in FOR_THE_RUN:
         signal.signal(number, signal.SIG_IGN)
     gc.freeze()  # garbage collection would copy the worker's pages, and finalize the worker's objects
     torch.set_num_threads(1)  # OpenMP's threads do not survive a fork
-    with suppress(OSError):
-        os.sched_setaffinity(0, cpus)
+    pin(cpus)
     _reopen_files()
 
 
 def _reopen_files() -> None:
     """Give this process its own position in every open file, or a dataset that seeks would read wrong samples."""
-    for descriptor in map(int, os.listdir("/proc/self/fd")):
+    for descriptor, path in find_open_files().items():
         with suppress(OSError):
             flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
             if stat.S_ISREG(os.fstat(descriptor).st_mode) and flags & os.O_ACCMODE == os.O_RDONLY:
-                own = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY)
+                own = os.open(path, os.O_RDONLY)
                 os.lseek(own, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
                 os.dup2(own, descriptor, inheritable=os.get_inheritable(descriptor))
                 os.close(own)

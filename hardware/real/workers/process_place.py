@@ -17,6 +17,7 @@ from hardware.real.workers.crew import Crew
 from hardware.real.workers.messages import Arrived, Line, Observed, Spooled
 from hardware.real.workers.parcel import Parcel
 from hardware.real.workers.rank_place import RankPlace, say_failed
+from hardware.real.workers.rendezvous import Rendezvous
 from hardware.real.workers.snapshot_log import SnapshotLog
 from harness.core.contract.place import Observation
 from harness.core.contract.spool import Packer, TensorFile
@@ -47,7 +48,7 @@ class Launch:
     environment: dict[str, str]
     program: Parcel
     connection: Connection
-    rendezvous: Segment
+    rendezvous: Rendezvous
     counters: Segment
     locks: Segment
     shared: Segment

@@ -12,7 +12,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from multiprocessing.connection import Connection, wait
-from pathlib import Path
 from typing import Any, Self
 
 from hardware.base import Execution
@@ -30,6 +29,7 @@ from hardware.real.workers.fork_server import explained, start_fork_server
 from hardware.real.workers.messages import Arrived, Failed, Finished, Measured, Spooled, disagreement
 from hardware.real.workers.parcel import Parcel
 from hardware.real.workers.process_place import Launch
+from hardware.real.workers.rendezvous import Rendezvous
 from hardware.real.workers.snapshot_log import SnapshotLog
 from harness.core.checkpoints.attempt import Killed
 from harness.core.contract.measures import Measures, so_far
@@ -39,6 +39,7 @@ from harness.core.contract.spool import Unpacker
 from harness.core.worker.program import Program
 from harness.data_files import reads
 from harness.environment.limits import allow_files_for
+from harness.environment.processes import is_stopped
 from harness.errors import WaitedInVain, WorkerFailed
 
 PROGRESS_S = 0.25  # seconds between two calls of `progress`
@@ -76,7 +77,7 @@ class _Parent:
         self._saves = program.attempt.folder is not None  # workers that save checkpoints ignore SIGTERM
         self._shares = shares_of(program, crew.num_workers)
         self._names = [program.name_of(rank, crew.num_workers) for rank in range(crew.num_workers)]
-        self._common = {name: Segment() for name in ("rendezvous", "locks", "shared")}
+        self._common = {name: Segment() for name in ("locks", "shared")}
         self._common["counters"] = Segment(8 * len(COUNTERS))
         self._flag, self._unpackers = PauseFlag(), [Unpacker() for _ in crew.cpus]
         self._snapshots = [SnapshotLog() for _ in crew.cpus]
@@ -87,6 +88,7 @@ class _Parent:
         )
         kinds = [*type(program.algorithm).__mro__, *type(program.problem).__mro__]
         self._context = start_fork_server([kind.__module__ for kind in kinds])
+        self._rendezvous = Rendezvous()
         self._processes: list[Any] = []
         self._pipes: list[Connection] = []
         self._open: dict[Connection, int] = {}  # the rank of each pipe that may still deliver messages
@@ -156,6 +158,7 @@ class _Parent:
             environment=dict(os.environ) | reads.environment() | simd.environment(self._crew.simd),
             program=self._program,
             connection=theirs,
+            rendezvous=self._rendezvous,
             flag=self._flag,
             saves=self._saves,
             folder=self._monitor.folder,
@@ -221,7 +224,7 @@ class _Parent:
 
     def _look_for_stopped(self, looks: int) -> None:
         """Fail the run if `looks` checks in a row have found a worker's process stopped."""
-        stopped = [rank for rank in self._open.values() if _state(self._processes[rank].pid) == "T"]
+        stopped = [rank for rank in self._open.values() if is_stopped(self._processes[rank].pid)]
         self._stopped = {rank: self._stopped.get(rank, 0) + 1 for rank in stopped}
         for rank in [rank for rank, seen in self._stopped.items() if seen >= looks][:1]:
             who = f"{self._names[rank]} (pid {self._processes[rank].pid})"
@@ -303,16 +306,8 @@ class _Parent:
             for file in (file for log in self._snapshots for message in log.take() for file in message.files):
                 os.unlink(file.path)
             segments: list[Any] = [self._program, *self._common.values(), self._flag, *self._snapshots]
-            for segment in segments:
+            for segment in (*segments, self._rendezvous):
                 segment.close()
-
-
-def _state(pid: int) -> str:
-    """Return a process's state as the kernel reports it: "T" if a signal has stopped it; empty if it has ended."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()[0]
-    except (FileNotFoundError, ProcessLookupError):
-        return ""
 
 
 def _join(processes: list[Any]) -> None:

@@ -6,7 +6,6 @@ import fcntl
 import math
 import multiprocessing
 import os
-import resource
 import signal
 import sys
 import time
@@ -44,10 +43,10 @@ from harness.core.worker.program import Program
 from harness.data_files import reads
 from harness.environment import torch_private
 from harness.environment.cuda_switches import switched
-from harness.environment.system import pin
+from harness.environment.processes import PR_SET_PDEATHSIG, die_after, read_peak_bytes
+from harness.environment.system import allowed_cpus, is_linux, pin
 from harness.state.random_streams import RandomStream
 
-PR_SET_PDEATHSIG = 1  # prctl(2)
 F_SETSIG = 10  # fcntl(2)
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3  # mallopt(3)
 
@@ -73,10 +72,13 @@ def die_with_parent() -> None:
 
     The parent holds the other end of this process's start-up pipe, and the kernel signals its closing. PR_SET_PDEATHSIG
     alone would not suffice: to the kernel, the parent of this process is the fork server, which outlives the real
-    parent for as long as this process runs.
+    parent for as long as this process runs. Off Linux, a thread waits for the closing.
     """
     parent = multiprocessing.parent_process()
     assert parent is not None
+    if not is_linux():
+        die_after(parent.join)
+        return
     fcntl.fcntl(parent.sentinel, fcntl.F_SETOWN, os.getpid())
     fcntl.fcntl(parent.sentinel, F_SETSIG, signal.SIGKILL)
     fcntl.fcntl(parent.sentinel, fcntl.F_SETFL, fcntl.fcntl(parent.sentinel, fcntl.F_GETFL) | fcntl.FASYNC)
@@ -161,6 +163,8 @@ def _work(launch: Launch, line: Line) -> None:
     pin(launch.crew.cpus[launch.rank])
     torch.set_num_threads(launch.crew.intra_op_threads)
     simd.confirm(launch.crew.simd)
+    if not is_linux():  # on Linux the fork server has done this
+        import_optimizers()
     program = launch.program.open()
     if program.algorithm.splits_model and program.problem.is_large:
         keep_freed_memory(64 << 20)  # the most that glibc keeps by itself
@@ -169,7 +173,7 @@ def _work(launch: Launch, line: Line) -> None:
         touch(program, launch.crew.devices is None)
         program = moved(program, place.device)
         place.ask(Arrived("ready"))  # wait for all workers first, so that gloo's rendezvous cannot time out
-        store = dist.FileStore(f"/proc/self/fd/{launch.rendezvous.fd}", launch.crew.num_workers)
+        store = dist.FileStore(launch.rendezvous.path, launch.crew.num_workers)
         meter = connect(store, program, place)
         ledger = train(program, place, meter)
     sys.stdout.flush()  # flush now, because the parent may kill a worker that has finished
@@ -207,7 +211,7 @@ def connect(store: dist.Store, program: Program, place: RankPlace) -> Meter:
     if program.evaluates_on_workers:
         place.aside = AsideGroup(store, rank, num_ranks, crew.address(rank))
     warm_up(meter, place.device)
-    everywhere, own = os.sched_getaffinity(os.getppid()), crew.cpus[rank]  # the parent is not pinned
+    everywhere, own = allowed_cpus(os.getppid()), crew.cpus[rank]  # the parent is not pinned
     gloo_threads.keep_quiet(everywhere, shared=crew.cpus.count(own) > len(own), num_peers=crew.cpus.count(own) - 1)
     meter.calls_left, place.stopwatch, place.meter = crew.events_kept, meter.stopwatch, meter
     place.host_memory = MeteredHostMemory(meter, rank) if place.device.type == "cuda" else None
@@ -245,7 +249,7 @@ def train(program: Program, place: RankPlace, meter: Meter) -> Ledger:
         waits=place.waits.table(meter.stopwatch),
         is_for_data=place.waits.is_for_data(),
         sent_bytes=meter.sent_bytes,
-        peak_bytes=resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024,
+        peak_bytes=read_peak_bytes(),
         device_peak_bytes=torch.cuda.max_memory_allocated(place.device) if on_device else None,
         details=_details(place, meter) if place.crew.events_kept else None,
         host_bytes=meter.host_bytes,

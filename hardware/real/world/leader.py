@@ -5,7 +5,6 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from pathlib import Path
 
 import torch
 import torch.distributed as dist
@@ -30,6 +29,7 @@ from harness.core.contract.monitor import Monitor
 from harness.core.contract.place import Observation
 from harness.core.contract.spool import spooled
 from harness.core.worker.program import Program
+from harness.environment.processes import has_ended
 from harness.errors import LostConnection, UserError, WorkerFailed
 
 SETTLE_S = 1.0  # seconds to wait after a first failure, which may be only the consequence of another failure
@@ -177,17 +177,9 @@ class _Leader:
         if not isinstance(error, LostConnection):
             return error
         here = [(rank, card) for rank, card in enumerate(self._cards) if card.machine == self._cards[0].machine]
-        gone = [f"{self._job.names[rank]} (pid {card.pid})" for rank, card in here if _is_gone(card)]
+        gone = [f"{self._job.names[rank]} (pid {card.pid})" for rank, card in here if has_ended(card.pid)]
         who = gone[0] if gone else "a worker on another host"
         return WorkerFailed(f"{who} was killed, or ended in mid-run: see the output of its launcher", error.details)
-
-
-def _is_gone(card: Card) -> bool:
-    try:
-        state = Path(f"/proc/{card.pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except OSError:
-        return True
-    return state in "ZX"  # dead, but its parent has not collected its status yet
 
 
 def dismiss(world: World, status: int) -> None:

@@ -1,21 +1,18 @@
 """Predicts layouts in parallel, in processes that are forked once the problem is loaded and the simulator is warm."""
 
 import multiprocessing
-import os
 import signal
-import sys
-import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from contextlib import contextmanager
-from multiprocessing.connection import wait
 from typing import Any
 
 from harness.commands.plan.layouts import Layout
 from harness.commands.plan.question import Question
 from harness.commands.plan.simulation import Prediction, predict
-from harness.environment.system import pin
+from harness.environment.processes import die_after
+from harness.environment.system import allowed_cpus, is_linux, pin
 from harness.errors import UserError
 
 Job = tuple[Callable[[Question], Question], Layout]  # a change of the question, which can be pickled, and a layout
@@ -27,7 +24,7 @@ _question: Question  # set in each worker process
 
 def cores() -> list[int]:
     """Return the cores for workers; none where processes cannot be forked safely."""
-    return sorted(os.sched_getaffinity(0))[:MOST_WORKERS] if sys.platform == "linux" else []
+    return sorted(allowed_cpus())[:MOST_WORKERS] if is_linux() else []
 
 
 @contextmanager
@@ -56,14 +53,9 @@ def _begin(question: Question, free: list[int], count: Any) -> None:
     with count.get_lock():  # a simulation stays on the core on which it begins
         pin({free[count.value]})
         count.value += 1
-    threading.Thread(target=_end_with_parent, daemon=True).start()
-
-
-def _end_with_parent() -> None:
     parent = multiprocessing.parent_process()
     assert parent is not None
-    wait([parent.sentinel])
-    os._exit(1)
+    die_after(parent.join)
 
 
 def _predict(job: Job) -> Prediction | str:

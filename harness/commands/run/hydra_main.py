@@ -160,10 +160,10 @@ def for_hydra(arguments: Sequence[str]) -> list[str]:
 
 
 def _unread(pipe: int) -> bool:
-    """Return whether nothing reads this pipe any more."""
+    """Return whether nothing reads this pipe any more. Linux reports that as an error, and macOS as a hang-up."""
     poller = select.poll()
-    poller.register(pipe, 0)
-    return any(event & select.POLLERR for _, event in poller.poll(0))
+    poller.register(pipe, select.POLLOUT)
+    return any(event & (select.POLLERR | select.POLLHUP) for _, event in poller.poll(0))
 
 
 @contextmanager

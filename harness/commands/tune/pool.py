@@ -3,7 +3,6 @@
 import multiprocessing
 import pickle
 import signal
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from concurrent.futures.process import BrokenProcessPool
@@ -65,11 +64,10 @@ def processes(count: int, cores: Sequence[int]) -> Iterator[Pool]:
 def _begin(cores: Sequence[int], count: "multiprocessing.sharedctypes.Synchronized[int]") -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent ends its workers
     torch.set_num_threads(1)
-    if sys.platform == "linux":
-        die_with_parent()
-        with count.get_lock():  # give each process its own core, since a simulation stays on the core where it begins
-            pin({cores[count.value % len(cores)]})
-            count.value += 1
+    die_with_parent()
+    with count.get_lock():  # give each process its own core, since a simulation stays on the core where it begins
+        pin({cores[count.value % len(cores)]})
+        count.value += 1
 
 
 def launcher(overrides: Sequence[str], folder: Path) -> Pool:

@@ -8,7 +8,6 @@ import os
 import pickle
 import socket
 import struct
-import sys
 import tempfile
 import threading
 import weakref
@@ -18,6 +17,8 @@ from typing import IO, Any
 
 import torch
 from torch import nn
+
+from harness.environment.system import is_linux
 
 
 def can_be_shared(model: nn.Module) -> bool:
@@ -35,7 +36,7 @@ def can_be_shared(model: nn.Module) -> bool:
     except Exception:  # the user's code may raise anything
         return False
     has_hooks = any(each._backward_hooks or each._post_accumulate_grad_hooks for each in model.parameters())
-    return sys.platform == "linux" and not has_hooks
+    return is_linux() and not has_hooks
 
 
 def once_a_host(key: str, build: Callable[[], nn.Module], owner: object) -> nn.Module:

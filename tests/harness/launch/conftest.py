@@ -6,7 +6,7 @@ from textwrap import dedent
 from types import SimpleNamespace
 
 import pytest
-from commands import Python, python
+from commands import Python, python, skip_without_linux
 
 from hardware.launcher.common.guard import guarded
 from hardware.launcher.real import run as real
@@ -54,6 +54,7 @@ class Launched:
 @pytest.fixture
 def forked_ranks(tmp_path_factory, monkeypatch):
     """Fork torchrun and its real ranks from a process that has imported torch, which saves seconds for each."""
+    skip_without_linux("the launcher")
 
     def start_agent(command, stdout, stderr, env, process_group):
         at = command.index("--no-python")

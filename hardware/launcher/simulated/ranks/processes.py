@@ -23,9 +23,10 @@ from hardware.launcher.simulated.ranks.wire import Wire, wire
 from hardware.memory_file import memory_file
 from hardware.simulated.engine.code_place import CodePlace, is_the_users
 from harness.environment.limits import allow_files_for
+from harness.environment.system import SIGRTMAX
 from harness.errors import TwinclockError, WorkerFailed
 
-_WHERE_ARE_YOU = signal.SIGRTMAX  # a rank answers it with its stack, even while it computes or waits
+_WHERE_ARE_YOU = SIGRTMAX  # a rank answers it with its stack, even while it computes or waits
 _ANSWER_S = 0.5  # host seconds that the answer may take
 _PATIENCE_S = 1.0  # host seconds after which a failure is reported even if it is another rank's turn
 

@@ -25,8 +25,9 @@ from hardware.launcher.simulated.spawns.child import Child, send_any_tensor
 from hardware.launcher.simulated.spawns.server import STOP, Ending, Request, Server
 from hardware.launcher.simulated.spawns.spawn import Context, Handle, Spawn
 from hardware.launcher.simulated.timing.notes import note
+from harness.environment.system import SIGRTMAX
 
-_GO = signal.SIGRTMAX - 2  # lets the main thread begin a spawn while it waits for something else, such as a queue
+_GO = SIGRTMAX - 2  # lets the main thread begin a spawn while it waits for something else, such as a queue
 _START = BaseProcess.start
 _LOOKS, _LOOK_S = 20, 0.05  # a spawn begins at the latest when no process has been started for so many looks
 NOT_A_RANK = (

@@ -21,10 +21,11 @@ from hardware.launcher.common.output import open_standard_streams
 from hardware.launcher.common.script import Note, note_of
 from hardware.launcher.simulated.spawns.child import Child
 from hardware.memory_file import memory_file
+from harness.environment.system import SIGRTMAX
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import TwinclockError, WorkerFailed
 
-STOP = signal.SIGRTMAX - 1  # tells a parent that its ranks have taken the steps of --steps
+STOP = SIGRTMAX - 1  # tells a parent that its ranks have taken the steps of --steps
 _PATIENCE_S = 5.0  # host seconds in which an interrupted spawn must leave its record
 
 

@@ -1,6 +1,5 @@
 """How workers share a model: what is promised to be lost by nobody is not."""
 
-import os
 from dataclasses import replace
 from functools import cache
 from itertools import product
@@ -17,6 +16,7 @@ from simulated_ranks import KERNELS_ALONE, NUMA_WITH_LOCKS, results
 from algorithms.parts.advice.loss import steadier
 from algorithms.parts.shared_memory.precision import PRECISIONS, decode, encode
 from algorithms.parts.shared_memory.replicas import MERGES, SHARING, Merged
+from harness.environment.system import allowed_cpus
 from harness.kernels.access import LOCKING, Access, lock_words
 from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.problems.synthetic import sparse_rows
@@ -56,7 +56,7 @@ def test_simulated_locks_lose_no_increment_of_a_shared_counter(locking):
 @pytest.mark.parametrize("locking", LOCKING)
 def test_real_locks_lose_no_increment_even_with_more_workers_than_cores(locking):
     """Who spins for a lock gives up the core, which its holder may need: else each look would last a time slice."""
-    workers = len(os.sched_getaffinity(0)) + 2
+    workers = len(allowed_cpus()) + 2
     composed = setup("algorithm=hogwild", "hardware=cpu", f"hardware.num_workers={workers}", *ROWS, *ONCE)
     found, updates = [], IN_TURN if locking == "round_robin" else UPDATES
 
