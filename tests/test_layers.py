@@ -26,7 +26,7 @@ FORBIDDEN = {  # package -> what of this project it may not import
 FOR_TYPES = {"harness/core/worker/program.py": ["algorithms.base.Algorithm"]}  # what only type checkers import upwards
 ONLY_IN = {
     "wandb": "harness/records/wandb_runs.py",
-    "wandb_workspaces": "harness/commands/dashboard.py",
+    "wandb_workspaces": "harness/records/wandb_workspace.py",
     "simpy": "hardware/simulated/",
     "hydra": ("harness/", "run.py"),
 }

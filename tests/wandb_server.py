@@ -79,6 +79,12 @@ def streamed(calls, run_id, file):
     return [json.loads(line) for each in streams for line in each.get("files", {}).get(file, {}).get("content", ())]
 
 
+def summary_on(server, run_id):
+    """The summary that the server has of a run, without W&B's own keys."""
+    last = streamed(server.calls, run_id, "wandb-summary.json")[-1]
+    return {key: value for key, value in last.items() if not key.startswith("_")}
+
+
 def of_resumed(calls, run_id):
     """What W&B tells a client that resumes a run: how far the run's stream has come."""
     rows, summaries = (streamed(calls, run_id, file) for file in ("wandb-history.jsonl", "wandb-summary.json"))

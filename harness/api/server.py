@@ -13,7 +13,7 @@ from typing import NoReturn
 from harness.environment.importing import import_without_collecting
 
 IDLE_S = 600.0
-IMPORTED = ("harness.commands.run.start", "hardware.simulated.machine", "harness.records.wandb_runs")
+IMPORTED = ("harness.commands.run.start", "hardware.simulated.machine")
 
 
 def serve(descriptor: int) -> NoReturn:

@@ -1,130 +1,172 @@
-"""Save a workspace on Weights & Biases that compares simulated runs with their real twin.
-
-The real run is its baseline, so that W&B's table shows how far the others are from it (see docs/guides/compare.md).
-"""
+"""Save a workspace on Weights & Biases that shows all runs of some folders; online, upload the offline runs too."""
 
 import shlex
 import sys
 from argparse import ArgumentParser
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from harness.compare.cells import cells, twins
-from harness.compare.runs import Run, read_runs
+from harness.compare.runs import MANIFEST, Run, Skipped, read_runs
+from harness.compare.sentences import counted
+from harness.environment.hidden import scrubbed
 from harness.errors import UserError, unwritable
+from harness.records.canonical import digest
+from harness.records.record import Record
 from harness.records.tracking import WandB
+from harness.records.wandb_offline import unsent
+from harness.records.wandb_revisions import Revision, revise
+from harness.settings.folders import shown
 from harness.settings.from_environment import with_tracking
 from harness.terminal.commands import typed
 from harness.terminal.console import status_of
 
 if TYPE_CHECKING:
-    from wandb_workspaces.workspaces import Workspace
+    from harness.records.wandb_workspace import Workspace
 
-AXES = {
-    "time/run_s": "run time in s, virtual s of simulated runs",
-    "progress/epoch": "epochs",
-    "progress/update": "updates",
-}
-BARS = {
-    "share of time": ["perf/compute_frac", "perf/comm_frac", "perf/idle_frac", "perf/data_frac", "perf/other_frac"],
-    "s to the target": ["target/time_s"],
-}
-COLUMNS = ["target/time_s", "stat/epochs_to_target", "perf/time_per_epoch_s", "speedup/throughput", "comm/bytes_total"]
+
+@dataclass(frozen=True)
+class _Tracked:
+    """A run, and the settings with which it is on W&B."""
+
+    run: Run
+    settings: WandB
+
+    @property
+    def id(self) -> str:
+        return self.settings.run_id(self.run.id)
 
 
 def dashboard(paths: Sequence[str]) -> Iterator[str]:
-    """Save the workspace, or write it to a file if W&B is offline; yield lines for the user.
+    """Upload runs and their workspace if WANDB_MODE is online, else write it to a file; yield lines to print.
 
     Args:
         paths: folders of runs, as `twinclock compare` takes them.
 
     Raises:
-        UserError: if no pair of a real and a simulated run is on W&B, or W&B rejects the workspace.
+        UserError: if none of the runs is on W&B, or W&B rejects the runs or the workspace.
     """
-    found, skipped = read_runs(paths)
-    if not found:
+    runs, skipped = _runs_in(paths)
+    if not runs:
         raise UserError(f"{skipped[0].directory}: {skipped[0].reason}")
-    runs = _newest_pair(found)
-    settings = WandB.of_run(with_tracking(runs[0].manifest["config"]))
-    # This imports wandb (half a second) with its telemetry off, which must happen before wandb_workspaces is imported.
-    from harness.records.wandb_runs import default_entity, unsent, uploading  # noqa: PLC0415
-
-    yield f"baseline    {runs[0].name}, beside {len(runs) - 1} more"
-    if folders := [str(folder) for run in runs for folder in unsent(settings, _id_on_wandb(run))]:
-        yield f"runs        wandb sync {shlex.join(folders)}"
-    if settings.mode == "online":
-        with uploading(settings, "the dashboard"):
-            workspace = _workspace(runs, settings.project, settings.entity or default_entity())
-            url = workspace.save().url
-        yield f"dashboard   {url}"
-        return
-    file = Path(settings.directory, "wandb", f"dashboard-{runs[0].id}.json")
-    _write(file, _workspace(runs, settings.project, settings.entity or ""))
-    yield f"dashboard   {file} has what W&B would get"
-    yield f"to send it  WANDB_MODE=online {typed('dashboard')} {shlex.join(paths)}"
+    projects = _by_project(runs)
+    if not projects:
+        raise UserError(f"no run in {shlex.join(paths)} is on W&B: a dashboard shows runs with tracking=wandb")
+    is_online = WandB.of_run({}).mode == "online"
+    for tracked in projects:
+        yield from _upload(tracked) if is_online else _keep_offline(tracked, paths)
 
 
-def _newest_pair(runs: Sequence[Run]) -> list[Run]:
-    """Return the runs of the newest pair of twins: the real runs first, then the simulated runs."""
-    # the runs that were tracked on W&B
-    tracked = [run for run in runs if "project" in run.manifest["config"].get("tracking", {})]
-    pairs = twins(cells(tracked))
-    found = [[*pair.real.runs, *pair.simulated.runs] for pair in pairs if pair.real and pair.simulated]
-    if not found:
-        raise UserError(
-            "there is no real run with a simulated twin on W&B: run the same algorithm, problem, workers and seed with "
-            "hardware=numa2 and hardware=sim_numa2, say, both with tracking=wandb"
-        )
-    return max(found, key=lambda pair: str(pair[0].manifest.get("created")))
-
-
-def _id_on_wandb(run: Run) -> str:
-    return WandB.of_run(with_tracking(run.manifest["config"])).run_id(run.id)
-
-
-def _workspace(runs: Sequence[Run], project: str, entity: str) -> "Workspace":
+def end_with_workspace(folder: Path) -> Iterator[str]:
+    """Save the workspace of a sweep or a tuning, if its runs are on W&B; yield lines to print. An error is a note."""
+    paths = [shown(folder)]
     try:
-        # an optional extra, which imports wandb
-        from wandb_workspaces import expr  # noqa: PLC0415
-        from wandb_workspaces import workspaces as ws  # noqa: PLC0415
-        from wandb_workspaces.reports.v2 import BarPlot, LinePlot  # noqa: PLC0415
-    except ImportError as error:
-        raise UserError("a dashboard needs wandb-workspaces: pip install 'wandb-workspaces<0.5'") from error
-
-    losses = [LinePlot(title=f"train/loss over {title}", x=axis, y=["train/loss"]) for axis, title in AXES.items()]
-    bars = [BarPlot(title=title, metrics=[*keys]) for title, keys in BARS.items()]
-    twin = runs[0]
-    return ws.Workspace(
-        entity=entity,
-        project=project,
-        name=f"{twin.algorithm} on {twin.hardware} with {twin.num_workers} workers: real and simulated",
-        sections=[
-            ws.Section(name="Loss", panels=[*losses], is_open=True),
-            ws.Section(name="Time", panels=[*bars], is_open=True),
-        ],
-        runset_settings=ws.RunsetSettings(
-            baseline_run=_id_on_wandb(twin),
-            filters=[expr.Metric("ID").isin([_id_on_wandb(run) for run in runs])],
-            groupby=[expr.Metric("JobType")],
-            pinned_columns=[f"summary:{key}" for key in COLUMNS],
-        ),
-    )
+        for tracked in _by_project(_runs_in(paths)[0]):
+            yield from _upload_or_keep(tracked, paths)
+    except Exception as error:  # the runs are complete, and nothing in W&B's libraries may fail the command
+        yield scrubbed(f"note: there is no workspace for W&B: {error}")
 
 
-def _write(file: Path, workspace: "Workspace") -> None:
+def update_runs(folders: Iterable[Path]) -> Iterator[str]:
+    """Give W&B what the files of ended runs hold now, if they are tracked there; yield lines to print."""
+    try:
+        revisions = []
+        for record in map(Record, folders):
+            if settings := _settings(record.manifest()["config"]):
+                revisions.append(Revision.of_record(settings, record))
+        yield from (f"W&B: {line}" for line in revise(revisions))
+    except UserError as error:
+        yield scrubbed(f"note: W&B does not have the new summaries: {error}")
+
+
+def _settings(config: Mapping[str, Any]) -> WandB | None:
+    return WandB.recorded_in(with_tracking(config))
+
+
+def _runs_in(paths: Sequence[str]) -> tuple[list[Run], list[Skipped]]:
+    """Return the results of `read_runs`, with the runs that have failed or were interrupted added to the first."""
+    runs, skipped = read_runs(paths)
+    for record in (Record(each.directory) for each in skipped):
+        with suppress(UserError):
+            if record.manifest().keys() >= MANIFEST.keys():  # a refused job has only its settings
+                runs.append(Run(record.directory, record.manifest(), record.summary()))
+    return runs, skipped
+
+
+def _by_project(runs: Sequence[Run]) -> list[list[_Tracked]]:
+    """Return the runs that are on W&B, grouped by their project, since a workspace belongs to one."""
+    projects: dict[tuple[str | None, str], list[_Tracked]] = {}
+    for run in runs:
+        if settings := _settings(run.manifest["config"]):
+            projects.setdefault((settings.entity, settings.project), []).append(_Tracked(run, settings))
+    return list(projects.values())
+
+
+def _unsent_folders(tracked: Sequence[_Tracked]) -> list[Path]:
+    return list(dict.fromkeys(folder for each in tracked for folder in unsent(each.settings, each.id)))
+
+
+def _upload_or_keep(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[str]:
+    """Upload the workspace if the server has all its runs. Else, or if that fails, write it to a file."""
+    if tracked[0].settings.mode == "online" and not _unsent_folders(tracked):
+        try:
+            yield from _upload(tracked)
+            return
+        except UserError as error:
+            yield scrubbed(f"note: {error}")
+    yield from _keep_offline(tracked, paths)
+
+
+def _upload(tracked: Sequence[_Tracked]) -> Iterator[str]:
+    from harness.records import wandb_runs  # noqa: PLC0415 - wandb takes a second to import
+
+    settings = replace(tracked[0].settings, mode="online")
+    folders = _unsent_folders(tracked)
+    with wandb_runs.uploading(settings, "the dashboard"):
+        usual_entity = wandb_runs.default_entity()  # unlike `wandb sync`, this soon fails if the server is down
+        workspace = _workspace(tracked, settings.entity or usual_entity)
+        wandb_runs.sync_folders(folders)  # the first run creates the project, which the workspace needs
+        url = workspace.save().url
+    if folders:
+        yield f"uploaded    {counted(len(folders), 'offline run')}"
+    yield f"dashboard   {url}"
+
+
+def _keep_offline(tracked: Sequence[_Tracked], paths: Sequence[str]) -> Iterator[str]:
+    settings = tracked[0].settings
+    workspace = _workspace(tracked, settings.entity or "")
+    file = Path(settings.directory, "wandb", f"dashboard-{digest(sorted(each.id for each in tracked))}.json")
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
         # the same content that `workspace.save()` sends
         file.write_text(workspace._to_model().model_dump_json(by_alias=True, exclude_none=True, indent=2), "utf-8")
     except OSError as error:
         raise UserError(unwritable(file, error)) from error
+    yield f"dashboard   {shown(file)}, a W&B workspace of {counted(len(tracked), 'run')}"
+    yield f"to upload   WANDB_MODE=online {typed('dashboard')} {shlex.join(paths)}"
+
+
+def _workspace(tracked: Sequence[_Tracked], entity: str) -> "Workspace":
+    try:
+        from harness.records.wandb_workspace import ShownRun, build_workspace  # noqa: PLC0415 - imports wandb
+    except ImportError as error:
+        raise UserError(f"a dashboard needs wandb-workspaces ({error}): pip install 'wandb-workspaces<0.5'") from error
+    runs = [
+        ShownRun(each.id, each.run.algorithm, each.run.pair_id, each.run.kind != "real", dict(each.run.summary))
+        for each in tracked
+    ]
+    algorithms = ", ".join(dict.fromkeys(each.run.manifest["tags"][0] for each in tracked))
+    groups = {each.run.manifest.get("group") for each in tracked}
+    origin = (groups.pop() if len(groups) == 1 else None) or counted(len(runs), "run")
+    return build_workspace(runs, f"{origin}: {algorithms}", tracked[0].settings.project, entity)
 
 
 def main() -> int:
     """Run the command and return the exit status."""
     parser = ArgumentParser(typed("dashboard"), description=__doc__)
-    folders = "folders of runs or sweeps, or patterns (default: runs)"
+    folders = "folders of runs, sweeps or tunings, or patterns (default: runs)"
     parser.add_argument("runs", nargs="*", default=["runs"], metavar="RUNS", help=folders)
     print("\n".join(dashboard(parser.parse_args().runs)))
     return 0

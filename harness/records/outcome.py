@@ -11,7 +11,7 @@ from harness.core.contract.interleaving import FILE, Interleaving, write
 from harness.errors import Diverged, UserError
 from harness.records.metrics import Row, Summary
 from harness.records.record import PROBES, Record, Status
-from harness.records.tracker import Tracker
+from harness.records.tracker import Tracker, report_record
 
 
 @dataclass(frozen=True)
@@ -77,6 +77,9 @@ class Outcome:
         if self.timeline is not None:
             record.attach(TIMELINE, self.timeline)
 
-    def report(self, tracker: Tracker) -> None:
-        """Report the summary and the tags to a tracker that already has all rows, and finish the tracker."""
-        tracker.finish(self.summary, exit_code=int(self.failure is not None), tags=self.tags)
+    def report(self, tracker: Tracker, record: Record | None = None) -> None:
+        """Finish a tracker that already has all rows: with the files that `keep` has written, if the run has any."""
+        if record is None:
+            tracker.finish(self.summary, exit_code=int(self.failure is not None), tags=self.tags)
+        else:
+            report_record(tracker, record)

@@ -4,7 +4,7 @@ import logging
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import Any, ClassVar
 
 from typing_extensions import override
@@ -13,6 +13,8 @@ from harness.errors import require
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
 from harness.records.tracker import Tracker
+from harness.records.wandb_content import MAX_TAG, is_on_gpus
+from harness.records.wandb_offline import OfflineTracker
 from harness.rules import optional
 
 logger = logging.getLogger(__name__)
@@ -82,7 +84,6 @@ MODES = {  # maps W&B's names of modes to the three that a single reporting proc
     "run": "online",
     "shared": "online",
 }
-MAX_TAG = 64  # W&B's limit on the characters of a tag
 NOT_IN_IDS = "/\\#?%:"
 
 
@@ -135,12 +136,22 @@ class WandB(Tracking):
         found = usual | {key: value for key, value in config.get("tracking", {}).items() if key in usual}
         return cls(**found, mode=os.environ.get("WANDB_MODE", "offline"))
 
+    @classmethod
+    def recorded_in(cls, config: Mapping[str, Any]) -> "WandB | None":
+        """Return the settings with which a run with this configuration was tracked; None if it is not on W&B."""
+        given = config.get("tracking", {})
+        if not {"project", "entity", "mode", "directory"} <= given.keys() or given["mode"] == "disabled":
+            return None
+        return cls(**{field.name: given[field.name] for field in fields(cls) if field.name in given})
+
     @override
     def open(self, info: RunInfo) -> Tracker:
         if self.mode == "disabled":
             return _Silent()
         rule = "names one run, so it must not be set for a sweep with -m"
         require(not (self.id and info.group), "tracking.id (WANDB_RUN_ID)", rule, self.id)
+        if self.mode == "offline" and not is_on_gpus(info):  # only W&B's service can chart the use of GPUs
+            return OfflineTracker(self, info)
         try:
             from harness.records.wandb_tracker import RunTracker  # noqa: PLC0415 - wandb takes 0.5 s to import
         except ImportError as error:

@@ -1,37 +1,57 @@
-"""Replaces the summaries of runs that have ended on Weights & Biases.
+"""Brings Weights & Biases up to date with runs whose files were written or changed after they had ended.
 
-An online run is resumed. An offline one gets a further part without rows, which `wandb sync` uploads after the first.
+An online run is resumed, and gets its new summary. An offline run is written again.
 """
 
 import os
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, fields
+from datetime import datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
-from harness.errors import UserError
-from harness.records import wandb_runs
-from harness.records.canonical import plain
+from harness.errors import UserError, unwritable
 from harness.records.manifest import RunInfo
+from harness.records.metrics import Row
+from harness.records.record import Record
+from harness.records.tracker import exit_code_of
 from harness.records.tracking import WandB
-from harness.records.wandb_tracker import begin_run
+from harness.records.wandb_offline import OfflineRun, folders, unsent
 
 
 @dataclass(frozen=True)
 class Revision:
-    """The new summary of a run.
+    """All that W&B is to have of a run.
 
     Args:
-        settings: the W&B settings with which the run was tracked.
-        removed: keys of the earlier summary that the new one lacks.
+        settings: the W&B settings with which the run is tracked.
+        removed: not needed, since W&B loses every key that `summary` lacks.
+        rows: the run's history. Without any rows, W&B keeps those that it has.
+        started: when the run began.
     """
 
     settings: WandB
     info: RunInfo
     summary: Mapping[str, Any]
-    removed: Sequence[str]
+    removed: Sequence[str] = ()
+    rows: Sequence[Row] = ()
+    started: datetime = field(default_factory=datetime.now)
+
+    @classmethod
+    def of_record(cls, settings: WandB, record: Record) -> Self:
+        """Read a run's files.
+
+        Raises:
+            UserError: if they cannot be read.
+        """
+        manifest = {"group": None, "created": datetime.now().isoformat()} | record.manifest()
+        names = manifest.keys() & {each.name for each in fields(RunInfo)}
+        info = RunInfo(clock_kind=manifest["clock"], **{name: manifest[name] for name in names})
+        return cls(
+            settings, info, record.summary(), rows=record.rows(), started=datetime.fromisoformat(manifest["created"])
+        )
 
     @property
     def id(self) -> str:
@@ -40,37 +60,41 @@ class Revision:
 
 
 def revise(revisions: Sequence[Revision]) -> Iterator[str]:
-    """Write new summaries, offline if the server lacks the run or refuses. Yield instructions for the user.
+    """Write runs to W&B, offline if they wait to be uploaded or the server refuses. Yield instructions for the user.
 
     Raises:
-        UserError: if the summaries cannot be written offline either.
+        UserError: if the runs cannot be written offline either.
     """
-    known = [each for each in revisions if wandb_runs.folders(each.settings, each.id)]
-    online = [
-        each for each in known if each.settings.mode == "online" and not wandb_runs.unsent(each.settings, each.id)
-    ]
+    online = [each for each in revisions if each.settings.mode == "online" and not unsent(each.settings, each.id)]
     done: set[str] = set()
-    with suppress(UserError):  # stop at the first failure, so that the others do not wait for the server
-        _write(online, done)
-    offline = [replace(each, settings=replace(each.settings, mode="offline")) for each in known if each.id not in done]
-    _write(offline, done)
-    if offline:
-        folder = shlex.quote(os.path.relpath(Path(offline[0].settings.directory, "wandb")))
-        yield f"the new summaries are further offline parts; to upload all offline runs: wandb sync {folder}"
+    if online:
+        with suppress(
+            UserError, ImportError
+        ):  # stop at the first failure, so that the others do not wait for the server
+            _write_online(online, done)
+    offline = [each for each in revisions if each.id not in done]
+    for each in offline:
+        try:
+            OfflineRun(each.settings, each.info, each.started).write(
+                each.rows, each.summary, exit_code_of(each.summary)
+            )
+        except OSError as error:
+            raise UserError(unwritable(Path(each.settings.directory, "wandb"), error)) from error
+    if refused := [each for each in offline if each.settings.mode == "online"]:
+        folder = shlex.quote(os.path.relpath(Path(refused[0].settings.directory, "wandb")))
+        yield f"the server has not taken all runs, so some are kept offline; to upload: wandb sync {folder}"
 
 
-def _write(revisions: Sequence[Revision], done: set[str]) -> None:
-    """Write revisions that share one mode through one W&B service, and add their ids to `done`."""
-    if not revisions:
-        return
+def _write_online(revisions: Sequence[Revision], done: set[str]) -> None:
+    """Write revisions through one W&B service, and add their ids to `done`."""
+    from harness.records import wandb_runs, wandb_tracker  # noqa: PLC0415 - wandb takes a second to import
+
     with wandb_runs.uploading(revisions[0].settings, "the new summaries"):
         for each in revisions:
-            run = begin_run(each.settings, each.info, resumes=True)
+            run = wandb_tracker.begin_run(each.settings, each.info, resumes=bool(folders(each.settings, each.id)))
             try:
-                # W&B can remove a key only if this offline part has set it.
-                run.summary.update(plain(each.summary) | dict.fromkeys(each.removed, ""))
-                for key in each.removed:
-                    del run.summary[key]
+                wandb_tracker.send_missing_rows(run, each.rows)
+                wandb_tracker.replace_summary(run, each.info, each.summary)
             finally:
-                run.finish()
+                run.finish(exit_code=exit_code_of(each.summary))
             done.add(each.id)

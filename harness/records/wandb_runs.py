@@ -5,9 +5,9 @@ W&B gets a copy of the rows and the summary that are in a run's files. Only the 
 
 from __future__ import annotations
 
-import glob
 import os
 import shlex
+import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 from harness.errors import UserError
 from harness.records.canonical import plain
 from harness.records.metrics import Row
+from harness.records.wandb_offline import unsent
 
 if TYPE_CHECKING:
     from plotly.graph_objects import Figure
@@ -28,9 +29,6 @@ MAX_ROWS = 2000  # the most rows per call of `log`: W&B draws no more points, an
 INIT_TIMEOUT_S = 10.0
 FINISH_TIMEOUT_S = 15.0  # rows are sent during the run, so that little is left at its end
 UPLOAD_TIMEOUT_S = 60.0  # the timeout for uploading the figures of a comparison
-OVER_EPOCHS = ("train/*", "eval/*", "ensemble/*", "perf/*", "async/*", "stat/*")
-CURVES = ("train/", "eval/")  # prefixes of the keys that are also plotted over run time
-BY_TIME = "by_time/"  # the prefix of their copies, since W&B plots a key over only one axis
 
 
 @contextmanager
@@ -109,6 +107,24 @@ def uploading(settings: WandB, what: str) -> Iterator[None]:
         raise
     except Exception as error:  # wandb's errors have no common base class
         raise UserError(f"W&B did not take {what} ({reason(error)}): set WANDB_MODE=offline") from error
+
+
+def sync_folders(folders: Sequence[Path]) -> None:
+    """Upload offline runs with `wandb sync`. Call this within `uploading`, which explains its errors."""
+    if not folders:
+        return
+    command = [sys.executable, "-P", "-m", "wandb", "sync", *map(os.path.abspath, folders)]
+    environment = {name: value for name, value in os.environ.items() if name not in ("WANDB_SERVICE", "WANDB_SILENT")}
+    timeout_s = UPLOAD_TIMEOUT_S * len(folders)  # the command itself never gives up
+    try:
+        done = subprocess.run(
+            command, env=environment, input="", capture_output=True, text=True, timeout=timeout_s, check=False
+        )
+    except subprocess.TimeoutExpired:
+        raise RuntimeError(f"`wandb sync` had not ended after {timeout_s:g} s") from None
+    if not all(any(folder.glob("*.wandb.synced")) for folder in folders):  # its exit status is 0 after most errors
+        said = done.stderr.strip().splitlines()
+        raise RuntimeError(next((line for line in said if "ERROR" in line), "`wandb sync` has not uploaded all runs"))
 
 
 def default_entity() -> str:
@@ -213,18 +229,6 @@ def sync_command(settings: WandB, run: wandb.Run) -> str:
     """Return the command that uploads a run, with its offline parts from before it was resumed."""
     parts = dict.fromkeys(os.path.relpath(str(each)) for each in (*unsent(settings, run.id), run.settings.sync_dir))
     return f"wandb sync {'' if run.settings.mode == 'offline' else '--include-online '}{shlex.join(parts)}"
-
-
-def folders(settings: WandB, run_id: str) -> list[Path]:
-    """Return the folders in which W&B has written a run: one for its start, and one for each resume."""
-    name = glob.escape(run_id)
-    return sorted(file.parent for file in Path(settings.directory, "wandb").glob(f"*run-*-{name}*/run-{name}.wandb"))
-
-
-def unsent(settings: WandB, run_id: str) -> list[Path]:
-    """Return the folders of an offline run that have not been uploaded."""
-    offline = (each for each in folders(settings, run_id) if each.name.startswith("offline-"))
-    return [each for each in offline if not (each / f"run-{run_id}.wandb.synced").exists()]
 
 
 def reason(error: Exception) -> str:

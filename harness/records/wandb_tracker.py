@@ -1,28 +1,35 @@
-"""Reports one run to Weights & Biases during training. No row is lost, and training never waits for the server.
+"""Reports one run through the service of Weights & Biases: online, or offline with the charts of its GPUs.
 
-    the server                            the tracker
-    does not answer at the start          keeps the rows, and writes them as an offline run at the end
-    stops answering during the run        lets W&B's service write the rows to its file, and stops waiting at the end
-
-In both cases `hint` is the `wandb sync` command that uploads the run later.
+No row is lost, and training never waits for the server. If the server or the service fails at any time, the whole run
+is written offline at its end, and `hint` has the `wandb sync` command that uploads it later.
 """
 
 import logging
+import shutil
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
+from datetime import datetime
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from typing_extensions import override
 
 from harness.errors import UserError
 from harness.records import wandb_runs
-from harness.records.canonical import plain
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary
 from harness.records.tracker import Tracker
-from harness.records.wandb_runs import BY_TIME, CURVES, OVER_EPOCHS, contained, reason
+from harness.records.wandb_content import (
+    is_on_gpus,
+    logged_row,
+    logged_summary,
+    metric_definitions,
+    run_fields,
+    running_summary,
+)
+from harness.records.wandb_offline import OfflineRun, folders
+from harness.records.wandb_runs import contained, reason
 
 if TYPE_CHECKING:
     from harness.records.tracking import WandB
@@ -30,39 +37,41 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 START_WAIT_S = 3.0  # most starts finish within this wait, and so do not compete with training for cores
+POSITION = "progress/sample"  # the key by which the server's summary tells a resumed run which rows it has
 
 
 def begin_run(settings: "WandB", info: RunInfo, resumes: bool) -> Any:
     """Begin a run on W&B, or a further part of a resumed one, and set its name, config and chart axes."""
-    config = plain(info.config) | {"pair_id": info.pair_id}
-    run = wandb_runs.begin(
-        settings,
-        on_gpus=_is_on_gpus(info),
-        id=settings.run_id(info.id),
-        resume="allow" if resumes else None,
-        name=settings.name or info.name,
-        notes=settings.notes,
-        group=settings.group or info.group,
-        job_type=info.kind,
-        tags=list(dict.fromkeys([*info.tags, *settings.tags])),
-        config=config,
-    )
+    fields = run_fields(settings, info)
+    run = wandb_runs.begin(settings, on_gpus=is_on_gpus(info), resume="allow" if resumes else None, **fields)
     # A W&B sweep agent's parameters replace ours, so `algorithm: ddp` would hide the algorithm's settings.
-    groups = {key: value for key, value in config.items() if isinstance(value, Mapping)}
+    groups = {key: value for key, value in fields["config"].items() if isinstance(value, Mapping)}
     if hidden := {f"{key}_settings": value for key, value in groups.items() if isinstance(run.config.get(key), str)}:
         run.config.update(hidden, allow_val_change=True)
-    for keys in OVER_EPOCHS:
-        run.define_metric(keys, step_metric="progress/update" if "script" in config else "progress/epoch")
-    run.define_metric(f"{BY_TIME}*", step_metric="time/run_s", summary="none")
-    run.summary.update({"pair_id": info.pair_id})
+    for definition in metric_definitions(info):
+        run.define_metric(**definition)
     return run
 
 
-def _is_on_gpus(info: RunInfo) -> bool:
-    """Return whether a run computes on real GPUs. With hardware=torchrun, gloo means CPUs."""
-    hardware = info.config.get("hardware") or {}
-    has_gpus = hardware.get("backend") == "nccl" or str(hardware.get("_target_")).endswith(".Gpus")
-    return info.kind == "real" and has_gpus
+def send_rows(run: Any, rows: Sequence[Row]) -> None:
+    """Log rows, thinned to what W&B can draw."""
+    for row in wandb_runs.thin(rows, wandb_runs.MAX_ROWS):
+        run.log(logged_row(row))
+
+
+def send_missing_rows(run: Any, rows: Sequence[Row]) -> None:
+    """Log the rows that come after the last one that the server has."""
+    uploaded = run.summary.get(POSITION, -1)
+    send_rows(run, [row for row in rows if row[POSITION] > uploaded])
+
+
+def replace_summary(run: Any, info: RunInfo, summary: Mapping[str, Any]) -> None:
+    """Set a run's summary, and delete the other keys: W&B keeps those of the last row and of earlier attempts."""
+    new = logged_summary(info, summary)
+    for key in set(run.summary.keys()) - {*new, POSITION}:
+        if not key.startswith("_"):
+            del run.summary[key]
+    run.summary.update(new)
 
 
 class RunTracker(Tracker):
@@ -72,11 +81,13 @@ class RunTracker(Tracker):
         self._settings = settings
         self._run: Any = None
         self._starter: threading.Thread | None = None
-        self._early_rows: list[Row] = []  # rows from before W&B's run has begun
+        self._info: RunInfo | None = None  # the run's identity, from `start` until `finish`
+        self._started = datetime.now()
         self._recorded_rows: Sequence[Row] = ()  # rows from before the run was resumed
-        self._refused: RunInfo | None = None  # the run's identity, if the server has not accepted it
+        self._logged_rows: list[Row] = []
+        self._final_rows: Sequence[Row] = ()
         self._lock = threading.Lock()
-        self._has_warned = self._is_resumed = False
+        self._has_failed = False
         self._hint = ""
 
     @property
@@ -90,7 +101,7 @@ class RunTracker(Tracker):
         Raises:
             UserError: if W&B would have to ask the user for a key.
         """
-        self._is_resumed = bool(wandb_runs.folders(self._settings, self._settings.run_id(info.id)))
+        self._info = info
         with self._guarded("start"), contained(self._settings.mode):
             wandb_runs.start_service(self._settings)
             self._starter = threading.Thread(target=self._start, args=(info,), name="W&B start", daemon=True)
@@ -100,70 +111,70 @@ class RunTracker(Tracker):
     @override
     def log(self, rows: Sequence[Row]) -> None:
         with self._lock:
-            if self._run is None:
-                self._early_rows += rows
-            else:
-                self._send(rows)
+            self._logged_rows += rows
+            if self._run is not None:
+                with self._guarded("log"):
+                    send_rows(self._run, rows)
 
     @override
     def catch_up(self, rows: Sequence[Row]) -> None:
         with self._lock:
             self._recorded_rows = rows
             if self._run is not None:
-                self._send_missing()
+                with self._guarded("log"):
+                    send_missing_rows(self._run, rows)
+
+    @override
+    def replace_rows(self, rows: Sequence[Row]) -> None:
+        self._final_rows = rows
 
     @override
     def finish(self, summary: Summary, exit_code: int, tags: Sequence[str] = ()) -> None:
-        starter, self._starter = self._starter, None
-        if starter is None:
+        info, self._info = self._info, None
+        if info is None:
             return
-        starter.join()
-        if self._refused is not None:
-            self._start_offline(self._refused)
+        if self._starter is not None:
+            self._starter.join()
         run, self._run = self._run, None
         with self._guarded("finish"), contained(self._settings.mode):
             if run is None:
                 wandb_runs.end_service()
-                return
-            hint, self._hint = self._hint, f"to upload: {wandb_runs.sync_command(self._settings, run)}"
-            with wandb_runs.finishing(run, exit_code):
-                run.tags = tuple(dict.fromkeys((*(run.tags or ()), *tags)))
-                run.summary.update(plain(summary))
-            self._hint = hint
+            else:
+                with wandb_runs.finishing(run, exit_code):
+                    run.tags = tuple(
+                        dict.fromkeys((*(run.tags or ()), *run_fields(self._settings, info, tags)["tags"]))
+                    )
+                    replace_summary(run, info, summary)
+        try:
+            self._settle_offline(info, run, summary, exit_code, tags)
+        except OSError as error:
+            logger.warning("W&B's offline run could not be written: %s", error)
+
+    def _settle_offline(self, info: RunInfo, run: Any, summary: Summary, exit_code: int, tags: Sequence[str]) -> None:
+        """Write the run offline unless the server has all of it. Else delete the older copy, which would replace it."""
+        offline = OfflineRun(self._settings, info, self._started)
+        is_online = self._settings.mode == "online"
+        if is_online and not self._has_failed and (self._recorded_rows or not offline.parts()):
+            for folder in offline.parts():
+                shutil.rmtree(folder)
+            return
+        rows = self._final_rows or [*self._recorded_rows, *self._logged_rows]
+        offline.write(rows, summary, exit_code, tags, [] if is_online or run is None else [Path(run.settings.sync_dir)])
+        offline.mark_latest()
+        self._hint = offline.hint
 
     def _start(self, info: RunInfo) -> None:
         try:
-            run = begin_run(self._settings, info, self._is_resumed)
+            run = begin_run(self._settings, info, resumes=bool(folders(self._settings, self._settings.run_id(info.id))))
         except Exception as error:  # wandb's errors have no common base class
-            self._refused = info if self._settings.mode == "online" else None
-            what = "is kept offline" if self._refused else "goes on without it"
-            self._warn(f"W&B could not start, the run {what}: {reason(error)}")
+            self._warn("start", error)
             return
-        with self._lock:
-            self._run, self._hint = run, wandb_runs.how_to_look(self._settings, run)
-            self._send_missing()
-            self._send(self._early_rows)
-
-    def _start_offline(self, info: RunInfo) -> None:
-        """Start again offline with a new service, since the old one keeps the run's id. This uses CPU time."""
-        self._settings = replace(self._settings, mode="offline")
-        with self._guarded("start"), contained("offline"):
-            wandb_runs.end_service()
-            self._start(info)
-
-    def _send_missing(self) -> None:
-        """Send the recorded rows that a killed run had not uploaded, unless `wandb sync` will upload them."""
-        if self._recorded_rows and self._settings.mode == "online":
-            with self._guarded("log"):
-                if not wandb_runs.unsent(self._settings, self._run.id):
-                    uploaded = self._run.summary.get("progress/sample", -1)  # the server's last row
-                    self._send([row for row in self._recorded_rows if row["progress/sample"] > uploaded])
-
-    def _send(self, rows: Sequence[Row]) -> None:
-        with self._guarded("log"):
-            for row in wandb_runs.thin(rows, wandb_runs.MAX_ROWS):
-                curves = {f"{BY_TIME}{key}": value for key, value in row.items() if key.startswith(CURVES)}
-                self._run.log(plain(row | curves))
+        with self._lock, self._guarded("log"):
+            self._run = run
+            self._hint = wandb_runs.how_to_look(self._settings, run)
+            replace_summary(run, info, running_summary(info))
+            send_missing_rows(run, self._recorded_rows)
+            send_rows(run, self._logged_rows)
 
     @contextmanager
     def _guarded(self, what: str) -> Iterator[None]:
@@ -172,10 +183,9 @@ class RunTracker(Tracker):
         except UserError:
             raise
         except Exception as error:  # wandb's errors have no common base class, and none should fail the run
-            follows = "so that it may lack the last rows" if what == "finish" else "the run goes on without it"
-            self._warn(f"W&B could not {what}, {follows}: {reason(error)}")
+            self._warn(what, error)
 
-    def _warn(self, sentence: str) -> None:
-        if not self._has_warned:
-            logger.warning("%s", sentence)
-        self._has_warned = True
+    def _warn(self, what: str, error: Exception) -> None:
+        if not self._has_failed:
+            logger.warning("W&B could not %s, the run is kept offline: %s", what, reason(error))
+        self._has_failed = True

@@ -20,6 +20,7 @@ from harness.records.manifest import RunInfo, manifest
 from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
 from harness.records.record import Record
+from harness.records.tracker import reporting_errors
 from harness.runner.baseline import Origin, References, as_long_as, confirmed, find_references
 from harness.runner.check import check
 from harness.runner.curves import Curves
@@ -138,12 +139,13 @@ def _run(config: DictConfig, composed: Setup, screen: Console | None, resumes: b
     for notice in notices:
         console.say(f"note: {scrubbed(notice)}")
     place = directory if setup.tracking.writes_files else None
-    with setup.tracking.open(info) as tracker:
-        curves = Curves(None if place is None else Record(place), tracker)
+    record = None if place is None else Record(place)
+    with setup.tracking.open(info) as tracker, reporting_errors(tracker, record, info.id):
+        curves = Curves(record, tracker)
         outcome = recorded(setup, info, notices, directory, Progress(console, screen=screen), curves, resumes)
         try:
             curves.track(outcome.rows)
-            outcome.report(tracker)
+            outcome.report(tracker, record)
         except KeyboardInterrupt as interrupt:
             raise KeyboardInterrupt(_interrupted(outcome, _when(outcome) or LATE, place)) from interrupt
     way_on = how_to_resume(setup, directory, outcome.failure) if outcome.status in ("failed", "interrupted") else ""

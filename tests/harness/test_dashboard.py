@@ -1,18 +1,19 @@
-"""The dashboard where W&B is offline: a file, what to do later, and what is refused."""
+"""The dashboard where W&B is offline: its file, its panels, what is refused, and the end of a sweep."""
 
 import base64
 import json
-import shutil
 import sys
 
 import pytest
 from run_folders import write_run, write_twins
+from trained_runs import write_sweep
 
 from harness.commands.dashboard import dashboard
+from harness.commands.sweeps.ending import conclude
 from harness.errors import UserError
 from harness.terminal.commands import typed
 
-pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # of pydantic, about wandb-workspaces
+WORKERS = "summary:run/num_workers"
 
 
 @pytest.fixture(autouse=True)
@@ -21,42 +22,91 @@ def offline(monkeypatch):
     monkeypatch.setenv("WANDB_BASE_URL", "http://127.0.0.1:9")  # the discard port: nobody answers
 
 
+def saved(folder):
+    """Return the run set and the sections of the only workspace in a `runs_dir`."""
+    (file,) = folder.glob("wandb/dashboard-*.json")
+    section = json.loads(file.read_text())["spec"]["section"]
+    (run_set,) = section["runSets"]
+    return run_set, section["panelBankConfig"]["sections"]
+
+
+def plotted(section):
+    """Return the x-axis and the y-axis of each panel."""
+    configs = [panel["config"] for panel in section["panels"]]
+    return [(each.get("xAxis"), each.get("yAxis") or each["metrics"][0]) for each in configs]
+
+
+def tracked(folder, **changes):
+    return {"tracking": {"project": "project", "entity": None, "mode": "offline", "directory": str(folder)} | changes}
+
+
 def test_an_offline_dashboard_is_a_file_that_pairs_the_twins(tmp_path):
     real, simulated = write_twins(tmp_path / "runs")
     said = "\n".join(dashboard([str(tmp_path / "runs")]))
-    file = tmp_path / f"runs/wandb/dashboard-{real['id']}.json"
-    assert str(file) in said and f"WANDB_MODE=online {typed('dashboard')} {tmp_path / 'runs'}" in said
-    section = json.loads(file.read_text())["spec"]["section"]
-    (run_set,) = section["runSets"]
+    (file,) = tmp_path.glob("runs/wandb/dashboard-*.json")
+    assert file.name in said and f"WANDB_MODE=online {typed('dashboard')} {tmp_path / 'runs'}" in said
+    run_set, _ = saved(tmp_path / "runs")
     assert real["id"] in base64.b64decode(run_set["baselineRunId"]).decode()
-    assert run_set["grouping"] == [{"section": "run", "name": "jobType"}]
     (those,) = run_set["filters"]["filters"]
     assert those["value"] == [real["id"], simulated["id"]]
-    axes = {panel["config"].get("xAxis") for each in section["panelBankConfig"]["sections"] for panel in each["panels"]}
-    assert {"time/run_s", "progress/epoch"} <= axes
 
 
-def test_runs_that_wait_to_be_uploaded_are_named(tmp_path):
-    for index, run in enumerate(write_twins(tmp_path / "runs")):
-        folder = tmp_path / f"runs/wandb/offline-run-20260101_000000-{run['id']}"
-        folder.mkdir(parents=True)
-        (folder / f"run-{run['id']}.wandb").touch()
-        if index == 0:
-            (folder / f"run-{run['id']}.wandb.synced").touch()
-    (line,) = [line for line in dashboard([str(tmp_path / "runs")]) if "wandb sync" in line]
-    assert line.endswith(folder.name) and line.count("offline-run") == 1
+def test_a_dashboard_shows_all_runs_in_four_panels_and_folds_the_rest(tmp_path):
+    for workers in range(1, 13):
+        status = "failed" if workers == 12 else "finished"
+        write_run(tmp_path / str(workers), workers=workers, config=tracked(tmp_path), run__status=status)
+    list(dashboard([str(tmp_path)]))
+    run_set, (first, *rest) = saved(tmp_path)
+    assert len(run_set["filters"]["filters"][0]["value"]) == 12 and not run_set["grouping"]
+    assert plotted(first) == [
+        (WORKERS, "summary:speedup/time_to_target"),
+        (WORKERS, "summary:stat/efficiency_ratio"),
+        ("time/run_s", "train/loss"),
+        (None, "time/run_s"),
+    ]
+    assert [panel["config"]["limit"] for panel in first["panels"][2:]] == [12, 12]
+    assert first["isOpen"] and rest and not any(each["isOpen"] for each in rest)
 
 
-def test_runs_without_a_twin_on_wandb_are_refused(tmp_path):
-    write_twins(tmp_path / "runs")
-    shutil.rmtree(tmp_path / "runs/real")
+@pytest.mark.parametrize("has_any_reached", [False, True])
+def test_runs_that_missed_the_target_are_shown_at_their_common_value(tmp_path, has_any_reached):
+    write_run(tmp_path / "missed", config=tracked(tmp_path), speedup__time_to_common_value=1.5)
+    if has_any_reached:
+        write_run(tmp_path / "reached", workers=4, config=tracked(tmp_path), speedup__time_to_target=3.0)
+    list(dashboard([str(tmp_path)]))
+    section = saved(tmp_path)[1][has_any_reached]
+    keys = ("speedup/time_to_common_value", "stat/efficiency_at_common_value")
+    assert section["isOpen"] and plotted(section)[:2] == [(WORKERS, f"summary:{key}") for key in keys]
+
+
+def test_runs_that_are_not_on_wandb_are_refused(tmp_path):
     write_run(tmp_path / "runs/untracked")
+    write_run(tmp_path / "runs/disabled", config=tracked(tmp_path, mode="disabled"))
     with pytest.raises(UserError, match="tracking=wandb"):
         list(dashboard([str(tmp_path / "runs")]))
+
+
+@pytest.mark.parametrize("is_on_wandb", [False, True])
+def test_a_sweep_ends_with_its_report_and_its_workspace(tmp_path, capsys, is_on_wandb):
+    sweep = write_sweep(tmp_path, {0.1: [2]}, tracked(tmp_path) if is_on_wandb else None)
+    conclude(sweep)
+    said = capsys.readouterr().out
+    assert "report.html" in said and "<html" in (sweep / "report.html").read_text()
+    assert (tmp_path / "wandb").exists() == ("WANDB_MODE=online" in said) == is_on_wandb
+
+
+def test_a_failure_to_draw_does_not_fail_a_sweep(tmp_path, capsys, monkeypatch):
+    sweep = write_sweep(tmp_path, {0.1: [2]}, tracked(tmp_path))
+    for name in ("harness.compare.reports.report", "harness.records.wandb_workspace"):
+        monkeypatch.setitem(sys.modules, name, None)
+    assert conclude(sweep) == 0
+    said = capsys.readouterr().out
+    assert "note: the report could not be written" in said and "note: there is no workspace" in said
 
 
 def test_a_missing_extra_is_reported_with_what_to_install(tmp_path, monkeypatch):
     write_twins(tmp_path / "runs")
     monkeypatch.setitem(sys.modules, "wandb_workspaces", None)
+    monkeypatch.delitem(sys.modules, "harness.records.wandb_workspace", raising=False)
     with pytest.raises(UserError, match=r"pip install 'wandb-workspaces"):
         list(dashboard([str(tmp_path / "runs")]))

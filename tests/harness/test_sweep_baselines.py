@@ -8,33 +8,38 @@ import sys
 import pytest
 from commands import ROOT, command
 from trained_runs import curve, files, write_baseline, write_sweep, write_trained
-from wandb_server import environment, serving, streamed
+from wandb_server import environment, serving, streamed, summary_on
 
-from harness.commands.sweeps.ending import conclude
+from harness.commands.sweeps.rebasing import rebase
 from harness.compare.records import records
 from harness.compare.runs import read_runs
 from harness.records.record import Record
 
 STALE = {"speedup__cause": "slow", "speedup__command": "run", "speedup__advice": "wait"}
 TRACKED_SWEEP = """
-import sys
 from pathlib import Path
 from harness.commands.sweeps.ending import conclude
-from harness.commands.sweeps.rebasing import _info, _tracking
-from harness.compare.runs import read_runs
+from harness.records.record import Record
+from harness.records.tracking import WandB
+from harness.records.wandb_revisions import Revision
 
-for run in read_runs(["runs/sweeps/one/0.2-0"])[0]:
-    with _tracking(run).open(_info(run)) as tracker:
-        tracker.log(run.rows[:3])
+for job in map(Record, Path("runs/sweeps/one").glob("0.*")):
+    run = Revision.of_record(WandB.recorded_in(job.manifest()["config"]), job)
+    with run.settings.open(run.info) as tracker:
+        tracker.log(run.rows)
         tracker.finish(run.summary, exit_code=0)
 conclude(Path("runs/sweeps/one"))
 """
 
 
+def rebase_sweep(folder):
+    list(rebase(read_runs([folder])[0]))
+
+
 def test_rebased_summaries_agree_with_the_table_and_drop_notes_on_the_old_baseline(tmp_path):
     sweep = write_sweep(tmp_path, {0.1: [2], 0.2: [8]}, speedup__self=1.5, **STALE)
     table, before = records(read_runs([sweep])[0]), [Record(job).summary() for job in sorted(sweep.iterdir())]
-    conclude(sweep)
+    rebase_sweep(sweep)
     best, other = (Record(job).summary() for job in sorted(sweep.iterdir()))
     assert best == before[0] and other["speedup/baseline_id"] == best["speedup/baseline_id"]
     assert (other["stat/efficiency_ratio"], other["speedup/baseline_s"]) == pytest.approx((0.5, 2))
@@ -42,7 +47,7 @@ def test_rebased_summaries_agree_with_the_table_and_drop_notes_on_the_old_baseli
     assert other["speedup/own_baseline_id"] == before[1]["speedup/baseline_id"]
     assert records(read_runs([sweep])[0]) == table
     once = files(tmp_path)
-    conclude(sweep)
+    rebase_sweep(sweep)
     assert files(tmp_path) == once
 
 
@@ -51,7 +56,7 @@ def test_rebasing_to_an_equal_baseline_keeps_the_cause_of_a_slow_job(tmp_path):
         config = {"hardware": {"latency_s": latency_s}}
         baseline = write_baseline(tmp_path, "sgd", curve(2), config=config)
         write_trained(tmp_path / f"sweep/{latency_s}", "ddp", curve(4), baseline, config=config, **STALE)
-    conclude(tmp_path / "sweep")
+    rebase_sweep(tmp_path / "sweep")
     summaries = [Record(job).summary() for job in (tmp_path / "sweep").iterdir()]
     assert len({(each["speedup/baseline_id"], each["speedup/cause"]) for each in summaries}) == 1
 
@@ -60,10 +65,10 @@ def test_a_resumed_sweep_may_return_to_a_baseline_that_was_replaced(tmp_path):
     sweep = write_sweep(tmp_path, {0.1: [2, 99], 0.2: [8, 8]})
     own = Record(sweep / "0.2-0").summary()["speedup/baseline_id"]
     later = [job.rename(tmp_path / job.name) for job in sorted(sweep.glob("*-1"))]
-    conclude(sweep)
+    rebase_sweep(sweep)
     for job in later:
         job.rename(sweep / job.name)
-    conclude(sweep)
+    rebase_sweep(sweep)
     assert {Record(job).summary()["speedup/baseline_id"] for job in sweep.glob("*-0")} == {own}
 
 
@@ -71,7 +76,7 @@ def test_jobs_with_a_named_baseline_or_none_are_not_rebased(tmp_path):
     sweep = write_sweep(tmp_path, {0.2: [8]}, config={"baseline": "abc"})
     write_trained(sweep / "sequential", "sgd", curve(1), workers=1, config={"baseline": "none"})
     before = files(tmp_path)
-    conclude(sweep)
+    rebase_sweep(sweep)
     assert files(tmp_path) == before
 
 
@@ -87,16 +92,18 @@ def test_wandb_gets_the_new_summary_and_keeps_the_rows(tmp_path, mode):
         settings |= {"capture_output": True, "text": True, "timeout": 240}
         done = subprocess.run([sys.executable, "-c", TRACKED_SWEEP], **settings)
         assert done.returncode == 0, done.stderr
-        assert ("wandb sync" in done.stdout) == (mode == "offline") == (not server.calls)
+        assert ("to upload" in done.stdout) == (mode == "offline") == (not server.calls)
         if mode == "offline":
-            words = shlex.split(done.stdout.partition("wandb sync")[2].splitlines()[0])
-            done = subprocess.run([sys.executable, "-m", "wandb", "sync", *words], **settings)
+            assert len([*tmp_path.glob("runs/wandb/offline-run-*")]) == 2
+            words = shlex.split(done.stdout.partition(" dashboard ")[2].splitlines()[0])
+            done = subprocess.run([sys.executable, "-m", "harness.commands.dashboard", *words], **settings)
             assert done.returncode == 0, done.stderr
-    rows, summaries = (
-        streamed(server.calls, job.manifest()["id"], f"wandb-{f}") for f in ("history.jsonl", "summary.json")
-    )
-    assert len(rows) == 3 and summaries[-1]["stat/efficiency_ratio"] == pytest.approx(0.5)
-    assert "speedup/cause" not in summaries[-1]
+    run = job.manifest()
+    assert len(streamed(server.calls, run["id"], "wandb-history.jsonl")) == len(job.rows())
+    assert summary_on(server, run["id"]) == job.summary() | {"pair_id": run["pair_id"]}
+    assert job.summary()["stat/efficiency_ratio"] == pytest.approx(0.5) and "speedup/cause" not in job.summary()
+    (view,) = [asked for name, asked in server.calls if name == "UpsertView2"]
+    assert run["id"] in view["spec"]
 
 
 @pytest.mark.slow

@@ -17,13 +17,17 @@ from cases import only
 from composed import config
 from omegaconf import OmegaConf
 from plotly.graph_objects import Figure, Scatter
-from wandb_server import environment, serving
+from wandb_server import environment, serving, streamed, summary_on
 
 from harness.errors import UserError
-from harness.records import wandb_runs, wandb_tracker
+from harness.records import wandb_log, wandb_runs, wandb_tracker
 from harness.records.manifest import RunInfo, manifest
 from harness.records.record import Record
+from harness.records.tracker import report_record, reporting_errors
 from harness.records.tracking import Files, Nothing, WandB
+from harness.records.wandb_content import run_fields
+from harness.records.wandb_offline import folders, unsent
+from harness.records.wandb_revisions import Revision, revise
 from harness.records.wandb_runs import thin, upload_comparison
 from harness.settings.build import build
 
@@ -41,6 +45,7 @@ INFO = RunInfo(
     ["virtual-sockets"],
     {"a": {"b": [1, 2]}},
 )
+ON_GPUS = replace(INFO, kind="real", config={"hardware": {"backend": "nccl"}})  # such a run needs W&B's service
 ROWS = [
     {"progress/epoch": i / 4, "progress/sample": 10 * i, "time/run_s": 0.1 * i, "train/loss": 1 / (i + 1)}
     for i in range(9)
@@ -113,9 +118,7 @@ def test_wandbs_own_tool_reads_the_rows_and_summary_from_the_offline_files(tmp_p
     over_epochs = [{key: row[key] for key in row if not key.startswith("by_time/")} for row in history(tmp_path)]
     assert [without_internals(row) for row in over_epochs] == record.rows()
     found = json.loads(inspect(tmp_path, "--summary"))
-    # W&B keeps the last value of an axis by itself, whether or not the summary names it.
-    axes = {key: value for key, value in ROWS[-1].items() if key.startswith(("progress/", "time/"))}
-    assert without_internals(found["summary"]) == axes | record.summary() | {"pair_id": "pair"}
+    assert without_internals(found["summary"]) == record.summary() | {"pair_id": "pair"}
     assert (found["state"], found["exit_code"]) == ("finished", 0)
     assert found["config"] == {"a": {"b": [1, 2]}, "pair_id": "pair"}
     assert (found["run_id"], found["name"], found["tags"]) == ("ab12", INFO.name, ["virtual-sockets", "late"])
@@ -126,7 +129,10 @@ def test_wandbs_own_tool_reads_the_rows_and_summary_from_the_offline_files(tmp_p
 def test_losses_are_drawn_over_epochs_and_over_run_time(tmp_path):
     with wandb(tmp_path).open(INFO) as tracker:
         tracker.log(ROWS)
-    axes = {each["glob_name"]: each["step_metric"] for each in records(tmp_path, "metric")}
+    metrics = records(tmp_path, "metric")
+    axes = {each["glob_name"]: each["step_metric"] for each in metrics if "glob_name" in each}
+    hidden = {each["name"] for each in metrics if each["options"].get("hidden")}
+    assert hidden >= {key for key in ROWS[0] if key != "train/loss"}
     assert (axes["train/*"], axes["by_time/*"]) == ("progress/epoch", "time/run_s")
     rows = history(tmp_path)
     assert [row["by_time/train/loss"] for row in rows] == [row["train/loss"] for row in ROWS]
@@ -156,7 +162,7 @@ def test_a_comparison_that_wandb_rejects_is_an_error(tmp_path, monkeypatch):
 
 def test_wandb_leaves_nothing_behind_but_its_files(tmp_path):
     before = dict(os.environ), sys.exit, sys.excepthook, threading.active_count()
-    tracker = wandb(tmp_path).open(INFO)
+    tracker = wandb(tmp_path).open(ON_GPUS)
     assert (dict(os.environ), sys.exit, sys.excepthook) == before[:3]
     assert service() is not None
     tracker.finish({}, exit_code=0)
@@ -164,21 +170,51 @@ def test_wandb_leaves_nothing_behind_but_its_files(tmp_path):
     assert service() is None
     assert "wandb leet " + str(tmp_path / "runs" / "wandb") in tracker.hint
     sync = Path(tracker.hint.rpartition("wandb sync ")[2])
-    assert list(sync.glob("*.wandb"))
+    (file,) = sync.glob("*.wandb")
+    kinds = [wandb_log.field_numbers(each) for each in wandb_log.read_records(file.read_bytes())]
+    assert any(wandb_log.ENVIRONMENT in each for each in kinds), "what the service found out about the system is lost"
+
+
+def test_an_offline_run_needs_neither_wandbs_library_nor_a_process(tmp_path, monkeypatch):
+    for name in ("wandb", "harness.records.wandb_tracker"):
+        monkeypatch.setitem(sys.modules, name, None)
+    with wandb(tmp_path).open(INFO) as tracker:
+        tracker.log(ROWS)
+        assert service() is None
+        (file,) = tmp_path.glob("runs/wandb/offline-run-*/*.wandb")
+        so_far = [wandb_log.field_numbers(each) for each in wandb_log.read_records(file.read_bytes())]
+    assert so_far.count({wandb_log.HISTORY}) == len(ROWS), "a run that is killed would lack rows"
+
+
+def test_wandbs_own_tool_reads_records_wherever_a_block_ends(tmp_path):
+    content = wandb_log.HEADER
+    texts = []
+    for left in range(wandb_log.CHUNK_HEADER.size + 2):  # the bytes that a record leaves free in its block
+        end = (len(content) // wandb_log.BLOCK_BYTES + 1) * wandb_log.BLOCK_BYTES - left
+        room = end - len(content) - wandb_log.CHUNK_HEADER.size
+        size = next(size for size in range(room, 0, -1) if len(wandb_log.encode_row({"a": "a" * size}, 0)) == room)
+        texts += ["a" * size, "é" * 50]
+        content += wandb_log.frame_records([wandb_log.encode_row({"a": text}, 0) for text in texts[-2:]], len(content))
+    file = tmp_path / "runs/wandb/offline-run-20260101_000000-ab12/run-ab12.wandb"
+    file.parent.mkdir(parents=True)
+    file.parent.with_name("latest-run").symlink_to(file.parent.name)
+    file.write_bytes(content)
+    assert [row["a"] for row in history(tmp_path)] == texts
+    assert len([*wandb_log.read_records(content)]) == len(texts) == len([*wandb_log.read_records(content[:-1])]) + 1
 
 
 def lose_the_service(tmp_path, moment):
     """One run whose W&B service is killed, and one after it; leaves what was said in a file."""
     said = []
     wandb_tracker.logger.addFilter(lambda record: said.append(record.getMessage()))
-    with wandb(tmp_path).open(INFO) as tracker:
+    with wandb(tmp_path).open(ON_GPUS) as tracker:
         if moment == "finish":
             tracker.log(ROWS)
         os.kill(service(), 9)
         while moment == "log" and not said:  # it may take a few rows to notice
             tracker.log(ROWS)
         tracker.finish(SUMMARY, exit_code=0)
-    with wandb(tmp_path).open(replace(INFO, id="next")) as tracker:
+    with wandb(tmp_path).open(replace(ON_GPUS, id="next")) as tracker:
         tracker.finish(SUMMARY, exit_code=0)
     (tmp_path / "said.json").write_text(json.dumps(said))
 
@@ -203,12 +239,13 @@ def test_a_run_that_raises_is_finished_as_failed(tmp_path):
     assert len(history(tmp_path)) == len(ROWS)
 
 
-def test_rows_are_thinned_to_what_wandb_can_draw(tmp_path, monkeypatch):
+def test_rows_are_thinned_to_what_wandb_can_draw(tmp_path, monkeypatch, server):
     monkeypatch.setattr(wandb_runs, "MAX_ROWS", 3)
-    with wandb(tmp_path).open(INFO) as tracker:
+    server.trouble = None
+    with wandb(tmp_path, "online").open(INFO) as tracker:
         tracker.log(ROWS)
         tracker.finish({}, exit_code=0)
-    assert [row["progress/sample"] for row in history(tmp_path)] == [0, 40, 80]
+    assert [row["progress/sample"] for row in streamed(server.calls, "ab12", "wandb-history.jsonl")] == [0, 40, 80]
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 5, 6, 1000])
@@ -254,11 +291,85 @@ def test_a_failing_wandb_server_loses_no_row_and_causes_one_warning(
 
 
 def test_a_run_with_the_id_of_an_earlier_one_continues_it(tmp_path):
-    for rows in (ROWS[:4], ROWS[4:]):
-        with wandb(tmp_path).open(INFO) as tracker:
+    for own_id, rows in (("first", ROWS[:4]), ("second", ROWS[4:])):
+        with replace(wandb(tmp_path), id="ab12").open(replace(INFO, id=own_id, group=None)) as tracker:
             tracker.log(rows)
     parts = shlex.split(tracker.hint.partition("wandb sync ")[2])
     assert len(parts) == 2 and all(list(Path(part).glob("run-ab12.wandb")) for part in parts)
+    assert records(tmp_path, "run")[0]["resume"]
+
+
+def attempt(settings, record, rows, summary, status, error=""):
+    """Run or resume a run as far as its files and its tracker go."""
+    with settings.open(INFO) as tracker:
+        if earlier := record.rows():
+            tracker.catch_up(earlier)
+        else:
+            record.start(manifest(INFO, []))
+        tracker.log(rows[len(earlier) :])
+        record.rewrite(rows)
+        record.finish(summary, status, error)
+        report_record(tracker, record)
+
+
+def synced(tmp_path):
+    command = [Path(sys.executable).with_name("wandb"), "sync", tmp_path / "runs/wandb"]
+    subprocess.run(command, capture_output=True, check=True)
+
+
+@pytest.mark.parametrize(
+    ("first", "second"), only([("offline", "offline"), ("offline", "online")], product(("offline", "online"), repeat=2))
+)
+def test_a_resumed_run_is_one_run_with_the_rows_and_the_summary_of_its_files(tmp_path, server, first, second):
+    server.trouble = None
+    record = Record(tmp_path / "record")
+    attempt(wandb(tmp_path, first), record, ROWS[:4], {"stale/key": 1}, "interrupted", "in mid-run")
+    attempt(wandb(tmp_path, second), record, ROWS, SUMMARY | ROWS[-1], "finished")
+    assert len(unsent(wandb(tmp_path), "ab12")) == (second == "offline")
+    if second == "offline":
+        server.calls.clear()  # the upload begins with the first row again
+        synced(tmp_path)
+    assert rows_on(server) == [row["train/loss"] for row in ROWS]
+    assert summary_on(server, "ab12") == record.summary() | {"pair_id": "pair"}
+
+
+def test_a_changed_run_is_to_be_uploaded_again_and_an_unchanged_one_is_not(tmp_path):
+    settings = wandb(tmp_path)
+    record = Record(tmp_path / "record")
+    attempt(settings, record, ROWS, SUMMARY, "finished")
+    (folder,) = folders(settings, "ab12")
+    (folder / "run-ab12.wandb.synced").touch()
+    assert not [*revise([Revision.of_record(settings, record)])] and not unsent(settings, "ab12")
+    record.finish({"train/loss": 0.5}, "finished")
+    assert not [*revise([Revision.of_record(settings, record)])]
+    assert unsent(settings, "ab12") == folders(settings, "ab12") == [folder]
+
+
+def test_wandb_has_the_status_and_the_error_of_a_run_that_raises(tmp_path):
+    record = Record(tmp_path / "record")
+    with pytest.raises(UserError), wandb(tmp_path).open(INFO) as tracker, reporting_errors(tracker, record, "ab12"):
+        record.start(manifest(INFO, []))
+        record.finish(SUMMARY, "failed", "the disk is full")
+        raise UserError("the disk is full")
+    found = json.loads(inspect(tmp_path, "--summary"))
+    assert (found["exit_code"], without_internals(found["summary"])) == (1, record.summary() | {"pair_id": "pair"})
+
+
+def test_a_folder_that_cannot_be_written_causes_one_warning(tmp_path, caplog):
+    (tmp_path / "runs").touch()
+    with wandb(tmp_path).open(INFO) as tracker:
+        tracker.log(ROWS)
+        tracker.finish(SUMMARY, exit_code=0)
+    assert len(caplog.records) == 1 and tracker.hint == ""
+
+
+def test_long_names_are_shortened_to_wandbs_limits_and_stay_different():
+    long = [
+        replace(INFO, name=f"{'a' * 200}{middle}{'b' * 200}-s0", group="g" * 200, tags=["t" * 99]) for middle in "xy"
+    ]
+    first, second = (run_fields(wandb(Path()), each) for each in long)
+    assert [len(each) for each in (first["name"], first["group"], *first["tags"])] == [128, 128, 64]
+    assert first["name"] != second["name"] and first["name"].endswith("-s0")
 
 
 def test_name_tags_and_notes_come_from_settings_or_from_the_environment(tmp_path, monkeypatch):

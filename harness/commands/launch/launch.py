@@ -113,7 +113,7 @@ def launch(
         raise last.failure
     with setup.tracking.open(info) as tracker:  # only now: ranks are forked, and the script may use W&B itself
         tracker.log(rows)
-        outcome.report(tracker)
+        outcome.report(tracker, record)
     for note in last.notes:
         console.say(f"note: {note}")
     timeline, unwritten = _write_timeline(last, options.timeline)

@@ -1,17 +1,23 @@
-"""Ends a sweep: gives its jobs one baseline, and prints their comparison."""
+"""Ends a sweep: prints its comparison, gives its jobs one baseline, and saves its report and its W&B workspace."""
 
+from collections.abc import Sequence
 from pathlib import Path
 
+from harness.commands.compare import write_html
+from harness.commands.dashboard import end_with_workspace
 from harness.commands.sweeps import journal
 from harness.commands.sweeps.rebasing import rebase
-from harness.compare.runs import read_runs
+from harness.compare.runs import Run, Skipped, read_runs, with_readable_rows
 from harness.compare.table import show
+from harness.environment.hidden import scrubbed
 from harness.settings.folders import shown
 from harness.terminal.console import Terminal
 
+REPORT = "report.html"
+
 
 def conclude(directory: Path) -> int:
-    """Give a sweep's jobs one baseline, print their comparison and count, and return how many did not finish."""
+    """Print and save the results of a sweep, and return how many of its jobs did not finish."""
     ended, console = journal.read(directory).values(), Terminal()
     failed = [each for each in ended if each.status != "finished"]
     try:
@@ -22,6 +28,19 @@ def conclude(directory: Path) -> int:
             show(runs, [each for each in skipped if each.directory.resolve() not in reported], console)
             for sentence in rebase(runs):
                 console.say(sentence)
+            console.say(_write_report(runs, skipped, directory / REPORT))
+        for line in end_with_workspace(directory):
+            console.say(line)
     finally:
         console.say(f"{len(ended) - len(failed)} jobs finished, {len(failed)} failed: {shown(directory)}")
     return len(failed)
+
+
+def _write_report(runs: Sequence[Run], skipped: Sequence[Skipped], path: Path) -> str:
+    """Write the HTML report, and return a line that says where it is, or why there is none."""
+    try:
+        whole, broken = with_readable_rows(runs)
+        write_html(whole, path, (), [*skipped, *broken])
+    except Exception as error:  # the jobs are complete, and no figure may fail the sweep
+        return scrubbed(f"note: the report could not be written ({type(error).__name__}: {error})")
+    return f"report      {shown(path)}"

@@ -1,0 +1,77 @@
+"""What Weights & Biases gets of a run, online and offline: its names, the axes of its charts, its rows and summary."""
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from harness.records.canonical import digest, plain
+from harness.records.manifest import RunInfo
+from harness.records.metrics import Row, Summary
+
+if TYPE_CHECKING:
+    from harness.records.tracking import WandB
+
+MAX_NAME = 128  # W&B's limit on the characters of the name of a run or a group
+MAX_TAG = 64  # W&B's limit on the characters of a tag
+OVER_EPOCHS = ("train/*", "eval/*", "ensemble/*", "perf/*", "async/*", "stat/*")
+CURVES = ("train/", "eval/")  # prefixes of the keys that are also plotted over run time
+BY_TIME = "by_time/"  # the prefix of their copies, since W&B plots a key over only one axis
+COUNTERS = ("progress/epoch", "progress/sample", "progress/update", "time/run_s", "time/wall_s", "time/left_s")
+
+
+def run_fields(settings: "WandB", info: RunInfo, tags: Sequence[str] = ()) -> dict[str, Any]:
+    """Return the arguments of `wandb.init` that describe a run, with further `tags`."""
+    group = settings.group or info.group
+    return {
+        "id": settings.run_id(info.id),
+        "name": shorten_name(settings.name or info.name),
+        "notes": settings.notes,
+        "group": group and shorten_name(group),
+        "job_type": info.kind,
+        "tags": list(dict.fromkeys(shorten_name(tag, MAX_TAG) for tag in (*info.tags, *settings.tags, *tags))),
+        "config": plain(info.config) | {"pair_id": info.pair_id},
+    }
+
+
+def is_on_gpus(info: RunInfo) -> bool:
+    """Return whether a run computes on real GPUs. With hardware=torchrun, gloo means CPUs."""
+    hardware = info.config.get("hardware") or {}
+    has_gpus = hardware.get("backend") == "nccl" or str(hardware.get("_target_")).endswith(".Gpus")
+    return info.kind == "real" and has_gpus
+
+
+def shorten_name(name: str, limit: int = MAX_NAME) -> str:
+    """Replace the middle of a name that is too long by a hash, so that different names stay different.
+
+    >>> shorten_name("sim-ddp(learning_rate=0.1,batch_size=32)-ethernet-w2-s0", limit=40)
+    'sim-ddp(learning_rate=0~2f37e~rnet-w2-s0'
+    """
+    if len(name) <= limit:
+        return name
+    ending = f"~{digest(name)[:5]}~{name[-(limit // 4) :]}"
+    return name[: limit - len(ending)] + ending
+
+
+def metric_definitions(info: RunInfo) -> list[dict[str, Any]]:
+    """Return the arguments of each call of `run.define_metric`. Counters are axes, and get no charts of their own."""
+    axis = "progress/update" if "script" in info.config else "progress/epoch"
+    return [
+        *({"name": name, "hidden": True} for name in COUNTERS),
+        *({"name": names, "step_metric": axis} for names in OVER_EPOCHS),
+        {"name": f"{BY_TIME}*", "step_metric": "time/run_s", "summary": "none"},
+    ]
+
+
+def logged_row(row: Row) -> dict[str, Any]:
+    """Return a row with the copies of its curves that are plotted over run time."""
+    return plain(row | {f"{BY_TIME}{key}": value for key, value in row.items() if key.startswith(CURVES)})
+
+
+def logged_summary(info: RunInfo, summary: Mapping[str, Any]) -> Summary:
+    """Return a summary with `pair_id`, by which a filter finds both twins."""
+    return plain(summary) | {"pair_id": info.pair_id}
+
+
+def running_summary(info: RunInfo) -> Summary:
+    """Return what `summary.json` holds until a run ends."""
+    named = {"run/id": info.id, "run/name": info.name, "run/kind": info.kind}
+    return named | {"run/status": "running", "time/clock": info.clock_kind}

@@ -1,0 +1,235 @@
+"""Writes offline runs of Weights & Biases, without W&B's library or its service.
+
+A run has one folder, whose file has all its rows and its summary. The file is replaced whenever the run ends or is
+changed, and then counts as not uploaded. `wandb sync` sends it from its first row again, under the same id.
+"""
+
+import glob
+import logging
+import os
+import shlex
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from typing_extensions import override
+
+from harness.records import wandb_log
+from harness.records.manifest import RunInfo
+from harness.records.metrics import Row, Summary
+from harness.records.tracker import Tracker
+from harness.records.wandb_content import logged_row, logged_summary, metric_definitions, run_fields, running_summary
+
+if TYPE_CHECKING:
+    from harness.records.tracking import WandB
+
+logger = logging.getLogger(__name__)
+
+PREFIX = "offline-run-"
+TIME_FORMAT = "%Y%m%d_%H%M%S"
+OF_SERVICE = {wandb_log.STATS, wandb_log.ENVIRONMENT}  # the records of the system's charts, which only W&B can make
+
+
+def folders(settings: "WandB", run_id: str) -> list[Path]:
+    """Return the folders that hold a run: the offline one, and one for each time that it was begun online."""
+    name = glob.escape(run_id)
+    return sorted(file.parent for file in Path(settings.directory, "wandb").glob(f"*run-*-{name}*/run-{name}.wandb"))
+
+
+def unsent(settings: "WandB", run_id: str) -> list[Path]:
+    """Return the folders of an offline run that have not been uploaded."""
+    offline = (each for each in folders(settings, run_id) if each.name.startswith(PREFIX))
+    return [each for each in offline if not (each / f"run-{run_id}.wandb.synced").exists()]
+
+
+class OfflineRun:
+    """The offline copy of a run. Its methods raise OSError if the disk refuses them.
+
+    Args:
+        started: when the run began, unless it has an offline folder already.
+    """
+
+    def __init__(self, settings: "WandB", info: RunInfo, started: datetime) -> None:
+        self._settings = settings
+        self._info = info
+        self._id = settings.run_id(info.id)
+        self._folder = next(iter(self.parts()), None) or self._new_folder(started.astimezone())
+        self._file = self._folder / f"run-{self._id}.wandb"
+        time = self._folder.name.removeprefix(PREFIX).partition("-")[0]
+        self._started_s = int(datetime.strptime(time, TIME_FORMAT).timestamp())
+        self._num_rows = 0
+
+    @property
+    def hint(self) -> str:
+        """The commands that show and upload the run."""
+        parts = [os.path.relpath(each) for each in unsent(self._settings, self._id) or [self._folder]]
+        everything = shlex.quote(str(Path(self._settings.directory, "wandb")))
+        return f"wandb leet {everything}; to upload: wandb sync {shlex.join(parts)}"
+
+    def parts(self) -> list[Path]:
+        """Return the run's offline folders. W&B's service makes a further one each time that it begins the run.
+
+        Several runs may have been given the same `tracking.id`. Each has its own folder, and continues the one before.
+        """
+        found = [each.absolute() for each in folders(self._settings, self._id) if each.name.startswith(PREFIX)]
+        return [each for each in found if not self._settings.id or self._marker(each).exists()]
+
+    def write(
+        self,
+        rows: Sequence[Row],
+        summary: Mapping[str, Any],
+        exit_code: int | None,
+        tags: Sequence[str] = (),
+        absorbed: Sequence[Path] = (),
+    ) -> None:
+        """Replace all that the offline folders hold of the run, except the system's charts, by one file.
+
+        Args:
+            rows: all rows of the run. Without any, the rows that were written before stay.
+            exit_code: None for a run that goes on.
+            absorbed: further folders in which W&B's service has written the run.
+        """
+        parts = list(dict.fromkeys(each.absolute() for each in (*self.parts(), *absorbed)))
+        records = [*self._beginning(parts, tags), *self._encoded(rows, first_step=0)]
+        records += self._kept(parts, OF_SERVICE if rows else OF_SERVICE | {wandb_log.HISTORY})
+        runtime_s = int(rows[-1].get("time/wall_s", 0)) if rows else 0
+        times = {"_runtime": runtime_s, "_wandb": {"runtime": runtime_s}} | ({"_step": len(rows) - 1} if rows else {})
+        records.append(wandb_log.encode_summary(logged_summary(self._info, summary) | times))
+        if exit_code is not None:
+            records.append(wandb_log.encode_exit(exit_code, runtime_s))
+        self._replace(wandb_log.HEADER + wandb_log.frame_records(records, len(wandb_log.HEADER)))
+        self._num_rows = len(rows)
+        for each in parts:
+            if each != self._folder:
+                shutil.rmtree(each)
+
+    def append_rows(self, rows: Sequence[Row]) -> None:
+        """Add rows to the file that `write` has begun."""
+        self._append(self._encoded(rows, self._num_rows))
+        self._num_rows += len(rows)
+
+    def append_exit(self, summary: Summary, exit_code: int) -> None:
+        """End the file that `write` has begun, for a `wandb leet` that has it open and does not see it replaced."""
+        self._append(
+            [wandb_log.encode_summary(logged_summary(self._info, summary)), wandb_log.encode_exit(exit_code, 0)]
+        )
+
+    def mark_latest(self) -> None:
+        """Point the link `latest-run`, which W&B's commands follow, to this run if the file system has links."""
+        link = self._folder.with_name("latest-run")
+        with suppress(OSError):
+            link.unlink(missing_ok=True)
+            link.symlink_to(self._folder.name)
+
+    def _new_folder(self, started: datetime) -> Path:
+        folder = Path(self._settings.directory, "wandb", f"{PREFIX}{started:{TIME_FORMAT}}-{self._id}").absolute()
+        is_taken = self._settings.id and os.path.exists(folder)
+        return self._new_folder(started + timedelta(seconds=1)) if is_taken else folder
+
+    def _marker(self, folder: Path) -> Path:
+        return folder / f"twinclock-{self._info.id}"
+
+    def _beginning(self, parts: Sequence[Path], tags: Sequence[str]) -> list[bytes]:
+        fields = run_fields(self._settings, self._info, tags)
+        fields |= {"entity": self._settings.entity, "project": self._settings.project}
+        others = [each for each in folders(self._settings, self._id) if each.absolute() not in parts]
+        run = wandb_log.encode_run(fields, self._started_s, resumes=bool(self._settings.id and others))
+        return [run, *(wandb_log.encode_metric(**each) for each in metric_definitions(self._info))]
+
+    def _encoded(self, rows: Sequence[Row], first_step: int) -> list[bytes]:
+        records = []
+        for step, row in enumerate(rows, first_step):
+            wall_s = row.get("time/wall_s", 0)
+            times = {"_runtime": wall_s, "_timestamp": self._started_s + wall_s}
+            records.append(wandb_log.encode_row(logged_row(row) | times, step))
+        return records
+
+    def _kept(self, parts: Sequence[Path], kinds: set[int]) -> list[bytes]:
+        records = (each for part in parts for each in wandb_log.read_records((part / self._file.name).read_bytes()))
+        return [each for each in records if wandb_log.field_numbers(each) & kinds]
+
+    def _replace(self, content: bytes) -> None:
+        if self._file.exists() and self._file.read_bytes() == content:
+            return
+        (self._folder / "files").mkdir(parents=True, exist_ok=True)
+        if self._settings.id:
+            self._marker(self._folder).touch()
+        self._file.with_suffix(".wandb.synced").unlink(missing_ok=True)
+        aside = self._folder / f".{os.getpid()}.part"
+        try:
+            aside.write_bytes(content)
+            aside.replace(self._file)
+        finally:
+            aside.unlink(missing_ok=True)
+
+    def _append(self, records: Sequence[bytes]) -> None:
+        with self._file.open("ab") as file:
+            file.write(wandb_log.frame_records(records, file.tell()))
+
+
+class OfflineTracker(Tracker):
+    """Tracks a run in its offline folder. An error of the disk gives one warning, and never fails the run."""
+
+    def __init__(self, settings: "WandB", info: RunInfo) -> None:
+        self._run = OfflineRun(settings, info, datetime.now())
+        self._info = info
+        self._rows: list[Row] = []
+        self._has_begun = False
+        self._has_ended = False
+        self._has_failed = False
+        self._hint = ""
+
+    @property
+    @override
+    def hint(self) -> str:
+        return self._hint
+
+    @override
+    def log(self, rows: Sequence[Row]) -> None:
+        self._rows += rows
+        if self._has_failed:
+            return
+        with self._guarded():
+            if self._has_begun:
+                self._run.append_rows(rows)
+            else:
+                self._begin()
+
+    @override
+    def catch_up(self, rows: Sequence[Row]) -> None:
+        self._rows = [*rows]
+        with self._guarded():
+            self._begin()
+
+    @override
+    def replace_rows(self, rows: Sequence[Row]) -> None:
+        self._rows = [*rows]
+
+    @override
+    def finish(self, summary: Summary, exit_code: int, tags: Sequence[str] = ()) -> None:
+        if self._has_ended:
+            return
+        self._has_ended = True
+        with self._guarded():
+            if self._has_begun:
+                self._run.append_exit(summary, exit_code)
+            self._run.write(self._rows, summary, exit_code, tags)
+            self._run.mark_latest()
+            self._hint = self._run.hint
+
+    def _begin(self) -> None:
+        self._run.write(self._rows, running_summary(self._info), exit_code=None)
+        self._run.mark_latest()
+        self._has_begun = True
+
+    @contextmanager
+    def _guarded(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            if not self._has_failed:
+                logger.warning("W&B's offline run could not be written, the run goes on without it: %s", error)
+            self._has_failed = True
