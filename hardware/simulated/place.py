@@ -26,6 +26,7 @@ from harness.core.checkpoints.counts import SENT, THROUGH_HOST
 from harness.core.contract.place import Observation
 from harness.core.contract.spool import spooled
 from harness.environment.torch_private import _disable_current_modes
+from harness.kernels.minibatch import allowing_passes
 
 
 class SimulatedPlace(MemoryPlace):
@@ -245,5 +246,7 @@ class SimulatedPlace(MemoryPlace):
         landing = nullcontext() if models is None else Landing(self._machine.engine, models, self.rank, spend)
         device, made = self.timelines, self.timelines.memory.seen if self._machine.fake else None
         meter = compute.watch(device.charge, device.read, lambda: activity.uncharged > 0, made)
-        with self._machine.values.used(), self._machine.repeats.of(compute, meter), landing:
+        can_time_passes = compute.kernel is not None or activity.measure is not None
+        passes = allowing_passes(can_time_passes and not compute.streams)
+        with self._machine.values.used(), self._machine.repeats.of(compute, meter), landing, passes:
             yield

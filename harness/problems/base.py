@@ -283,6 +283,10 @@ class Problem(Component, ABC):
             a scalar that is differentiable with respect to the model's parameters.
         """
 
+    def add_gradient_natively(self, model: nn.Module, samples: Samples) -> bool:
+        """Do the work of `loss(model, samples).backward()` without autograd if possible, and return whether it was."""
+        return False
+
     @abstractmethod
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return `train/loss`, the objective over all training data, and `eval/*` if there is test data.

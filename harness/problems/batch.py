@@ -71,10 +71,16 @@ def read_by(reader: RowReader) -> Iterator[None]:
         _thread.reader = before
 
 
+def rows_from_reader(problem: "Problem", samples: torch.Tensor) -> tuple[torch.Tensor, ...] | None:
+    """Return the samples' rows from the calling thread's reader; None if no reader has them."""
+    reader: RowReader | None = getattr(_thread, "reader", None)
+    return None if reader is None else reader.rows(problem, samples)
+
+
 def read_rows(problem: "Problem", samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
     """Return the samples' rows on their device, from the calling thread's reader if that reader has them."""
-    reader: RowReader | None = getattr(_thread, "reader", None)
-    if reader is not None and (rows := reader.rows(problem, samples)) is not None:
+    rows = rows_from_reader(problem, samples)
+    if rows is not None:
         return rows
     if not getattr(samples, "is_cuda", False) or problem.loss_reads or problem.is_fake:
         return problem.gather(samples)

@@ -15,10 +15,11 @@ from torch import nn
 from typing_extensions import override
 
 from harness.errors import require
+from harness.kernels.minibatch import DENSE_PASS
 from harness.kernels.sparse_linear import SQUARES, SparseLinearKernel
 from harness.kernels.sparse_rows import SparseRows
-from harness.problems.base import Problem
 from harness.problems.batch import Samples
+from harness.problems.native_loss import NativeLoss, NativePass
 from harness.rules import Natural, NonNegative, Several, Within
 
 
@@ -35,7 +36,7 @@ class DenseLinear(nn.Module):
 
 
 @dataclass(frozen=True)
-class LeastSquares(Problem):
+class LeastSquares(NativeLoss):
     """Dense least squares on random data.
 
     Args:
@@ -105,7 +106,15 @@ class LeastSquares(Problem):
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         return self.matrix.index_select(0, samples), self.labels.index_select(0, samples)
 
-    def loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
+    @override
+    def describe_pass(self) -> NativePass:
+        return NativePass(DENSE_PASS, DenseLinear, [(self.features,)], SQUARES, self.l2)
+
+    @override
+    def data_of_pass(self, rows: tuple[torch.Tensor, ...] | None) -> Sequence[torch.Tensor]:
+        return rows or (self.matrix, self.labels)
+
+    def torch_loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
         """Return 1/2 mean (a_i . w - b_i)^2 over the batch, plus the regulariser."""
         rows, labels = self.rows_of(samples)
         errors = model(rows) - labels  # (batch,)

@@ -25,8 +25,10 @@ from harness.data_files import datasets, ratings
 from harness.data_files.known_ratings import Ratings, numbered
 from harness.errors import UserError, require
 from harness.kernels.factorization import FactorizationKernel, predictions
-from harness.problems.base import Problem
+from harness.kernels.minibatch import FACTOR_PASS
+from harness.kernels.sparse_linear import SQUARES
 from harness.problems.batch import Samples
+from harness.problems.native_loss import NativeLoss, NativePass
 from harness.problems.synthetic import low_rank_ratings
 from harness.rules import BelowOne, Count, Natural, NonNegative, Several
 
@@ -52,7 +54,7 @@ class FactorModel(nn.Module):
 
 
 @dataclass(frozen=True)
-class MatrixCompletion(Problem):
+class MatrixCompletion(NativeLoss):
     """Low-rank factors of a matrix of ratings.
 
     Users and items are numbered by the training set; held-out ratings of other users and items are left out, since
@@ -148,7 +150,16 @@ class MatrixCompletion(Problem):
         rows = self.rows[samples]  # (batch, 2)
         return rows, self.values[samples], *([self.rarity[rows]] if self.l2 else [])
 
-    def loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
+    @override
+    def describe_pass(self) -> NativePass:
+        shapes: list[tuple[int, ...]] = [(self.num_users, self.rank), (self.num_items, self.rank)]
+        return NativePass(FACTOR_PASS, FactorModel, shapes, SQUARES, self.l2)
+
+    @override
+    def data_of_pass(self, rows: tuple[torch.Tensor, ...] | None) -> Sequence[torch.Tensor]:
+        return self.rarity, *(rows[:2] if rows else (self.rows, self.values))
+
+    def torch_loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
         """Return half the mean squared error over the batch, plus its part of the regulariser."""
         rows, values, *shares = self.rows_of(samples)
         left, right = model(rows[:, 0], rows[:, 1] - self.num_users)  # (batch, rank) each

@@ -16,10 +16,11 @@ from typing_extensions import override
 
 from harness.data_files import datasets, libsvm
 from harness.errors import UserError, require
+from harness.kernels.minibatch import SPARSE_PASS
 from harness.kernels.sparse_linear import SparseLinearKernel
 from harness.kernels.sparse_rows import SparseRows
-from harness.problems.base import Problem
 from harness.problems.batch import Layout, Samples
+from harness.problems.native_loss import NativeLoss, NativePass
 from harness.problems.synthetic import Popularity, sparse_rows
 from harness.rules import BelowOne, Natural, NonNegative, Several, Within
 
@@ -39,7 +40,7 @@ class LinearModel(nn.Module):
 
 
 @dataclass(frozen=True)
-class SparseLinear(Problem):
+class SparseLinear(NativeLoss):
     """A linear model on sparse rows: f(w) = 1/n sum_i l(x_i . w, y_i) + l2/2 |w|^2, y_i = -1 or +1.
 
     Args:
@@ -151,7 +152,15 @@ class SparseLinear(Problem):
         end = int(offsets[stop]) if stop < len(offsets) else len(indices)
         return indices[begin:end], values[begin:end], offsets[start:stop] - begin, labels[start:stop]
 
-    def loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
+    @override
+    def describe_pass(self) -> NativePass:
+        return NativePass(SPARSE_PASS, LinearModel, [(self.rows.num_features, 1)], self.loss_code, self.l2)
+
+    @override
+    def data_of_pass(self, rows: tuple[torch.Tensor, ...] | None) -> Sequence[torch.Tensor]:
+        return rows or (self.rows.indices, self.rows.values, self.rows.indptr, self.labels)
+
+    def torch_loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
         """Return the mean of l over the batch, plus the regulariser."""
         *rows, labels = self.rows_of(samples)
         mean = self.pointwise(model(*rows), labels).mean()

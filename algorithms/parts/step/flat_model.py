@@ -70,8 +70,8 @@ class FlatModel:
         mesh: WorkerMesh | None = None,
     ) -> None:
         self.module, self._algorithm, self._problem = module, algorithm, problem
-        guard = not is_ours(type(algorithm).__module__)
-        self.weights, self.gradient = flatten_(module, weights, layout=layout, guard=guard)
+        self._is_guarded = not is_ours(type(algorithm).__module__)
+        self.weights, self.gradient = flatten_(module, weights, layout=layout, guard=self._is_guarded)
         self.layout, self.unused = layout_behind(self.gradient), UnusedParameters(module)
         self._loss = algorithm.loss_of(problem, module)
         self._is_data_parallel = bool(worker) or _has_one_model(algorithm)
@@ -90,7 +90,10 @@ class FlatModel:
     def backward(self, batch: Samples, first_forward: Block | None = None) -> None:
         """Accumulate the gradient of a batch's loss, weighted so that the workers' mean is the global gradient."""
         passes = self._algorithm.micro_batches_of(self._problem, batch)
-        backward(self._loss, batch, passes, nullcontext, first_forward or self.first_forward, self._weighing)
+        # Autograd's bookkeeping takes as long as a native pass over 500 sparse rows.
+        may_bypass = passes == 1 and self._algorithm.autocast is None and not self._is_guarded
+        if not (may_bypass and self._problem.add_gradient_natively(self.module, batch)):
+            backward(self._loss, batch, passes, nullcontext, first_forward or self.first_forward, self._weighing)
         if self._is_data_parallel:  # the -0.0 marks must not overwrite what the algorithm has written into the gradient
             self._marked = self.unused.mark() if self.gradient._version == self._zeroed else self.unused.names()
 

@@ -25,6 +25,7 @@ from hardware.simulated.devices.pace import drawn
 from hardware.simulated.torch_backend.operators import ALLOCATE, MOVE, PICK
 from harness.errors import UserError, require
 from harness.kernels.base import Kernel
+from harness.kernels.minibatch import count_work, is_pass
 from harness.rules import Component, Fraction, NonNegative, Positive, UpToOne, optional
 
 Charge = Callable[[float, float], None]  # seconds to launch an operator, seconds to run it
@@ -144,7 +145,8 @@ class Roofline(Compute):
         memory_bytes_per_s: memory bandwidth of one worker.
         operator_overhead_s: time to dispatch one operator.
         nonzero_s: time to read and write one nonzero in the native sparse kernel, with the model in the core's own
-            caches; other kernels cost a multiple of it (`Kernel.relative_cost`); None if native kernels cannot run.
+            caches; other kernels (`Kernel.relative_cost`) and native passes of minibatches cost a multiple of it; None
+            if native kernels cannot run.
         kernel_latency_s: time of an operator on the device besides its flops and bytes, to start and to drain.
         backward_overhead_s: time to dispatch one operator in a backward pass, beyond `operator_overhead_s`. For
             accelerators the autograd engine runs in a thread of its own. Negative if the engine, which is compiled, is
@@ -275,6 +277,9 @@ class Roofline(Compute):
         name = operator.overloadpacket.__name__
         if name in ALLOCATE:
             return 0.0
+        if is_pass(operator):
+            assert self.nonzero_s is not None
+            return self.nonzero_s * count_work(operator, inputs)
         loaded = tensors_read(operator, name, inputs, options)
         stored = tensors_written(operator, inputs, options, output)
         moved = nbytes(stored) + (sum(map(distinct_bytes, loaded.values())) if self.streams else nbytes(loaded))

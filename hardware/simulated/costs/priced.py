@@ -8,6 +8,7 @@ import torch
 
 from hardware.simulated.costs.counts.flops import LINEAR_ALGEBRA, counted
 from hardware.simulated.torch_backend.operators import ALLOCATE, LIKE, MOVE, NEW, OVERWRITE, PICK
+from harness.kernels.minibatch import is_pass
 
 _LISTED = {*LINEAR_ALGEBRA, *ALLOCATE, *LIKE, *MOVE, *NEW, *OVERWRITE, *PICK}
 _ONE_PASS = re.compile(  # kernels that do go over their tensors about once, so that this is their price
@@ -32,7 +33,7 @@ def has_price(operator: Any) -> bool:
     if counted(operator) is not None or operator.namespace in ("c10d", "_c10d_functional", "_dtensor", "fsdp"):
         return True
     if operator.namespace != "aten" or "ctc" in name:
-        return False
+        return is_pass(operator)
     related = getattr(torch.ops.aten, name.removesuffix("_"), operator.overloadpacket)  # not all overloads have tags
     tags = {tag for overload in related.overloads() for tag in getattr(related, overload).tags} | set(operator.tags)
     return name in _LISTED or bool(tags & _TAGS) or _ONE_PASS.fullmatch(name) is not None

@@ -1,0 +1,142 @@
+"""Problems whose minibatches have a native forward and backward pass (harness/kernels/minibatch.py).
+
+`loss` uses the pass where it gives what `torch_loss` gives, up to rounding, and `torch_loss` everywhere else: on GPUs,
+with fake tensors, autocast or another dtype, under `torch.compile`, for a model with hooks or frozen parameters, and in
+a user's subclass. The pass is one node of autograd's graph, so DDP, FSDP and hooks on parameters work as usual.
+"""
+
+from abc import abstractmethod
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor, nn
+from torch.autograd.graph import increment_version
+from typing_extensions import override
+
+from harness.environment.torch_private import _has_any_global_hook
+from harness.kernels.minibatch import are_passes_allowed
+from harness.problems.base import Problem
+from harness.problems.batch import Batch, Samples, rows_from_reader
+
+
+class NativePass(NamedTuple):
+    """An operator of harness/kernels/minibatch.py, and the models for which it computes a problem's loss.
+
+    Args:
+        shapes: the shapes of the model's parameters, in their order.
+    """
+
+    operator: Any
+    model_class: type[nn.Module]
+    shapes: list[tuple[int, ...]]
+    loss_code: int
+    l2: float
+
+
+@dataclass(frozen=True)
+class NativeLoss(Problem):
+    """A problem with a native pass for minibatches."""
+
+    @abstractmethod
+    def torch_loss(self, model: nn.Module, samples: Samples) -> Tensor:
+        """Return the loss of a batch, computed by torch's operators alone."""
+
+    @abstractmethod
+    def describe_pass(self) -> NativePass:
+        """Return the native pass."""
+
+    @abstractmethod
+    def data_of_pass(self, rows: tuple[Tensor, ...] | None) -> Sequence[Tensor]:
+        """Return the operator's `data` for the result of `gather`, or with None for the whole training set."""
+
+    @override
+    def loss(self, model: nn.Module, samples: Samples) -> Tensor:
+        weights = self._native_weights(model, samples)
+        if not weights:
+            return self.torch_loss(model, samples)
+        run = partial(self._run_pass, samples)
+        return _Pass.apply(run, partial(self.torch_loss, model, samples), *weights)
+
+    @override
+    def add_gradient_natively(self, model: nn.Module, samples: Samples) -> bool:
+        weights = self._native_weights(model, samples)
+        gradients = [each.grad for each in weights if _takes_gradient_directly(each)]
+        if not weights or len(gradients) < len(weights):
+            return False
+        self._run_pass(samples, weights, gradients)
+        increment_version(gradients)  # type: ignore[arg-type]
+        return True
+
+    def _run_pass(self, samples: Samples, weights: Sequence[Tensor], gradients: Sequence[Tensor | None]) -> Tensor:
+        """Add the gradient of a batch's loss to `gradients`, and return the loss."""
+        native = self.describe_pass()
+        rows = samples.rows if isinstance(samples, Batch) else rows_from_reader(self, samples)
+        chosen = samples if rows is None else None
+        with torch.no_grad():
+            return native.operator(weights, gradients, self.data_of_pass(rows), chosen, native.loss_code, native.l2)
+
+    def _native_weights(self, model: nn.Module, samples: Samples) -> list[Tensor]:
+        """Return the model's parameters if the native pass applies; else an empty list."""
+        if torch.compiler.is_compiling() or not (torch.is_grad_enabled() and are_passes_allowed()):
+            return []
+        if self.runs_user_code or torch.is_autocast_enabled("cpu") or not _is_plain_batch(samples):
+            return []
+        native = self.describe_pass()
+        if type(model) is not native.model_class or _is_call_changed(model):
+            return []
+        weights: list[Any] = [*model._parameters.values()]
+        dtype = getattr(torch, self.dtype)
+        is_plain = all(_is_plain_parameter(each, dtype) for each in weights)
+        return weights if is_plain and [each.shape for each in weights] == native.shapes else []
+
+
+class _Pass(torch.autograd.Function):
+    """Computes the gradients together with the loss, while the rows are in the cache, and scales them in `backward`."""
+
+    @staticmethod
+    def forward(ctx: Any, run: Callable[..., Tensor], by_torch: Callable[[], Tensor], *weights: Tensor) -> Tensor:
+        gradients = [torch.zeros_like(each) for each in weights]
+        loss = run(weights, gradients)
+        ctx.save_for_backward(*gradients)
+        ctx.by_torch = by_torch
+        ctx.weights = weights
+        return loss
+
+    @staticmethod
+    def backward(ctx: Any, *of_loss: Tensor) -> tuple[Tensor | None, ...]:
+        if torch.is_grad_enabled():  # `create_graph` asks for gradients that can be differentiated again
+            return None, None, *torch.autograd.grad(ctx.by_torch(), ctx.weights, of_loss, create_graph=True)
+        return None, None, *[gradient * of_loss[0] for gradient in ctx.saved_tensors]
+
+
+def _is_plain_batch(samples: Samples) -> bool:
+    """Return whether a batch is not empty, and consists of rows or of integer indices on the CPU."""
+    if isinstance(samples, Batch):
+        return len(samples) > 0 and all(type(each) is Tensor and each.is_cpu for each in samples.rows)
+    if type(samples) is not Tensor or not samples.is_cpu:
+        return False
+    return samples.dtype in (torch.int32, torch.int64) and samples.dim() == 1 and samples.numel() > 0
+
+
+def _is_plain_parameter(parameter: Tensor, dtype: torch.dtype) -> bool:
+    if type(parameter) is not nn.Parameter:
+        return False
+    return parameter.is_cpu and parameter.requires_grad and parameter.dtype == dtype and parameter.is_contiguous()
+
+
+def _is_call_changed(model: nn.Module) -> bool:
+    """Return whether calling a model does more than its class's `forward`, which the native pass replaces."""
+    has_hooks = model._forward_hooks or model._forward_pre_hooks or model._backward_hooks or model._backward_pre_hooks
+    is_replaced = "forward" in vars(model) or model._compiled_call_impl is not None
+    return bool(has_hooks or is_replaced or _has_any_global_hook())
+
+
+def _takes_gradient_directly(parameter: Tensor) -> bool:
+    """Return whether a parameter has a dense `grad` to add to, and no hook that autograd would have to call."""
+    gradient = parameter.grad
+    if type(gradient) is not Tensor or parameter._backward_hooks or parameter._post_accumulate_grad_hooks:
+        return False
+    return gradient.layout is torch.strided and gradient.dtype == parameter.dtype and gradient.is_contiguous()
