@@ -31,6 +31,7 @@ ROOT = Path(__file__).parents[1]
 IMPORTED = (
     "warm_imports",
     "harness.records.wandb_runs",
+    "harness.compare.reports.report",
     "hardware.simulated.machine",
     "harness.commands.launch.launch",
 )

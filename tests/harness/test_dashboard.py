@@ -5,12 +5,16 @@ import json
 import sys
 
 import pytest
+from commands import module
+from patience import PATIENCE_S
 from run_folders import write_run, write_twins
 from trained_runs import write_sweep
 
 from harness.commands.dashboard import dashboard
 from harness.commands.sweeps.ending import conclude
 from harness.errors import UserError
+from harness.records import wandb_log
+from harness.records.record import Record
 from harness.terminal.commands import typed
 
 WORKERS = "summary:run/num_workers"
@@ -93,6 +97,23 @@ def test_a_sweep_ends_with_its_report_and_its_workspace(tmp_path, capsys, is_on_
     said = capsys.readouterr().out
     assert "report.html" in said and "<html" in (sweep / "report.html").read_text()
     assert (tmp_path / "wandb").exists() == ("WANDB_MODE=online" in said) == is_on_wandb
+
+
+@pytest.mark.slow
+def test_the_winners_of_a_tuning_are_runs_with_curves_in_its_workspace(tmp_path):
+    settings = ["algorithm=all_reduce", "hardware=sim_ethernet", "hardware.num_workers=2", "problem=least_squares"]
+    settings += ["problem.samples=100", "problem.features=4", "problem.condition=2", "target.loss=0.1"]
+    settings += ["tracking.project=mine", "tracking.id=one", "--seeds=2", "--jobs=1"]
+    done = module("harness.commands.tune", *settings, cwd=tmp_path, timeout_s=10 * PATIENCE_S)
+    assert done.returncode == 0 and "WANDB_MODE=online" in done.stdout, done
+    winners = [Record(each) for each in tmp_path.glob("runs/tunings/*/runs/*")]
+    shown = saved(tmp_path / "runs")[0]["filters"]["filters"][0]["value"]
+    assert len(shown) == 2 and set(shown) == {each.manifest()["id"] for each in winners}
+    for each in winners:
+        (file,) = tmp_path.glob(f"runs/wandb/offline-run-*/run-{each.manifest()['id']}.wandb")
+        kinds = [wandb_log.field_numbers(record) for record in wandb_log.read_records(file.read_bytes())]
+        assert kinds.count({wandb_log.HISTORY}) == len(each.rows()) > 1
+        assert repr(each.summary()["speedup/time_to_target"]).encode() in file.read_bytes()
 
 
 def test_a_failure_to_draw_does_not_fail_a_sweep(tmp_path, capsys, monkeypatch):

@@ -9,6 +9,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from harness.commands.dashboard import end_with_workspace, update_runs
 from harness.commands.tune import lines, pool
 from harness.commands.tune.answer import Contest, Entry
 from harness.commands.tune.cases import Case, Row, rows_of
@@ -125,6 +126,9 @@ def _write(
             console.say(f"W&B: {_upload(tracking, answers, given.settings)}")
         except (UserError, ImportError) as error:
             console.say(f"note: {error}")
+        if folder is not None:
+            winners = [path.parent for path in sorted(folder.glob("runs/*/summary.json"))]
+            console.say("\n".join([*update_runs(winners), *end_with_workspace(folder)]))
 
 
 def _described(scaling: Scaling) -> dict[str, Any]:

@@ -41,7 +41,7 @@ def run_trial(trial: Trial) -> Result:
     case = trial.case
     assert isinstance(case, Case)
     own = [] if case.is_sequential else as_overrides(trial.settings)
-    own += [f"seed={trial.seed}", "baseline=none", *(["tracking=files"] if case.folder else [])]
+    own += [f"seed={trial.seed}", "baseline=none"]
     own += [f"budget.steps={case.steps}", "budget.epochs=null", "target.resolution=null"] if case.steps else []
     try:
         config = case.config(*own)
@@ -53,10 +53,9 @@ def run_trial(trial: Trial) -> Result:
         return _timed(setup)
     if not case.folder:
         return tried(baseline or setup, trial.seed, trial.stop_epochs)
+    setup = replace(setup, tracking=Files())  # W&B gets the record at the end of the tuning, with its speedups
     if baseline is not None:
-        return _baseline(
-            final_baseline(replace(setup, tracking=Files()), trial.settings, trial.seed, trial.stop_epochs)
-        )
+        return _baseline(final_baseline(setup, trial.settings, trial.seed, trial.stop_epochs))
     own_part = OmegaConf.masked_copy(config, [str(key) for key in config if key != "hydra"])
     settings = cast(dict[str, Any], OmegaConf.to_container(own_part, resolve=True))
     return _recorded(until_target(setup, trial.seed, trial.stop_epochs), settings, notices, Path(case.folder))
@@ -65,7 +64,9 @@ def run_trial(trial: Trial) -> Result:
 def _recorded(setup: Setup, config: dict[str, Any], notices: list[str], folder: Path) -> Result:
     budget = setup.settings.budget
     config["budget"] |= {"epochs": budget.epochs, "until_target": budget.until_target}
-    info = run_info(setup, config, None)
+    if "id" in config["tracking"]:
+        config["tracking"]["id"] = None  # an id names one run, and a tuning has many
+    info = replace(run_info(setup, config, None), group=folder.parent.name)
     directory = (
         folder / f"{setup.choices['algorithm']}-{setup.choices['hardware']}-w{info.num_workers}-s{info.seed}-{info.id}"
     )
