@@ -1,6 +1,9 @@
 """Measures this machine, so that the simulator can predict it: `twinclock calibrate`.
 
-everything.py      all constants that hardware=sim_here needs, in about three minutes
+on_demand.py       checks the stored calibration before a command, and adds the parts that it lacks
+parts.py           the parts of a calibration, and which of them a run needs
+drift.py           short probes of the machine's speed, by which stored constants are rescaled
+everything.py      measures all parts in about three minutes, or some of them in half a minute
 rounds.py          one round of all measurements that are repeated, and the order of the fits
 deadlines.py       gives each measurement a deadline, in the process of measuring_process.py
 memory.py          caches, sockets and locks, on two cores at a time, with the compiled loops of probes.py

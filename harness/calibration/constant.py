@@ -97,7 +97,8 @@ def medians(rounds: Iterable[Iterable[Constant]]) -> Iterator[Constant]:
     for same in zip(*rounds, strict=True):
         values = [constant.value for constant in same]
         middle = same[values.index(statistics.median_low(values))]
-        yield replace(middle, spread=middle_half(values) / middle.value if middle.value else None)
+        value = statistics.median(values) if isinstance(middle.value, float) else middle.value
+        yield replace(middle, value=value, spread=middle_half(values) / value if value else None)
 
 
 def middle_half(values: Sequence[float]) -> float:

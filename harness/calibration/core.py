@@ -86,7 +86,7 @@ def _cases() -> tuple[SparseLinearKernel, dict[str, tuple[torch.Tensor, Access]]
 
 def _passes(kernel: SparseLinearKernel, cases: dict[str, tuple[torch.Tensor, Access]]) -> Iterator[Constant]:
     """Time the kernel in all cases in turn."""
-    each_s = {case: _pass_s(kernel, order, access) for case, (order, access) in cases.items()}
+    each_s = {case: pass_s(kernel, order, access) for case, (order, access) in cases.items()}
     nonzeros = len(kernel.rows.values)
     how = f"sparse logistic, float32, {NONZEROS:g} nonzeros a row"
     yield Constant("nonzero_s", each_s["random"] / nonzeros, f"{how}, random rows prefetched")
@@ -115,7 +115,9 @@ def forgotten_s(cpu: int, cache_bytes: int, line_bytes: int) -> float:
     order = torch.from_numpy(np.random.default_rng(0).permutation(FEWER).astype(np.int32))
     seconds, misses = [], []
     for num_features in (cache_bytes // 8 // 4, 2 * cache_bytes // 4):
-        kernel, times, cache = _uniform(FEWER, num_features), np.zeros(TRIALS + 1), CoreCache(cache_bytes, line_bytes)
+        kernel = uniform_kernel(FEWER, num_features)
+        times = np.zeros(TRIALS + 1)
+        cache = CoreCache(cache_bytes, line_bytes)
         probes.on_cores([cpu], [partial(_time_passes, kernel, order, times)])
         seconds.append(float(np.quantile(times[1:], LOW)))
         model = torch.zeros(num_features)
@@ -125,7 +127,7 @@ def forgotten_s(cpu: int, cache_bytes: int, line_bytes: int) -> float:
 
 
 @lru_cache(maxsize=2)
-def _uniform(num_samples: int, num_features: int) -> SparseLinearKernel:
+def uniform_kernel(num_samples: int, num_features: int) -> SparseLinearKernel:
     """Return a kernel on rows whose features are all equally frequent."""
     rows, labels = sparse_rows(num_samples, num_features, NONZEROS, label_noise=0.05, seed=0, popularity="uniform")
     return SparseLinearKernel(rows.to(torch.float32), labels.float(), LOGISTIC)
@@ -134,10 +136,11 @@ def _uniform(num_samples: int, num_features: int) -> SparseLinearKernel:
 def _time_passes(kernel: SparseLinearKernel, order: torch.Tensor, times: np.ndarray) -> None:
     """Write the seconds of passes over `order` to `times`."""
     for turn in range(len(times)):
-        times[turn] = _pass_s(kernel, order, Access())
+        times[turn] = pass_s(kernel, order, Access())
 
 
-def _pass_s(kernel: SparseLinearKernel, order: torch.Tensor, access: Access) -> float:
+def pass_s(kernel: SparseLinearKernel, order: torch.Tensor, access: Access) -> float:
+    """Return the seconds of a kernel's pass over the rows in `order`."""
     weights = torch.zeros(kernel.num_coordinates)
     kernel.warm_up(weights, access)
     chunks = order.split(CHUNK)

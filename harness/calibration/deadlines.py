@@ -4,16 +4,18 @@ A measurement may take `FIRST_S` the first time, when it compiles, and after tha
 taken. On a slow or busy machine the deadlines are longer.
 """
 
+import gc
 import math
 import os
 import sys
 import time
 from collections.abc import Callable
 from functools import partial
-from importlib import import_module
 from typing import Any
 
+from hardware.real.workers.fork_server import start_fork_server
 from harness.calibration.measuring_process import MeasuringProcess, temporary_folder
+from harness.environment.importing import import_without_collecting
 from harness.errors import UserError, WorkerFailed, require
 
 VARIABLE = "TWINCLOCK_CALIBRATION_PATIENCE"  # this environment variable multiplies all deadlines
@@ -33,6 +35,10 @@ class Overdue(WorkerFailed):
 class Deadlines:
     """Runs measurements in a `MeasuringProcess`, which is started for the first measurement.
 
+    Args:
+        starts_workers: whether measurements will start workers. Their fork server then imports torch at the same time
+            as the process does.
+
     Attributes:
         say: prints a line for the user.
 
@@ -40,7 +46,8 @@ class Deadlines:
         UserError: if the environment variable is not a positive number.
     """
 
-    def __init__(self, say: Callable[[str], None] | None = None) -> None:
+    def __init__(self, say: Callable[[str], None] | None = None, starts_workers: bool = False) -> None:
+        self._starts_workers = starts_workers
         self.say = say or partial(print, file=sys.stderr)
         self._patience, self._slowness = _patience(), 1.0
         self._process: MeasuringProcess | None = None
@@ -87,6 +94,8 @@ class Deadlines:
     def _start(self) -> None:
         self._process, self._slowness = MeasuringProcess(), 1.0
         self._process.folders.append(self._answer(temporary_folder, START_S)[0])
+        if self._starts_workers:
+            self._answer(partial(_start_server, MODULE), START_S)
         self._slowness = max(1.0, self._answer(partial(_import, MODULE), START_S)[1] / USUAL_START_S)
 
     def _timed(self, name: str, measure: Callable[[], Any], first_s: float) -> Any:
@@ -117,8 +126,13 @@ class _NoAnswer(Exception):
     """The process has not answered. The message gives the reason, and reads on from a measurement's name."""
 
 
+def _start_server(module: str) -> None:
+    start_fork_server([module])
+
+
 def _import(module: str) -> None:
-    import_module(module)
+    import_without_collecting(module)
+    gc.freeze()  # otherwise every full collection of a fit would scan torch's objects
 
 
 def _crowding() -> float:

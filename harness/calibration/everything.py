@@ -1,16 +1,18 @@
-"""Measures everything that decides the time of a run on this machine, in about three minutes, and stores it."""
+"""Measures what decides the time of a run on this machine, and stores it: all of it thoroughly, or parts quickly."""
 
 import datetime
 import fcntl
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Set
 from contextlib import closing, contextmanager
 from functools import partial
+from itertools import count
 
 from hardware.real.machine import RealMachine
-from harness.calibration import files, memory, twins
+from harness.calibration import drift, files, memory, parts, twins
 from harness.calibration.constant import Constant, warning
 from harness.calibration.deadlines import Deadlines
+from harness.calibration.files import Stored
 from harness.calibration.rounds import Rounds
 from harness.records import stored_calibration
 from harness.terminal.progress import Progress
@@ -19,6 +21,8 @@ SEATS = ("sockets", "cores_per_socket", "cores")
 LEAST_ROUNDS = 3
 MEASURING_S = 115.0  # no further round begins after this time
 FITTING_S = 30.0  # the approximate time of the fits
+QUICK_ROUNDS = range(2, 7)  # the numbers of rounds that a quick calibration may have
+QUICK_S = 15.0  # a further round begins only if it will end by this time, which includes the start
 
 
 class Calibration:
@@ -26,26 +30,54 @@ class Calibration:
 
     Args:
         deadlines: runs the measurements; None for a default that prints its notes to standard error.
+        chosen: the parts to measure.
+        earlier: a calibration to which these parts are added quickly; None to measure all parts thoroughly.
 
     Attributes:
         rounds: measures all other constants, one round at a time.
+        probes: the samples of the machine's speed between the measurements.
     """
 
-    def __init__(self, deadlines: Deadlines | None = None) -> None:
+    def __init__(
+        self, deadlines: Deadlines | None = None, chosen: Set[str] = frozenset(parts.ALL), earlier: Stored | None = None
+    ) -> None:
         memory.check_system()
-        machine, self._deadlines = twins.real(None), deadlines or Deadlines()
-        layout = self._deadlines.call("measuring main memory", partial(memory.layout, machine.topology))
-        self._sizes = [*layout, *seats(machine)]
-        self.rounds = Rounds(machine.topology, machine.workers_offered, self._deadlines)
+        machine = twins.real(None)
+        topology = machine.topology
+        self._deadlines = deadlines or Deadlines(starts_workers=True)
+        is_quick = earlier is not None
+        self._chosen = chosen
+        self._earlier = earlier or Stored([], frozenset())
+        self._sizes = [*memory.read_sizes(topology), *seats(machine)]
+        if parts.SIBLINGS in chosen:
+            self._sizes += self._deadlines.call("measuring hyperthreads", partial(memory.measure_siblings, topology))
+        if parts.CACHES in chosen:
+            measure = partial(memory.measure_main_memory, topology, is_quick)
+            self._sizes += self._deadlines.call("measuring main memory", measure)
+        self.rounds = Rounds(topology, machine.workers_offered, self._deadlines, chosen, is_quick)
+        self.probes = drift.Probes(topology, [drift.STEP, drift.KERNEL] if parts.KERNELS in chosen else [drift.STEP])
 
     def write(self) -> list[Constant]:
         """Fit the machine's constants, write them to the file that `hardware=sim_here` reads, and return them."""
+        earlier = self._earlier
+        times = self.probes.times
+        factors = drift.find_factors(earlier.probes or {}, times)
+        known = drift.rescale_constants(earlier.constants, factors) if factors else earlier.constants
         with closing(self._deadlines):
-            found = self.rounds.constants(self._sizes)
-        files.write_all(
-            stored_calibration.path(), f"{stored_calibration.processor()}, measured {datetime.date.today()}", found
+            found = self.rounds.constants([*known, *self._sizes])
+        if parts.CACHES in self._chosen:
+            times[drift.LINE] = next(each.value for each in found if each.name == "same_socket_s")
+        was_disturbed = earlier.was_disturbed or self.probes.are_disturbed
+        store_calibration(
+            Stored(found, earlier.parts | self._chosen, {**(earlier.probes or {}), **times}, was_disturbed)
         )
         return found
+
+
+def store_calibration(stored: Stored) -> None:
+    """Write a calibration to the file that `hardware=sim_here` reads."""
+    machine = f"{stored_calibration.processor()}, measured {datetime.date.today()}"
+    files.write_stored(stored_calibration.path(), machine, stored)
 
 
 def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda constant: None) -> list[Constant]:
@@ -63,7 +95,7 @@ def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda cons
     files.check_folder(stored_calibration.path().parent, stored_calibration.VARIABLE)
     begin_s = time.monotonic()
     with (
-        closing(Deadlines(progress.say)) as deadlines,
+        closing(Deadlines(progress.say, starts_workers=True)) as deadlines,
         progress.phase("calibrating this machine", 100, of="%", rate="") as update,
     ):
         update(0)
@@ -71,7 +103,7 @@ def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda cons
         rounds = calibration.rounds
         while not rounds.is_over and (len(rounds.times) < LEAST_ROUNDS or time.monotonic() < begin_s + MEASURING_S):
             update(min(99, int(100 * (time.monotonic() - begin_s) / (MEASURING_S + FITTING_S))))
-            rounds.measure()
+            rounds.measure(calibration.probes.sample)
         found = calibration.write()
         update(100)
     for constant in found:
@@ -81,20 +113,50 @@ def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda cons
     return found
 
 
+def calibrate_parts(lacking: Set[str], earlier: Stored, progress: Progress) -> None:
+    """Measure some parts in a few rounds, and store them together with an earlier calibration.
+
+    Raises:
+        Overdue: if a measurement of the first round, or a fit, does not end.
+    """
+    until_s = time.monotonic() + QUICK_S
+    with (
+        closing(Deadlines(progress.say, starts_workers=True)) as deadlines,
+        progress.phase("calibrating this machine", 100, of="%", rate="") as update,
+    ):
+        update(0)
+        calibration = Calibration(deadlines, parts.add_companions(lacking), earlier)
+        percents = count(25, 8)  # the start takes about a quarter of the time, and so do the fits
+
+        def sample_and_show() -> None:
+            calibration.probes.sample()
+            update(min(75, next(percents)))
+
+        for done in range(1, QUICK_ROUNDS.stop):
+            begin_s = time.monotonic()
+            calibration.rounds.measure(sample_and_show)
+            if done in QUICK_ROUNDS and 2 * time.monotonic() - begin_s > until_s:
+                break
+        calibration.write()
+        update(100)
+    if calibration.probes.are_disturbed:
+        progress.say("warning: other programs disturbed the calibration, so it is repeated once the machine is idle")
+
+
 def calibrate_once(progress: Progress) -> None:
-    """Calibrate this machine if that has not been done; wait if another process is doing it."""
+    """Calibrate this machine thoroughly if there is no calibration; wait if another process is doing it."""
     if stored_calibration.path().is_file():
         return
     memory.check_system()
     files.check_folder(stored_calibration.path().parent, stored_calibration.VARIABLE)
-    with _alone(progress):
+    with lock_calibration(progress):
         if not stored_calibration.path().is_file():
             progress.say("note: the simulator calibrates this machine first, once, in about three minutes")
             calibrate(progress)
 
 
 @contextmanager
-def _alone(progress: Progress) -> Iterator[None]:
+def lock_calibration(progress: Progress) -> Iterator[None]:
     """Hold a lock between processes, since two calibrations at once would disturb each other."""
     with stored_calibration.path().with_suffix(".lock").open("w") as lock:
         try:

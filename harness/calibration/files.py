@@ -1,9 +1,14 @@
-"""Writes this machine's hardware YAML files, with every constant and how it was measured."""
+"""Writes this machine's hardware YAML files, with every constant and how it was measured, and reads them again."""
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any, cast
 
+from omegaconf import OmegaConf
+
+from harness.calibration import parts
 from harness.calibration.constant import Constant
 from harness.errors import UserError
 from harness.records.stored_calibration import VARIABLE
@@ -69,6 +74,22 @@ UNITS = {  # the comment for each constant that `hardware=sim_here` needs
 }
 
 
+@dataclass(frozen=True)
+class Stored:
+    """The content of a calibration's file.
+
+    Args:
+        parts: the parts that were measured. The constants of the others are placeholders.
+        probes: the seconds of the probes of drift.py at which the constants hold; None if they are not known.
+        was_disturbed: whether other programs used the cores during a measurement.
+    """
+
+    constants: Sequence[Constant]
+    parts: frozenset[str]
+    probes: Mapping[str, float] | None = None
+    was_disturbed: bool = False
+
+
 def write(folder: Path, name: str, machine: str, found: Sequence[Constant]) -> list[Path]:
     """Write hardware/memory/<name>.yaml and hardware/compute/<name>.yaml into a folder for --config-dir.
 
@@ -82,7 +103,7 @@ def write(folder: Path, name: str, machine: str, found: Sequence[Constant]) -> l
     memory = [
         f"# Sockets, caches and locks of {machine}",
         "_target_: hardware.simulated.shared_memory.memory.SharedMemory",
-        *(_line(known[field], unit) for field, unit in MEMORY.items()),
+        *(_line(known[key], unit) for key, unit in MEMORY.items()),
         "pin_policy: spread  # workers round robin over the sockets; fill: all cores of one socket before the next's; "
         "siblings: both hardware threads of one core before the next",
         "memory_policy: interleave  # default NUMA policy of tensors: first_touch, interleave or bind:<socket>",
@@ -97,7 +118,7 @@ def write(folder: Path, name: str, machine: str, found: Sequence[Constant]) -> l
         "flops_per_s:  # by dtype, flop/s",
         *(f"  {_line(as_float32, 'flop/s', dtype)}" for dtype in ("float16", "bfloat16")),
         *(f"  {_line(constant, 'flop/s', dtype)}" for dtype, constant in flops.items()),
-        *(_line(known[field], unit) for field, unit in CORE.items()),
+        *(_line(known[key], unit) for key, unit in CORE.items()),
         "matmul_precision: null  # a name above, at whose rate all matmuls run, whatever their dtype",
         "kernel_latency_s: 0.0  # s; a CPU has no device to start a kernel on",
         "backward_overhead_s: 0.0  # s; none beyond operator_overhead_s",
@@ -107,11 +128,12 @@ def write(folder: Path, name: str, machine: str, found: Sequence[Constant]) -> l
     return [_put(folder / "hardware" / group / f"{name}.yaml", lines) for group, lines in groups.items()]
 
 
-def write_all(path: Path, machine: str, found: Sequence[Constant]) -> None:
+def write_all(path: Path, machine: str, found: Sequence[Constant], more: Sequence[str] = ()) -> None:
     """Write the constants of a machine, by group, as `harness.records.stored_calibration` reads them.
 
     Args:
         machine: the name of the machine, and the date, for a comment.
+        more: lines to append.
 
     Raises:
         UserError: if the file cannot be written; an existing file is then unchanged.
@@ -128,8 +150,49 @@ def write_all(path: Path, machine: str, found: Sequence[Constant]) -> None:
             if parent:
                 lines.append(f"  {parent}:")
             lines += [f"{'    ' if parent else '  '}{row}" for row in rows]
-    partial = _put(path.with_suffix(".partial"), lines, VARIABLE)
+    partial = _put(path.with_suffix(".partial"), [*lines, *more], VARIABLE)
     partial.replace(path)
+
+
+def write_stored(path: Path, machine: str, stored: Stored) -> None:
+    """Write a calibration as `write_all` does, with its parts and the times of its probes."""
+    probes = ", ".join(f"{name}: {_text(seconds)}" for name, seconds in (stored.probes or {}).items())
+    more = [
+        "measured:",
+        f"  parts: [{parts.list_parts(stored.parts)}]",
+        f"  probes: {{{probes}}}  # the constants hold while a check finds these times",
+        f"  was_disturbed: {_text(stored.was_disturbed)}  # whether other programs used the cores",
+    ]
+    write_all(path, machine, stored.constants, more)
+
+
+def read_stored(path: Path) -> Stored:
+    """Read a calibration with its comments. A file of an earlier version has all parts, and no probes."""
+    groups = cast(dict[str, Any], OmegaConf.to_container(OmegaConf.load(path)))
+    measured = groups.pop("measured", {})
+    comments = dict(_read_comments(path))
+    constants = []
+    for key, value in _flatten(groups):
+        group, _, name = key.partition(".")
+        how = comments.get(key, "").removeprefix(f"{UNITS.get(name)}; ")
+        constants.append(Constant(key if group in ("network", "protocol") else name, value, how))
+    done = frozenset(measured.get("parts", parts.ALL))
+    return Stored(constants, done, measured.get("probes"), measured.get("was_disturbed", False))
+
+
+def _flatten(node: Mapping[Any, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    for key, value in node.items():
+        yield from _flatten(value, f"{prefix}{key}.") if isinstance(value, dict) else [(f"{prefix}{key}", value)]
+
+
+def _read_comments(path: Path) -> Iterator[tuple[str, str]]:
+    """Yield the dotted key and the comment of each line of a file that `write_all` has written."""
+    keys: list[str] = []
+    for line in path.read_text().splitlines():
+        setting, _, comment = line.partition("  # ")
+        depth = (len(line) - len(line.lstrip())) // 2
+        keys[depth:] = [setting.partition(":")[0].strip()]
+        yield ".".join(keys), comment
 
 
 def full_name(name: str) -> str:

@@ -19,6 +19,7 @@ Usual = Callable[[np.ndarray], np.ndarray]  # reduces times of shape (rounds, ca
 
 STALLED = 2.0  # a round's time is capped at this multiple of the case's median
 NUDGE = 0.1  # the finite-difference step of a constant, relative to its typical value
+SPREAD_ROUNDS = 3  # fewer rounds tell nothing about the spread, and are not fitted one by one
 NOTHING = 1e-3  # a constant below this fraction of its typical value counts as 0
 
 
@@ -84,14 +85,14 @@ def fit(
         predicted = model(constants(at))
         return np.log(np.maximum([predicted[case] for case in cases], np.finfo(float).tiny)) - wanted
 
+    repeated = [*measured] if len(rounds) >= SPREAD_ROUNDS else []
     found, *of_rounds = (
         least_squares(errors, np.ones(len(names)), bounds=(0.0, limits), args=(wanted,))
-        for wanted in np.log([usual(measured), *measured])
+        for wanted in np.log([usual(measured), *repeated])
     )
     apart = map(middle_half, np.transpose([each.x for each in of_rounds]))
-    spreads = {
-        name: half / float(at) if at > NOTHING else None for name, half, at in zip(names, apart, found.x, strict=True)
-    }
+    spreads: dict[str, float | None] = dict.fromkeys(names)
+    spreads |= {name: half / float(at) for name, half, at in zip(names, apart, found.x, strict=False) if at > NOTHING}
     return Fit(
         constants(np.where(found.x > NOTHING, found.x, 0.0)),
         spreads,

@@ -56,6 +56,7 @@ class Length:
 
 REAL = Length(first=6, blocks=2, untimed=3, timed=10)
 SIMULATED = Length(first=1, blocks=1, untimed=1, timed=1)  # all iterations are equal once DDP has rebuilt its buckets
+STATELESS = Length(first=0, blocks=1, untimed=1, timed=1)  # for simulated loops that have nothing to warm up
 
 
 @dataclass(frozen=True)
@@ -86,9 +87,9 @@ class Loops(Algorithm):
                 worker.measure(f"{case}, block {block}", (worker.clock.now() - begin_s) / length.timed)
 
 
-def seconds(machine: Hardware, loops: Mapping[str, Loop]) -> dict[str, float]:
+def seconds(machine: Hardware, loops: Mapping[str, Loop], length: Length | None = None) -> dict[str, float]:
     """Return the mean seconds of an iteration of each loop on the workers of a machine."""
-    algorithm = Loops(1.0, BATCH, loops, REAL if machine.kind == "real" else SIMULATED)
+    algorithm = Loops(1.0, BATCH, loops, length or (REAL if machine.kind == "real" else SIMULATED))
     found = twins.measured(machine, algorithm, twins.small_network(0, 1), ENDLESS)
     blocks = range(algorithm.length.blocks)
     return {case: fmean(found[f"{case}, block {block}_max"] for block in blocks) for case in loops}
@@ -100,6 +101,7 @@ def fitted(
     guess: Mapping[str, float],
     most: Mapping[str, float] | None = None,
     usual: Usual = means,
+    passes: int | None = None,
 ) -> Fit:
     """Fit the constants so that simulated loops take as long as the real loops in `rounds`.
 
@@ -107,9 +109,10 @@ def fitted(
         simulated: returns the seconds of some of the measured loops, given the constants.
         guess: a typical value of each constant.
         most: upper bounds for some of the constants.
+        passes: how often the fit is linearised; None for `PASSES`. One is exact if times are sums of the constants.
     """
     constants = guess
-    for _ in range(PASSES):
+    for _ in range(passes or PASSES):
         found = fit(rounds, linear(simulated, constants, guess), guess, most, usual)
         constants = found.constants
     return found

@@ -41,6 +41,7 @@ IN_A_ROW = 6  # consecutive rounds of one case, of which the first warms the cac
 LEAST_S = 1e-10  # the cost of a line that is too cheap to measure; less than a clock cycle
 REPETITIONS = 7  # the repetitions of every measurement except main memory's
 MEMORY_BYTES = 1 << 30  # larger than a core's own caches
+STRIDE = 127  # the tour through that memory visits one of this many cache lines; odd, so that it meets all sets
 HELD_NS, TURNS = 200, 200_000  # a permanently contended mutex is held about as long as by an update
 LONG_NS, QUICK = 700, 3  # a release longer than LONG_NS has woken a thread; one below QUICK medians has not
 DOZE_NS, DOZE_ROUNDS = 1_000, 240  # DOZE_NS: the longest hold of a mutex while the other core falls asleep on it
@@ -80,29 +81,50 @@ def check_system() -> None:
 def layout(topology: Topology) -> Iterator[Constant]:
     """Yield the constants that are measured only once: sockets, cores, sizes of caches, and main memory."""
     check_system()
-    near, far = pairs(topology) if topology.num_cores > 1 else (topology.cores[0].cpus, None)
-    here, there = topology.cores[0].node, topology.cores[-1].node
+    yield from read_sizes(topology)
+    yield from measure_siblings(topology)
+    yield from measure_main_memory(topology)
+
+
+def read_sizes(topology: Topology) -> Iterator[Constant]:
+    """Yield the constants that the kernel reports: sockets, cores, hardware threads and the sizes of caches."""
+    cpu = topology.cores[0].cpus[0]
     cores = -(-topology.num_cores // topology.num_sockets)
     yield Constant("sockets", topology.num_sockets, "NUMA nodes")
     yield Constant("cores_per_socket", cores, "physical cores that this process may use")
-    yield Constant("line_bytes", _word(near[0], 0, "coherency_line_size"), "reported by the kernel")
-    cache_bytes = _word(near[0], 2, "size")
+    yield Constant("line_bytes", _word(cpu, 0, "coherency_line_size"), "reported by the kernel")
+    cache_bytes = _word(cpu, 2, "size")
     yield Constant("cache_bytes", cache_bytes, "second level, the last of a core's own, reported by the kernel")
-    yield Constant("shared_cache_bytes", cache_size(near[0], 3), "third level, reported by the kernel")
-    yield from _siblings(topology)
-    local_s, local_bytes_per_s = from_memory(near[0], here)
-    yield Constant("local_memory_s", local_s, f"pointers followed through {MEMORY_BYTES >> 20} MiB")
+    yield Constant("shared_cache_bytes", cache_size(cpu, 3), "third level, reported by the kernel")
+    yield Constant("threads_per_core", 1 if _find_siblings(topology) is None else THREADS, "reported by the kernel")
+
+
+def measure_main_memory(topology: Topology, is_quick: bool = False) -> Iterator[Constant]:
+    """Measure the latency and the bandwidth of a core's own memory, and of another socket's.
+
+    Args:
+        is_quick: whether to use less memory if the caches allow it, since a virtual machine takes seconds to map it.
+    """
+    near, far = pairs(topology) if topology.num_cores > 1 else (topology.cores[0].cpus, None)
+    here, there = topology.cores[0].node, topology.cores[-1].node
+    enough_bytes = max(MEMORY_BYTES // 8, 4 * cache_size(near[0], 3))
+    size_bytes = min(MEMORY_BYTES, enough_bytes) if is_quick else MEMORY_BYTES
+    local_s, local_bytes_per_s = from_memory(near[0], here, size_bytes)
+    yield Constant("local_memory_s", local_s, f"pointers followed through {size_bytes >> 20} MiB")
     yield Constant("local_bytes_per_s", local_bytes_per_s, "a sum over as much memory")
-    remote_s, remote_bytes_per_s = from_memory(near[0], there) if far else (local_s, local_bytes_per_s)
+    remote_s, remote_bytes_per_s = from_memory(near[0], there, size_bytes) if far else (local_s, local_bytes_per_s)
     across = "the same, in another socket's memory" if far else "as local, since there is one socket"
     yield Constant("remote_memory_s", max(remote_s, local_s), across)
     yield Constant("remote_bytes_per_s", min(remote_bytes_per_s, local_bytes_per_s), across)
 
 
-def _siblings(topology: Topology) -> Iterator[Constant]:
+def _find_siblings(topology: Topology) -> Sequence[int] | None:
+    return next((core.cpus[:THREADS] for core in topology.cores if len(core.cpus) >= THREADS), None)
+
+
+def measure_siblings(topology: Topology) -> Iterator[Constant]:
     """Measure the throughput of two hardware threads of a core."""
-    pair = next((core.cpus[:THREADS] for core in topology.cores if len(core.cpus) >= THREADS), None)
-    yield Constant("threads_per_core", 1 if pair is None else THREADS, "reported by the kernel")
+    pair = _find_siblings(topology)
     throughput = 1.0 if pair is None else core.throughput_together(pair)
     how = "cores have one hardware thread" if pair is None else "the kernel on two threads of a core, and on one"
     yield Constant("siblings_throughput", throughput, how)
@@ -354,15 +376,17 @@ def handed_over(cpus: Pair, held_ns: np.ndarray) -> tuple[np.ndarray, np.ndarray
     return gone, had
 
 
-def from_memory(cpu: int, node: int) -> tuple[float, float]:
+def from_memory(cpu: int, node: int, size_bytes: int | None = None) -> tuple[float, float]:
     """Return the seconds per line that a core reads one by one from a node's memory, and its bytes per second."""
-    count = MEMORY_BYTES // 8
+    count = (size_bytes or MEMORY_BYTES) // 8
     tensor, _ = allocate((count,), torch.int64, f"bind:{node}", [node])
     memory, times, kept = tensor.numpy(), np.zeros(2), np.zeros(1, np.int64)
-    probes.lay_ring(memory)
+    memory.fill(0)
+    probes.lay_ring(memory, STRIDE)
 
     def body() -> None:
-        times[:] = probes.chase_ns(memory, 1 << 17, kept), probes.stream_ns(memory, kept)
+        times[1] = probes.stream_ns(memory, kept)  # this comes first, since it evicts the tour from the caches
+        times[0] = probes.chase_ns(memory, count // (probes.WORDS * STRIDE), kept)
 
     probes.on_cores([cpu], [body])
     return 1e-9 * times[0], 8e9 / times[1]

@@ -74,20 +74,22 @@ def _variants(kind: str, num_workers: int) -> list[tuple[int, int]]:
 def fitted(rounds: Sequence[Seconds], crews: Sequence[int], cores: int | None = None) -> Iterator[Constant]:
     """Fit the constants so that simulated exchanges take as long as the real exchanges in `rounds`."""
 
-    def fit(kinds: Sequence[str], guess: Mapping[str, float], known: Mapping[str, float]) -> Fit:
+    def fit(kinds: Sequence[str], guess: Mapping[str, float], known: Mapping[str, float], passes: int) -> Fit:
         def simulated(costs: Mapping[str, float]) -> Seconds:
             machines = {crew: replace(_twin(crew, {**known, **costs}), cores=cores) for crew in crews}
-            found = (loops.seconds(twin, cases(crew, kinds, _batches)) for crew, twin in machines.items())
+            found = (
+                loops.seconds(twin, cases(crew, kinds, _batches), loops.STATELESS) for crew, twin in machines.items()
+            )
             return {case: seconds for each in found for case, seconds in each.items()}
 
-        return loops.fitted(rounds, simulated, guess, most=dict.fromkeys(SHARES, 1.0))
+        return loops.fitted(rounds, simulated, guess, most=dict.fromkeys(SHARES, 1.0), passes=passes)
 
-    common = fit(COMMON, GUESS | _own("all_reduce"), {})
+    common = fit(COMMON, GUESS | _own("all_reduce"), {}, loops.PASSES)
     for each in common.described():
         if each.name != STEP:
             yield replace(each, name=BANDWIDTH, value=_rate(each.value)) if each.name == BYTE else each
     for kind in OTHERS:
-        yield from fit([kind], _own(kind), common.constants).described()
+        yield from fit([kind], _own(kind), common.constants, passes=1).described()
 
 
 def _own(kind: str) -> dict[str, float]:

@@ -68,7 +68,7 @@ def ring(num_lines: int, seed: int = 0) -> tuple[np.ndarray, np.ndarray]:
     return memory, tour
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def now_ns() -> int:
     """Return the time of the monotonic clock."""
     spot = np.empty(2, np.int64)
@@ -76,20 +76,20 @@ def now_ns() -> int:
     return spot[0] * 1_000_000_000 + spot[1]
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def _await(flag, value):
     while load_acquire(flag, 0) < value:
         pass
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def _together(flag, round_number):
     """Start a round when both cores have arrived."""
     atomic_add(flag, 0, 1)
     _await(flag, 2 * (round_number + 1))
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def chase(memory, start, count):
     """Follow the tour, so that every load waits for the one before."""
     line = start
@@ -98,25 +98,26 @@ def chase(memory, start, count):
     return line
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def touch(memory, tour):
     """Add 1 to a word in every cache line, with loads and stores that need not wait for each other."""
     for line in tour:
         memory[line * WORDS + 1] += 1
 
 
-@njit(nogil=True)
-def lay_ring(memory):
-    """Fill memory with a random tour (Sattolo, IPL 1986): every cache line holds the index of the next one."""
-    count = len(memory) // WORDS
-    for line in range(count):
-        memory[line * WORDS] = line
-    for line in range(count - 1, 0, -1):
-        other = np.int64(hashed(0, line) % np.uint64(line))
-        memory[line * WORDS], memory[other * WORDS] = memory[other * WORDS], memory[line * WORDS]
+@njit(nogil=True, cache=True)
+def lay_ring(memory, stride=1):
+    """Fill memory with a random tour (Sattolo, IPL 1986): every `stride`-th cache line holds the index of the next."""
+    count = len(memory) // (WORDS * stride)
+    for stop in range(count):
+        memory[stop * stride * WORDS] = stop * stride
+    for stop in range(count - 1, 0, -1):
+        one = stop * stride * WORDS
+        other = np.int64(hashed(0, stop) % np.uint64(stop)) * stride * WORDS
+        memory[one], memory[other] = memory[other], memory[one]
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def chase_ns(memory, count, last):
     """Return the time per line of `count` steps of the tour, and write the line where it ends to `last`, shape (1,)."""
     start_ns = now_ns()
@@ -124,7 +125,7 @@ def chase_ns(memory, count, last):
     return (now_ns() - start_ns) / count
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def dirty(flag, memory, tour, rounds):
     """Write every cache line in each round, while the other core runs `dirty_ns`."""
     for turn in range(rounds):
@@ -133,7 +134,7 @@ def dirty(flag, memory, tour, rounds):
         store_release(flag, 0, 2 * turn + 1)
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def dirty_ns(flag, memory, tour, rounds, times, last):
     """Follow the tour through lines that the other core has written, then write them; times are per line.
 
@@ -152,7 +153,7 @@ def dirty_ns(flag, memory, tour, rounds, times, last):
         store_release(flag, 0, 2 * turn + 2)
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def gather_scatter(weights, coordinates, count, atomic):
     """Apply updates that read `count` coordinates, then add to all of them, as for sparse samples."""
     number = np.float32(0.0)
@@ -172,7 +173,7 @@ def gather_scatter(weights, coordinates, count, atomic):
     return number
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def gather_scatter_ns(flag, weights, coordinates, count, atomic, times):
     """Time `gather_scatter` in rounds, while another core does the same.
 
@@ -187,7 +188,7 @@ def gather_scatter_ns(flag, weights, coordinates, count, atomic, times):
         times[turn, 1] = now_ns()
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def interleaved_ns(flags, models, mine, coordinates, count, atomic, times):
     """Run `gather_scatter_ns` for one case after another, in several passes, while another core does the same.
 
@@ -205,7 +206,7 @@ def interleaved_ns(flags, models, mine, coordinates, count, atomic, times):
             gather_scatter_ns(flags[case, turn], model, coordinates[case, turn], count, atomic[case], times[case, turn])
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def additions_ns(weights, coordinates, atomic, times):
     """Time additions to the core's own lines, atomic or not; times are per addition.
 
@@ -223,7 +224,7 @@ def additions_ns(weights, coordinates, atomic, times):
         times[turn] = (now_ns() - start_ns) / coordinates.shape[1]
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def polls_ns(words, turn, polls):
     """Return the time per poll of a worker that waits for a spin lock, from its `turn`-th poll on."""
     start_ns = now_ns()
@@ -234,7 +235,7 @@ def polls_ns(words, turn, polls):
     return (now_ns() - start_ns) / polls
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def hold_mutex_ns(flag, words, rounds, hold_ns, times):
     """Hold a mutex for a while in each round, then release it; the other core runs `take_mutex_ns`.
 
@@ -255,7 +256,7 @@ def hold_mutex_ns(flag, words, rounds, hold_ns, times):
         _await(flag, 2 * turn + 2)
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def take_mutex_ns(flag, words, rounds, times):
     """Ask for the mutex that the other core holds, and sleep on it if it is held for long.
 
@@ -272,7 +273,7 @@ def take_mutex_ns(flag, words, rounds, times):
         store_release(flag, 0, 2 * turn + 2)
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def contend_for_mutex_ns(flag, words, hold_ns, times):
     """Take a mutex again and again while another core does the same, and hold it as long as an update of a kernel.
 
@@ -292,7 +293,7 @@ def contend_for_mutex_ns(flag, words, hold_ns, times):
         times[turn, 2] = now_ns()
 
 
-@njit(nogil=True)
+@njit(nogil=True, cache=True)
 def stream_ns(values, total):
     """Sum all values into `total`, shape (1,), and return the time per element."""
     start_ns = now_ns()

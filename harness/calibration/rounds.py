@@ -4,14 +4,14 @@ A shared machine changes its speed from second to second. Constants that are dif
 these times were taken in the same seconds.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from functools import cache, partial
 from typing import Any
 
 from hardware.real.cores.topology import Topology
-from hardware.real.workers.fork_server import start_fork_server
 from hardware.simulated.costs.compute import Roofline
+from hardware.simulated.machine import Simulated
 from hardware.simulated.shared_memory.memory import SharedMemory
 from harness.calibration import (
     bandwidth,
@@ -22,6 +22,7 @@ from harness.calibration import (
     messages,
     operator_calls,
     operators,
+    parts,
     sharing,
     steps,
     twins,
@@ -31,6 +32,9 @@ from harness.calibration.constant import Constant, Repetitions
 from harness.calibration.deadlines import FIT_S, Deadlines, Overdue
 from harness.calibration.fit import Seconds
 
+# The fits' machines get these constants in other ways, or do without them.
+_NO_COSTS = ("memory.", "machine.", "compute.cached_bytes_per_s", "compute.host_bytes_per_s", "compute.warm_up_s")
+
 
 class Rounds:
     """The measurements of this machine so far.
@@ -38,30 +42,47 @@ class Rounds:
     Args:
         num_workers: the number of cores to use, for example under a CPU quota; None for all.
         deadlines: runs the measurements and the fits.
+        chosen: the parts to measure. The constants of the others must be given to `constants`.
+        is_quick: whether the fits that take longest use fewer simulations.
 
     Attributes:
         times: for each round, the seconds of operators and loops by case.
         is_over: whether measuring has stopped because a measurement did not end.
     """
 
-    def __init__(self, topology: Topology, num_workers: int | None = None, deadlines: Deadlines | None = None) -> None:
+    def __init__(
+        self,
+        topology: Topology,
+        num_workers: int | None = None,
+        deadlines: Deadlines | None = None,
+        chosen: Set[str] = frozenset(parts.ALL),
+        is_quick: bool = False,
+    ) -> None:
         self.times: list[dict[str, float]] = []
         self.is_over = False
         cpus = [seat.cpus[0] for seat in topology.seats(num_workers or topology.num_cores)]
-        self._cores, self._crews, self._deadlines = len(cpus), messages.crews(len(cpus)), deadlines or Deadlines()
-        unfitted: dict[str, Callable[[], Iterable[Constant]]] = {
-            "caches and spin locks": partial(memory.between_cores, topology),
-            "matmuls": partial(core.peaks, cpus[0]),
-            "bandwidth": partial(bandwidth.constants, cpus),
-            "the start of workers": partial(waking.found, twins.real(min(len(cpus), messages.MOST_WORKERS))),
-            "background activities": waking.answers,
-            "mutexes": partial(memory.mutexes, topology),
-            "native kernels": partial(_kernels, cpus[0]),
-        }
-        self._unfitted = [Repetitions(partial(self._measured, *each)) for each in unfitted.items()]
+        self._cores = len(cpus)
+        self._crews = messages.crews(len(cpus)) if parts.CREWS in chosen else [2]
+        self._deadlines = deadlines or Deadlines(starts_workers=True)
+        self._chosen = chosen
+        self._is_quick = is_quick
+        starting = twins.real(min(len(cpus), messages.MOST_WORKERS))
+        unfitted: list[tuple[str, str, Callable[[], Iterable[Constant]]]] = [
+            (parts.CACHES, "caches and spin locks", partial(memory.between_cores, topology)),
+            (parts.CORES, "matmuls", partial(core.peaks, cpus[0])),
+            (parts.CORES, "bandwidth", partial(bandwidth.constants, cpus)),
+            (parts.CORES, "the start of workers", partial(waking.found, starting)),
+            (parts.BACKGROUND, "background activities", waking.answers),
+            (parts.MUTEXES, "mutexes", partial(memory.mutexes, topology)),
+            (parts.KERNELS, "native kernels", partial(_kernels, cpus[0])),
+        ]
+        self._unfitted = [Repetitions(partial(self._measured, *each)) for part, *each in unfitted if part in chosen]
 
-    def measure(self) -> None:
+    def measure(self, between: Callable[[], None] = lambda: None) -> None:
         """Add a round, in a few seconds. If a measurement does not end, warn and keep the earlier rounds.
+
+        Args:
+            between: is called before, in and after the round, while nothing is measured.
 
         Raises:
             Overdue: if a measurement of the first round does not end.
@@ -69,7 +90,7 @@ class Rounds:
         if self.is_over:
             return
         try:
-            self.times.append(self._round())
+            self.times.append(self._round(between))
         except Overdue as error:
             if not self.times:
                 raise
@@ -82,40 +103,46 @@ class Rounds:
         """Fit and return all constants, in stages. Each stage simulates a machine with the earlier stages' constants.
 
         Args:
-            sizes: the constants that are measured only once.
+            sizes: the constants that are measured only once, and those of the parts that were not chosen.
         """
         unfitted = [each for repetitions in self._unfitted for each in repetitions.constants()]
         # A later constant replaces an earlier one of the same name.
         found = {each.name: each for each in (*sizes, *unfitted)}
-        compute = _roofline(found)
-        twin = replace(twins.simulated(2, compute), cores=self._cores)
-        stages: list[Callable[[], dict[str, Constant]]] = [
-            lambda: self._fitted("operators", _operator_costs, compute),
-            lambda: self._fitted("steps", steps.plain, twin),
-            lambda: self._fitted("messages", messages.fitted, self._crews, self._cores),
-            lambda: self._fitted("torch's libraries", steps.phases, twin),
-        ]
-        for stage in stages:
-            fitted = stage()
-            twin = twins.changed(twin, {name: each.value for name, each in fitted.items()})
-            found |= fitted
-        if self._cores > 1:
+        if parts.STEPS in self._chosen:
+            found |= self._fitted("operators", _operator_costs, _roofline(found))
+            found |= self._fitted("steps", steps.plain, self._twin(found))
+        if parts.MESSAGES in self._chosen:
+            found |= self._fitted("messages", messages.fitted, self._crews, self._cores)
+        if libraries := [part for part in steps.PHASES if part in self._chosen]:
+            passes = 1 if self._is_quick else None
+            found |= self._fitted("torch's libraries", steps.phases, self._twin(found), libraries, passes)
+        if parts.SHARING in self._chosen and self._cores > 1:
             waits: dict[str, Any] = {name: found[name].value for name in files.MACHINE}
-            found |= self._fitted("shared models", sharing.fitted, replace(twin, memory=_memory(found), **waits))
+            twin = replace(self._twin(found), memory=_memory(found), **waits)
+            found |= self._fitted("shared models", sharing.fitted, twin, self._is_quick)
         return [*found.values()]
 
-    def _round(self) -> dict[str, float]:
-        times = self._measured("operators", _operator_times)
-        for crew in self._crews:
-            times |= self._measured(f"steps and messages of {crew} workers", partial(_loop_times, crew))
+    def _twin(self, found: Mapping[str, Constant]) -> Simulated:
+        """Return a machine of two workers with the costs of computing and of messages that are known so far."""
+        costs = {name: each.value for name, each in found.items() if not files.full_name(name).startswith(_NO_COSTS)}
+        return twins.changed(replace(twins.simulated(2, _roofline(found)), cores=self._cores), costs)
+
+    def _round(self, between: Callable[[], None]) -> dict[str, float]:
+        chosen = self._chosen
+        times = self._measured("operators", _operator_times) if parts.STEPS in chosen else {}
+        between()
+        for crew in self._crews if chosen & {parts.MESSAGES, *steps.PHASES} else ():
+            times |= self._measured(f"steps and messages of {crew} workers", partial(_loop_times, crew, chosen))
+            between()
         # measure this directly before `between_cores`, since a hypervisor sometimes moves a virtual machine's cores
         # apart
-        if self._cores > 1:
-            times |= self._measured("shared models", partial(sharing.seconds, twins.real(2)))
-        else:
+        if self._cores > 1 and parts.SHARING in chosen:
+            times |= self._measured("shared models", partial(sharing.seconds, twins.real(2), self._is_quick))
+        if self._cores == 1 and chosen & {parts.STEPS, parts.MESSAGES}:
             times |= self._measured("steps of one worker", _on_one_core)
         for repetitions in self._unfitted:
             repetitions.add()
+        between()
         return times
 
     def _measured(self, what: str, measure: Callable[[], Any]) -> Any:
@@ -135,7 +162,6 @@ def _kernels(cpu: int) -> list[Constant]:
 
 
 def _operator_times() -> dict[str, float]:
-    start_fork_server([__name__])  # otherwise every worker of every round would import the measurements
     return operator_calls.seconds(_passes())
 
 
@@ -143,9 +169,12 @@ def _operator_costs(rounds: Sequence[Seconds], compute: Roofline) -> Iterator[Co
     return operators.fitted(rounds, _passes(), compute)
 
 
-def _loop_times(crew: int) -> dict[str, float]:
-    of_steps = steps.cases({**steps.PLAIN, **steps.LIBRARIES}) if crew == 2 else {}
-    return loops.seconds(twins.real(crew), of_steps | messages.cases(crew))
+def _loop_times(crew: int, chosen: Set[str]) -> dict[str, float]:
+    kinds = dict(steps.PLAIN) if parts.STEPS in chosen else {}
+    for library in steps.PHASES:
+        kinds |= steps.PHASES[library][0] if library in chosen else {}
+    cases = steps.cases(kinds) if crew == 2 else {}
+    return loops.seconds(twins.real(crew), cases | (messages.cases(crew) if parts.MESSAGES in chosen else {}))
 
 
 def _on_one_core() -> dict[str, float]:

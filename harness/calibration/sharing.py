@@ -22,29 +22,32 @@ from harness.problems.base import Problem
 # the number of features of each data set, and their distribution
 ROWS = ((1024, "uniform"), (8192, "uniform"), (16_384, "zipf"))
 SAMPLES = 60_000
+QUICK_PART = 3  # a quick calibration takes one of this many samples, since simulating them takes most of its time
 # guesses for the reciprocals of the constants; times are nearly linear in these reciprocals
 GUESS = {"outstanding_clashes": 0.4, "outstanding_atomics": 0.8}
 
 
-def seconds(machine: Hardware) -> dict[str, float]:
+def seconds(machine: Hardware, is_quick: bool = False) -> dict[str, float]:
     """Return the seconds of a pass of each case on a machine's workers."""
+    samples = SAMPLES // QUICK_PART if is_quick else SAMPLES
     return {
         f"{features:,} shared weights, {popularity}, locking={locking}": twins.executed(
-            machine, _hogwild(locking), _rows(SAMPLES, features, popularity), SAMPLES
+            machine, _hogwild(locking), _rows(samples, features, popularity), samples
         ).run_s
         for features, popularity in ROWS
         for locking in ("none", "atomic")
     }
 
 
-def fitted(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[Constant]:
+def fitted(rounds: Sequence[Seconds], twin: Simulated, is_quick: bool = False) -> Iterator[Constant]:
     """Fit how many misses on contended lines overlap, on a simulated machine that knows all other costs of memory."""
 
     def simulated(parts: Mapping[str, float]) -> Seconds:
-        return seconds(twins.changed(twin, {name: _at_once(part) for name, part in parts.items()}))
+        return seconds(twins.changed(twin, {name: _at_once(part) for name, part in parts.items()}), is_quick)
 
     medians = partial(np.median, axis=0)  # the latencies that these constants divide are medians too
-    for each in loops.fitted(rounds, simulated, GUESS, dict.fromkeys(GUESS, 1.0), medians).described():
+    found = loops.fitted(rounds, simulated, GUESS, dict.fromkeys(GUESS, 1.0), medians, 1 if is_quick else None)
+    for each in found.described():
         yield replace(each, value=_at_once(each.value))
 
 

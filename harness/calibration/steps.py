@@ -4,14 +4,13 @@ Two workers of `hardware=cpu` take steps of several kinds on models of several d
 small that dispatch and Python take nearly all the time. No problem of conf/ has a model of these sizes.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
 from algorithms.parts.pipeline.schedules import GPipe, OneFOneB
-from hardware.simulated.costs.phases import LABELS
 from hardware.simulated.machine import Simulated
-from harness.calibration import loops, step_kinds, twins
+from harness.calibration import loops, parts, step_kinds, twins
 from harness.calibration.constant import Constant
 from harness.calibration.fit import Seconds
 
@@ -24,14 +23,21 @@ PLAIN: Kinds = {
     "steps with views": (step_kinds.viewed, (1, 3)),
 }
 OPTIMIZER: Kinds = {"steps of an optimizer": (step_kinds.optimized, (1, 3))}
-LIBRARIES: Kinds = {
-    **OPTIMIZER,
-    "steps of FSDP": (step_kinds.sharded, (1, 3)),
-    "steps of DDP": (step_kinds.replicated, (1, 3)),
+FSDP: Kinds = {"steps of FSDP": (step_kinds.sharded, (1, 3))}
+DDP: Kinds = {"steps of DDP": (step_kinds.replicated, (1, 3))}
+PIPELINES: Kinds = {
     "steps of 1F1B with 2 micro-batches": (partial(step_kinds.piped, OneFOneB(), 2), (3,)),
     "steps of 1F1B with 4 micro-batches": (partial(step_kinds.piped, OneFOneB(), 4), (2,)),
     "steps of GPipe with 1 micro-batch": (partial(step_kinds.piped, GPipe(), 1), (3,)),
     "steps of GPipe with 4 micro-batches": (partial(step_kinds.piped, GPipe(), 4), (2,)),
+}
+LIBRARIES: Kinds = {**OPTIMIZER, **FSDP, **DDP, **PIPELINES}
+# By part of the calibration: the steps of a library, and the constants of its phases, on which no other steps depend.
+PHASES = {
+    parts.STEPS: (OPTIMIZER, ["own_phase_s.optimizer_step"]),
+    parts.FSDP: (FSDP, ["phase_s"]),
+    parts.DDP: (DDP, ["own_phase_s.ddp"]),
+    parts.PIPELINES: (PIPELINES, [f"own_phase_s.{kind}" for kind in ("pipeline_step", "pipeline_pass", "gpipe_pass")]),
 }
 FORWARD, BACKWARD = "operator_overhead_s", "backward_overhead_s"
 
@@ -53,14 +59,24 @@ def plain(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[Constant]:
         return loops.seconds(twins.changed(alone, {**costs, BACKWARD: costs[BACKWARD] - costs[FORWARD]}), cases(PLAIN))
 
     guess = {FORWARD: 1e-5, BACKWARD: 1e-5, "view_s": 3e-6, "backward_start_s": 3e-5, "batch_overhead_s": 3e-5}
-    found = loops.fitted(rounds, simulated, guess)
+    found = loops.fitted(rounds, simulated, guess, passes=1)
     for each in found.described():
         yield replace(each, value=each.value - found.constants[FORWARD]) if each.name == BACKWARD else each
 
 
-def phases(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[Constant]:
-    """Fit the costs of the libraries' phases on a simulated machine that knows all other costs."""
-    guess = dict.fromkeys(["phase_s", *(f"own_phase_s.{kind}" for kind in LABELS if kind != "fsdp")], 1e-4)
-    return loops.fitted(
-        rounds, lambda costs: loops.seconds(twins.changed(twin, costs), cases(LIBRARIES)), guess
-    ).described()
+def phases(
+    rounds: Sequence[Seconds], twin: Simulated, libraries: Iterable[str] = PHASES, passes: int | None = None
+) -> Iterator[Constant]:
+    """Fit the costs of the libraries' phases on a simulated machine that knows all other costs.
+
+    Args:
+        libraries: keys of `PHASES`.
+        passes: see `loops.fitted`.
+    """
+
+    def simulated(kinds: Kinds, costs: Mapping[str, float]) -> Seconds:
+        return loops.seconds(twins.changed(twin, costs), cases(kinds))
+
+    for kinds, names in (PHASES[library] for library in libraries):
+        guess = dict.fromkeys(names, 1e-4)
+        yield from loops.fitted(rounds, partial(simulated, kinds), guess, passes=passes).described()

@@ -39,6 +39,7 @@ class RunInfo:
             "hardware.network.latency_s": 0.01}.
         changes: descriptions of the settings that were changed when the run was resumed.
         mixes_clocks: whether one part of the run was real and another simulated, so that it has no run time.
+        calibration: the `id` of the calibration that the hardware uses, and the `settings` that come from it.
     """
 
     id: str
@@ -55,6 +56,7 @@ class RunInfo:
     varied: Mapping[str, Any] = field(default_factory=dict)
     changes: Sequence[str] = ()
     mixes_clocks: bool = False
+    calibration: Mapping[str, Any] = field(default_factory=dict)
 
     def stamp(self, tags: Sequence[str]) -> dict[str, Any]:
         """Return the entries of a summary that identify the run, with `tags` as `run/tags`."""
@@ -139,6 +141,7 @@ def manifest(info: RunInfo, notices: Sequence[str]) -> dict[str, Any]:
         "host": host(),
         "versions": versions(),
         **git_state(Path(__file__)),
+        **({"calibration": dict(info.calibration)} if info.calibration else {}),
         "config": info.config,
         "varied": dict(info.varied),
     }

@@ -2,14 +2,14 @@
 
 The file is named after the processor, the CPUs that this process may use and the version of torch, so that a change of
 one of them needs a new calibration. The environment variable TWINCLOCK_CALIBRATION may name another file instead, such
-as another machine's calibration.
+as another machine's calibration. `harness/runner/calibrating.py` decides when the stored file changes.
 """
 
 import math
 import os
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import cache
 from importlib.metadata import version
 from pathlib import Path
@@ -24,6 +24,7 @@ from harness.errors import UserError
 from harness.terminal.commands import typed
 
 VARIABLE = "TWINCLOCK_CALIBRATION"
+COPY_VARIABLE = "TWINCLOCK_CALIBRATION_COPY"  # the jobs of a sweep find its copy of the stored calibration here
 FORMAT = 6  # the file format; increase it when a constant is added, or when workers have become faster
 REFERENCE = "${calibrated:"  # the prefix with which settings refer to the constants
 
@@ -35,17 +36,41 @@ def path() -> Path:
     return datasets.cache() / "calibrated" / _name(len(allowed_cpus()))
 
 
-@contextmanager
-def at(file: Path) -> Iterator[None]:
+def is_named() -> bool:
+    """Return whether the user has named a calibration in place of the stored one."""
+    return VARIABLE in os.environ
+
+
+def is_fixed() -> bool:
+    """Return whether the calibration in use must not change, because it is named or a sweep's copy."""
+    return is_named() or COPY_VARIABLE in os.environ
+
+
+def path_in_use() -> Path:
+    """Return the file that constants are read from."""
+    return path() if is_named() else Path(os.environ.get(COPY_VARIABLE) or path())
+
+
+def at(file: Path) -> AbstractContextManager[None]:
     """Use another file as this machine's calibration within this block."""
-    before = os.environ.get(VARIABLE)
-    os.environ[VARIABLE] = str(file)
+    return _set_variable(VARIABLE, file)
+
+
+def use_copy(file: Path) -> AbstractContextManager[None]:
+    """Read the constants from a copy of the stored calibration within this block, also in child processes."""
+    return _set_variable(COPY_VARIABLE, file)
+
+
+@contextmanager
+def _set_variable(variable: str, file: Path) -> Iterator[None]:
+    before = os.environ.get(variable)
+    os.environ[variable] = str(file)
     try:
         yield
     finally:
-        del os.environ[VARIABLE]
+        del os.environ[variable]
         if before is not None:
-            os.environ[VARIABLE] = before
+            os.environ[variable] = before
 
 
 @cache  # cached, because this is the slowest part of looking up a constant
@@ -61,7 +86,7 @@ def value(name: str, default: Any = None) -> Any:
     Raises:
         UserError: if the constant is missing and has no default, or this machine has not been calibrated.
     """
-    file = path()
+    file = path_in_use()
     if not file.is_file():
         raise UserError(f"this machine is not calibrated ({file} is not there): run `{typed('calibrate')}`")
     found = OmegaConf.select(_read(file, file.stat().st_mtime_ns), name, default=default)

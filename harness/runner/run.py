@@ -22,6 +22,7 @@ from harness.records.outcome import Outcome
 from harness.records.record import Record
 from harness.records.tracker import reporting_errors
 from harness.runner.baseline import Origin, References, as_long_as, confirmed, find_references
+from harness.runner.calibrating import restore_calibration_
 from harness.runner.check import check
 from harness.runner.curves import Curves
 from harness.runner.kept_baselines import KeptBaselines
@@ -73,9 +74,12 @@ def run(config: DictConfig, screen: Console | None = None, resumes: bool = False
     with as_hydra_run(config), ExitStack() as lock:
         is_asked = resumes or config.get("resume") not in (None, False, AUTO)
         with _refusals(config):
+            restore_calibration_(config)
             setup = compose(config)
             command = command_of(config, setup)
         is_restart = go_back(command)
+        if is_restart and restore_calibration_(config):
+            setup = compose(config)
         directory = setup.invocation.directory
         if setup.tracking.writes_files and (is_asked or setup.invocation.is_job or setup.settings.checkpoint.is_on):
             directory.mkdir(parents=True, exist_ok=True)

@@ -14,6 +14,7 @@ from algorithms.base import Algorithm, Preflight
 from algorithms.earlier import ask
 from algorithms.parts.step.gradient import GradientAlgorithm
 from hardware.base import Hardware
+from harness.calibration.parts import STEPS, find_needed_parts
 from harness.core.checkpoints.attempt import Checkpointing
 from harness.core.contract.interleaving import FILE, Interleaving, read
 from harness.core.contract.loading import Loader
@@ -25,10 +26,10 @@ from harness.problems.experts.modules import experts_in
 from harness.problems.outline import model_to_look_at
 from harness.records.canonical import digest
 from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
-from harness.records.stored_calibration import REFERENCE
 from harness.records.tracking import Tracking
 from harness.rules import Component, Natural, given_settings
 from harness.runner.budget import USUAL_EPOCHS, Budget
+from harness.runner.calibrating import describe_calibration, is_calibrated, open_calibration, prepare_calibration
 from harness.runner.checkpoint_weights import copied_weights
 from harness.runner.evaluation_place import EvaluateOn, is_on_workers
 from harness.runner.faults import Faults
@@ -99,6 +100,7 @@ class Setup:
     Args:
         choices: the option that the user chose for each group, such as {"algorithm": "hogwild"}.
         invocation: how the run was started.
+        calibration: see `RunInfo`.
         stop_epochs: the epoch count at which a run with `budget.until_target` is given up, such as a hopeless trial.
         timed_as: the large model whose step times, bytes and memory are charged; None to charge the run's own problem.
         from_environment: the settings that read environment variables.
@@ -115,6 +117,7 @@ class Setup:
     stop_epochs: float = math.inf
     timed_as: Problem | None = None
     from_environment: Sequence[FromEnvironment] = field(default=(), compare=False, repr=False)
+    calibration: Mapping[str, Any] = field(default_factory=dict, compare=False, repr=False)
 
     @property
     def num_workers(self) -> int:
@@ -293,6 +296,7 @@ def run_info(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo
         pair_id=pair_id(algorithm, problem, data, setup.num_workers, seed),
         problem_id=digest([problem, setup.problem.data_version(), at_hand, seed]),
         group=group,
+        calibration=setup.calibration,
         tags=[choices["algorithm"], choices["hardware"], choices["problem"], *timed],
         config=recorded_config(config, setup.from_environment),
         varied=varied,
@@ -339,7 +343,8 @@ def compose(config: DictConfig) -> Setup:
 def _composed(config: DictConfig) -> Setup:
     invocation = Invocation.current()
     sys.path += [folder for folder in invocation.config_dirs if folder not in sys.path]
-    _calibrate_for(config.hardware)
+    if is_calibrated(config.hardware):
+        open_calibration(Progress(Terminal()))
     components = {group: _component(config, group, base) for group, base in GROUPS.items()}
     top = {key: config[key] for key in ("seed", "baseline", "replay", "runs_dir")}
     # A user's copy of an earlier config.yaml may lack settings that were added later.
@@ -359,15 +364,18 @@ def _composed(config: DictConfig) -> Setup:
         choices["timed_as"] = invocation.choices.get("problem@timed_as") or "another model"
         components["timed_as"] = built_large_problem(config.timed_as)
     read = with_types(settings_from_environment(config), top | components | {"seed": settings.seed})
-    return Setup(settings=settings, choices=choices, invocation=invocation, from_environment=read, **components)
+    setup = Setup(settings=settings, choices=choices, invocation=invocation, from_environment=read, **components)
+    return _with_calibration(setup, config) if is_calibrated(config.hardware) else setup
 
 
-def _calibrate_for(hardware: DictConfig) -> None:
-    """Calibrate this machine, once, if the hardware's settings refer to the result."""
-    if REFERENCE in str(OmegaConf.to_container(hardware, resolve=False)):
-        from harness.calibration.everything import calibrate_once  # noqa: PLC0415 - compiles loops
-
-        calibrate_once(Progress(Terminal()))
+def _with_calibration(setup: Setup, config: DictConfig) -> Setup:
+    """Return the setup with hardware whose calibration is checked, and has all that the run needs."""
+    needed = find_needed_parts(setup.algorithm, setup.problem, setup.hardware, setup.num_workers + setup.num_servers)
+    if setup.settings.baseline == "tuned":  # it tries minibatches
+        needed.add(STEPS)
+    if prepare_calibration(needed, Progress(Terminal())):
+        setup = replace(setup, hardware=_component(config, "hardware", Hardware))
+    return replace(setup, calibration=describe_calibration(config.hardware))
 
 
 def _component(config: DictConfig, group: str, base: type) -> Any:

@@ -15,12 +15,13 @@ from typing import Any, cast
 from omegaconf import OmegaConf
 from rich.console import Console
 
-from harness.calibration import everything
+from harness.calibration import everything, parts
 from harness.commands.fidelity.errors import Result
 from harness.commands.fidelity.suites import Case, Suite
 from harness.records import stored_calibration
 from harness.records.accuracy import TWIN
 from harness.records.metrics import Summary
+from harness.runner.calibrating import open_calibration, prepare_calibration
 from harness.runner.check import check
 from harness.runner.run import recorded
 from harness.runner.setup import compose, run_info
@@ -68,7 +69,8 @@ def measure(suite: Suite, folder: Path, progress: Progress, begin_s: float) -> l
     """
     real = [Runs(case, "cpu", folder / "real", number) for number, case in enumerate(suite.cases)]
     left_s = suite.limit_s - (time.monotonic() - begin_s) - everything.FITTING_S
-    everything.calibrate_once(progress)
+    open_calibration(progress)
+    prepare_calibration({*parts.ALL}, progress)
     begin_s = time.monotonic()
     stored = _predicted(suite.cases, folder / "stored", progress)
     until_s = begin_s + left_s - SPARE * (time.monotonic() - begin_s)

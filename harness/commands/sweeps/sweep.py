@@ -16,6 +16,7 @@ from harness.commands.sweeps.plan import Job, choices, plan
 from harness.commands.sweeps.resume import begin, how_to_continue
 from harness.errors import require
 from harness.records.record import Record
+from harness.runner.calibrating import share_calibration
 from harness.runner.lock import alone_in
 from harness.settings.varied import parsed, settings_of
 from harness.terminal.console import Terminal
@@ -47,10 +48,12 @@ def sweep(
     with ExitStack() as lock:
         if continues:
             lock.enter_context(alone_in(directory, "sweep"))
+        calibrate = lock.enter_context(share_calibration(directory))
         jobs = plan(config, loader, overrides)
         if not continues:
             begin(directory, arguments, continues=False)
             lock.enter_context(alone_in(directory, "sweep"))
+        calibrate()
         return _launched(config, launcher, jobs, at_once)
 
 

@@ -1,0 +1,87 @@
+"""The parts of a calibration, and which of them a run needs."""
+
+from collections.abc import Iterable
+from types import SimpleNamespace
+from typing import cast
+
+from algorithms.base import Algorithm
+from hardware.base import Hardware
+from harness.problems.base import Problem
+from twinclock_imports.users_modules import is_ours
+
+CORES = "cores"  # matmuls, bandwidth, and the start and the barriers of workers
+SIBLINGS = "hyperthreads"
+STEPS = "operators"  # torch's operators, passes, batches and optimizers
+MESSAGES = "messages"  # messages and collectives between two workers
+CREWS = "larger collectives"  # the same between more workers
+FSDP = "FSDP"
+DDP = "DDP"
+PIPELINES = "pipelines"
+BACKGROUND = "time slices"
+KERNELS = "native kernels"
+CACHES = "caches"  # main memory, cache lines, atomic operations and spin locks
+MUTEXES = "mutexes"
+SHARING = "shared models"  # native kernels that contend for cache lines
+LIBRARIES = (FSDP, DDP, PIPELINES)
+ALL = (CORES, SIBLINGS, STEPS, MESSAGES, CREWS, *LIBRARIES, BACKGROUND, KERNELS, CACHES, MUTEXES, SHARING)
+FOR_SCRIPTS = frozenset((CORES, STEPS, MESSAGES, CREWS, *LIBRARIES))  # what a script under the launcher may need
+
+# The parts that are measured again with a part, since its fit needs their times, or times of the same seconds.
+MEASURED_WITH = {CREWS: {MESSAGES}, SHARING: {KERNELS, CACHES}}
+# What a built-in algorithm or inner algorithm needs beyond steps and messages, by the name of its class.
+EXTRAS = {
+    "ADPSGD": {BACKGROUND},
+    "DDP": {DDP},
+    "FSDP": {FSDP},
+    "InnerFSDP": {FSDP},
+    "InnerParallel3D": {*LIBRARIES},
+    "ModelParallel": {PIPELINES},
+    "Parallel3D": {*LIBRARIES},
+    "Pipeline": {PIPELINES},
+}
+
+
+def find_needed_parts(algorithm: Algorithm, problem: Problem, hardware: Hardware, ranks: int) -> set[str]:
+    """Return the parts that decide the times of a run and its baselines. A user's algorithm may need any part.
+
+    Args:
+        ranks: the number of workers and servers together.
+    """
+    components = [each for each in (algorithm, algorithm.known_settings.inner) if each is not None]
+    if not all(is_ours(type(each).__module__) for each in components):
+        return {*ALL}
+    needed = {CORES}.union(*(EXTRAS.get(type(each).__name__, ()) for each in components))
+    has_kernel = type(problem).kernel is not Problem.kernel
+    if has_kernel:  # the baseline is a native kernel, whatever the algorithm
+        needed |= {KERNELS, CACHES}
+    if not (has_kernel and _is_native(algorithm, problem)):
+        needed.add(STEPS)
+    if algorithm.needs_shared_memory:
+        needed.add(CACHES)
+        needed |= {SHARING} if has_kernel and ranks > 1 else set()
+        needed |= set() if algorithm.known_settings.locking in ("none", "atomic") else {MUTEXES}
+    elif algorithm.max_workers != 1:
+        needed |= {MESSAGES, CREWS} if ranks > 2 else {MESSAGES}
+    memory = getattr(hardware, "memory", None)
+    if memory is not None and (memory.pairs or ranks > memory.places):
+        needed.add(SIBLINGS)
+    return needed
+
+
+def _is_native(algorithm: Algorithm, problem: Problem) -> bool:
+    """Return whether a run on a problem with a kernel surely uses no operators of torch to train.
+
+    The problem's own kernel would load its data, which takes too long for each job that a sweep checks.
+    """
+    with_kernel = cast(Problem, SimpleNamespace(kernel=object()))
+    return is_ours(type(problem).__module__) and algorithm.releases_gil(with_kernel)
+
+
+def add_companions(parts: Iterable[str]) -> set[str]:
+    """Return parts together with those that are measured with them."""
+    return {each for part in parts for each in (part, *MEASURED_WITH.get(part, ()))}
+
+
+def list_parts(parts: Iterable[str]) -> str:
+    """Return the names of parts in their usual order, for a message."""
+    return ", ".join(sorted(parts, key=ALL.index))

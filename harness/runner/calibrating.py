@@ -1,0 +1,153 @@
+"""Decides which calibration of this machine a run or a sweep uses, and has it checked and completed first.
+
+A named calibration is used as it is. The stored one is checked once for a command, and gets the parts that the command
+needs. A sweep then works with a copy, and a resumed run takes the constants from its own record.
+"""
+
+import os
+import shutil
+from collections.abc import Callable, Iterator, Mapping, Set
+from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
+from pathlib import Path
+from typing import Any
+
+from omegaconf import DictConfig, OmegaConf, open_dict
+
+from harness.calibration import parts
+from harness.errors import UserError
+from harness.records import stored_calibration
+from harness.records.canonical import digest
+from harness.records.record import Record
+from harness.records.stored_calibration import REFERENCE
+from harness.settings.invocation import Invocation
+from harness.terminal.commands import typed
+from harness.terminal.console import Terminal
+from harness.terminal.progress import Progress
+
+CHECKED = "TWINCLOCK_CALIBRATION_CHECKED"  # the parts that this command has checked; its child processes inherit them
+COPY = "calibration.yaml"  # the calibration's name in the folder of a sweep
+
+_gathered = ContextVar[set[str] | None]("gathered", default=None)  # the parts that the jobs of a planned sweep need
+
+
+def is_calibrated(hardware: DictConfig) -> bool:
+    """Return whether the settings of hardware refer to this machine's calibration."""
+    return REFERENCE in str(OmegaConf.to_container(hardware, resolve=False))
+
+
+def open_calibration(progress: Progress) -> None:
+    """Make sure that there is a calibration from which hardware can be built. A new named one is measured whole."""
+    if stored_calibration.path_in_use().is_file():
+        return
+    from harness.calibration import everything, on_demand  # noqa: PLC0415 - compiles loops
+
+    (everything.calibrate_once if stored_calibration.is_named() else on_demand.create_calibration)(progress)
+
+
+def prepare_calibration(needed: Set[str], progress: Progress) -> bool:
+    """Check and complete the stored calibration for a run, and return whether its constants may have changed.
+
+    Raises:
+        UserError: if a calibration that must not change lacks a part.
+    """
+    lacking = needed - {*stored_calibration.value("measured.parts", parts.ALL)}
+    if stored_calibration.is_fixed():
+        if lacking:
+            file = stored_calibration.path_in_use()
+            fix = f"`{typed('calibrate')} --output FILE` makes a whole one"
+            names = parts.list_parts(lacking)
+            raise UserError(f"the calibration {file} lacks parts that this run needs ({names}): {fix}")
+        return False
+    if (gathered := _gathered.get()) is not None:
+        gathered.update(needed)
+        return False
+    checked = {*filter(None, os.environ.get(CHECKED, "").split(","))}
+    if not lacking and needed <= checked:
+        return False
+    from harness.calibration.on_demand import update_calibration  # noqa: PLC0415 - compiles loops
+
+    update_calibration(needed, needed - checked, progress)
+    os.environ[CHECKED] = ",".join(sorted(checked | needed))
+    return True
+
+
+@contextmanager
+def share_calibration(directory: Path) -> Iterator[Callable[[], None]]:
+    """Give all jobs of the sweep in a folder one calibration, also if they run elsewhere or after a resume.
+
+    Yields:
+        a function to call once the jobs are composed and the folder exists. It measures what they need together.
+    """
+    copy = directory.absolute() / COPY
+    needed: set[str] = set()
+    with ExitStack() as stack:
+
+        def settle() -> None:
+            _gathered.set(None)
+            if needed:
+                prepare_calibration(needed, Progress(Terminal()))
+                shutil.copyfile(stored_calibration.path(), copy)
+                stack.enter_context(stored_calibration.use_copy(copy))
+
+        if copy.is_file():
+            stack.enter_context(stored_calibration.use_copy(copy))
+        stack.callback(_gathered.reset, _gathered.set(needed))
+        yield settle
+
+
+def restore_calibration_(config: DictConfig) -> bool:
+    """Replace the references to the stored calibration by the constants of the run in the current run's folder.
+
+    A run that moves to other hardware, another algorithm or another number of workers may need constants that it has
+    not had, so it keeps its references.
+
+    Returns:
+        whether `config` has changed.
+    """
+    invocation = Invocation.current()
+    if stored_calibration.is_named() or not is_calibrated(config.hardware):
+        return False
+    try:
+        manifest = Record(invocation.directory).manifest()
+        then = manifest["config"]["hardware"]
+        layout = [*manifest["tags"][:2], then["num_workers"]]
+    except (UserError, KeyError):  # no run has begun there
+        return False
+    if layout != [invocation.choices["algorithm"], invocation.choices["hardware"], config.hardware.num_workers]:
+        return False
+    with open_dict(config):
+        for key in _find_references(config.hardware):
+            if (value := _look_up(then, key)) is not None:
+                OmegaConf.update(config.hardware, key, value, merge=False)
+    return True
+
+
+def describe_calibration(hardware: DictConfig) -> dict[str, Any]:
+    """Return the manifest's entry that identifies the calibration in use, and names the settings that it gives."""
+    content = stored_calibration.path_in_use().read_text(encoding="utf-8")
+    values = [line.partition("#")[0].rstrip() for line in content.partition("\nmeasured:")[0].splitlines()]
+    return {"id": digest(values)[:6], "settings": [f"hardware.{key}" for key in _find_references(hardware)]}
+
+
+def _find_references(hardware: DictConfig) -> list[str]:
+    """Return the dotted keys of the settings of hardware whose values come from the calibration."""
+
+    def walk(node: Any, key: str) -> Iterator[str]:
+        if isinstance(node, dict):
+            for name, value in node.items():
+                yield from walk(value, f"{key}.{name}" if key else str(name))
+        elif REFERENCE in str(node):
+            yield key
+
+    return [*walk(OmegaConf.to_container(hardware, resolve=False), "")]
+
+
+def _look_up(settings: Mapping[str, Any], key: str) -> Any:
+    """Return a recorded setting, or None. JSON has turned the keys that are sizes into text."""
+    found: Any = settings
+    for name in key.split("."):
+        found = found.get(name) if isinstance(found, Mapping) else None
+    if isinstance(found, Mapping):
+        return {int(name) if name.isdigit() else name: value for name, value in found.items()}
+    return found
