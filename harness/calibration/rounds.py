@@ -10,6 +10,7 @@ from functools import cache, partial
 from typing import Any
 
 from hardware.real.cores.topology import Topology
+from hardware.real.workers.fork_server import start_fork_server
 from hardware.simulated.costs.compute import Roofline
 from hardware.simulated.machine import Simulated
 from hardware.simulated.shared_memory.memory import SharedMemory
@@ -162,6 +163,7 @@ def _kernels(cpu: int) -> list[Constant]:
 
 
 def _operator_times() -> dict[str, float]:
+    start_fork_server([__name__])  # otherwise every worker of every round would import the measurements
     return operator_calls.seconds(_passes())
 
 

@@ -18,7 +18,8 @@ DESCRIPTION = """\
 Measure this machine, so that the simulator can predict it.
 
 everything  all that decides the time of a run, in about three minutes: caches, locks, native kernels, torch's
-            operators, and gloo's messages between workers. hardware=sim_here uses it.
+            operators, and gloo's messages between workers. hardware=sim_here uses it; without this
+            command it measures only what a run needs, in fewer rounds.
 memory      only caches, sockets, locks and native kernels, in some seconds, as device files in a folder.
 
 Measure while the machine does nothing else. If you may use it, `chrt -f 50` before the command keeps other programs off

@@ -65,6 +65,10 @@ def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
         given = found | dict(_dotted("loader", config.get("loader")))
         usual = ADDED_TO_HARDWARE | (ADDED_TO_REAL if manifest["kind"] == "real" else {})
         found |= {name: given.get(name, default) for name, default in usual.items()}
+    if column == "hardware" and "calibration" in manifest:  # its id stands for the dozens of settings that it gives
+        measured = manifest["calibration"]["settings"]
+        found = {name: value for name, value in found.items() if name.rpartition(".")[0] not in measured}
+        found |= dict.fromkeys(measured, UNSET) | {"hardware.calibration": manifest["calibration"]["id"]}
     if column == "hardware" and manifest["kind"] == "real":
         found |= {f"host.{key}": manifest.get("host", {}).get(key) for key in HOST}
         devices = {device["name"] for device in manifest.get("facts", {}).get("devices", [])}

@@ -15,14 +15,17 @@ from composed import options, setup, unchecked
 from omegaconf import OmegaConf
 from quick_calibration import measure_here, measure_quickly, needs_two_cores
 
-import twinclock
 from hardware.simulated.costs import phases
 from hardware.simulated.costs.compute import Roofline
 from harness.calibration import drift, everything, files, on_demand, parts, twins
+from harness.compare.labels import differing, settings
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError
 from harness.records import stored_calibration
 from harness.runner import calibrating
+from harness.runner.run import run
+from harness.settings.composing import composed
+from harness.settings.invocation import Invocation, restored
 
 DIGITS = ["hardware=sim_here", "problem=digits_mlp", "hardware.num_workers=2"]
 ALL_REDUCE = [*DIGITS, "algorithm=all_reduce"]
@@ -175,17 +178,26 @@ def test_a_sweep_measures_once_and_keeps_its_calibration_when_it_is_resumed(mach
     assert resumed.calibration["id"] == first.calibration["id"] != other.calibration["id"]
 
 
-def test_a_resumed_run_keeps_the_constants_that_it_began_with(machine, cache, tmp_path):
-    given = [*ALL_REDUCE, "baseline=none", "tracking=files", "budget.observations=2", "checkpoint.every_s=1000"]
-    given += ["checkpoint.keep=1", f"hydra.run.dir={tmp_path / 'run'}", f"runs_dir={tmp_path}"]
-    twinclock.run(*given, "budget.epochs=0.1")
-    first = json.loads((tmp_path / "run/manifest.json").read_text())
+def run_in(directory, *overrides, resumes=False):
+    """Return the manifest after a short run with checkpoints."""
+    given = [*ALL_REDUCE, "baseline=none", "tracking=files", "budget.observations=2", f"runs_dir={directory.parent}"]
+    with restored():
+        config = composed([*given, "checkpoint.every_s=1000", "checkpoint.keep=1", *overrides], as_hydra=True)
+        Invocation.current().move_to(directory)
+        run(OmegaConf.masked_copy(config, [key for key in config if key != "hydra"]), resumes=resumes)
+    return json.loads((directory / "manifest.json").read_text())
+
+
+def test_a_resumed_run_keeps_its_constants_and_a_label_tells_it_from_a_later_run(machine, cache, tmp_path):
+    first = run_in(tmp_path / "first", "budget.epochs=0.1")
     begin_later_command(cache)
     machine.times[drift.STEP] *= 1.5
-    unchecked(*ALL_REDUCE)
-    twinclock.run(f"resume={tmp_path / 'run'}", "budget.epochs=0.2")
-    second = json.loads((tmp_path / "run/manifest.json").read_text())
-    assert second["config"]["budget"]["epochs"] == 0.2 and second["config"]["hardware"] == first["config"]["hardware"]
+    later = run_in(tmp_path / "later", "budget.epochs=0.1", "hardware.network.latency_s=0.001")
+    resumed = run_in(tmp_path / "first", "budget.epochs=0.2", resumes=True)
+    assert resumed["config"]["budget"]["epochs"] == 0.2 and resumed["config"]["hardware"] == first["config"]["hardware"]
+    ids = [f"calibration={each['calibration']['id']}" for each in (first, later)]
+    labels = differing([settings(each, "hardware") for each in (resumed, later)])
+    assert labels == [ids[0], f"latency_s=0.001,{ids[1]}"]
 
 
 def test_the_probes_leave_the_process_as_it_was():
@@ -211,11 +223,11 @@ def test_every_algorithm_needs_the_parts_of_the_phases_that_it_is_charged_for(mo
     labels, missing = set(), {}
     monkeypatch.setattr(Roofline, "labelled_s", lambda compute, label: labels.add(label) or 0.0)
     for algorithm in sorted({*options("algorithm")} - {"coordinate_descent", "dual_coordinate_descent", "primitives"}):
-        run = setup(*DIGITS, f"algorithm={algorithm}", "budget.epochs=0.1")
+        case = setup(*DIGITS, f"algorithm={algorithm}", "budget.epochs=0.1")
         labels.clear()
-        assert run.machine.execute(run.program(), lambda samples: None).failure is None
+        assert case.machine.execute(case.program(), lambda samples: None).failure is None
         charged = {of_kind.get(phases.kind(label), parts.PIPELINES) for label in labels}
-        missing[algorithm] = charged - parts.find_needed_parts(run.algorithm, run.problem, run.hardware, 2)
+        missing[algorithm] = charged - parts.find_needed_parts(case.algorithm, case.problem, case.hardware, 2)
     assert {name: each for name, each in missing.items() if each} == {}
 
 
