@@ -57,6 +57,8 @@ def python(*arguments, timeout_s=PATIENCE_S, cwd=None, **environment):
             if status is None and is_linux():
                 process.send_signal(signal.SIGRTMAX)  # it prints the stacks of all its threads
                 process.poll(1)
+        out.seek(0)
+        err.seek(0)
         done = subprocess.CompletedProcess(arguments, status, out.read(), err.read())
     assert status is not None, f"not done after {timeout_s} s: {arguments}\n{done.stdout}\n{done.stderr}"
     return done
@@ -106,8 +108,8 @@ class _Started(subprocess.Popen):
         if found := re.search(NEED_LINUX, " ".join(map(str, arguments))):
             skip_without_linux(found[0].strip())
         env = dict(os.environ if env is None else env)
-        if str(WITHOUT_LINUX) in sys.path:
-            env["PYTHONPATH"] = os.pathsep.join(filter(None, [env.get("PYTHONPATH"), str(WITHOUT_LINUX)]))
+        inherited = [str(ROOT), *(each for each in sys.path if each == str(WITHOUT_LINUX))]
+        env["PYTHONPATH"] = os.pathsep.join(filter(None, [env.get("PYTHONPATH"), *inherited]))
         leading = {None: {}, "group": {"process_group": 0}, "session": {"start_new_session": True}}[leads]
         streams = {"stdin": stdin, "stdout": stdout, "stderr": stderr}
         super().__init__([sys.executable, *map(str, arguments)], text=True, cwd=cwd, env=env, **streams, **leading)

@@ -51,6 +51,7 @@ def machine(tmp_path, monkeypatch):
         pytest.param((64, 2, 2, 2.5), 2, [(0,), (1,)], id="quota"),
     ],
 )
+@pytest.mark.linux("NUMA nodes")
 def test_numa2_uses_all_nodes_of_its_sockets(machine, shape, workers, nodes):
     machine(*shape)
     run = setup("hardware=numa2", *TINY)
@@ -128,6 +129,7 @@ def test_simulations_run_without_pinning_and_calibration_says_that_it_needs_pinn
         everything.Calibration()
 
 
+@pytest.mark.linux("/proc/cpuinfo")
 def test_arm_processors_have_different_names(tmp_path, monkeypatch):
     monkeypatch.setattr(system, "CPUINFO", tmp_path / "cpuinfo")
     system.CPUINFO.write_text("processor\t: 0\nCPU implementer\t: 0x41\nCPU part\t: 0xd40\n")

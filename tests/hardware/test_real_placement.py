@@ -24,6 +24,8 @@ from tests.hardware.toys import (
     program,
 )
 
+pytestmark = pytest.mark.linux("NUMA nodes")
+
 PAGES = 64
 ELEMENTS = PAGES * mmap.PAGESIZE // 8
 NODES = sorted({core.node for core in read_topology().cores})

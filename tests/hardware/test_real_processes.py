@@ -235,6 +235,7 @@ def test_a_path_too_long_for_a_socket_is_reported_in_one_sentence(tmp_path):
         (f"import os\nassert {FOLDER_VARIABLE!r} not in os.environ", "the process that starts workers has ended"),
     ],
 )
+@pytest.mark.linux("a fork server that imports torch")
 def test_a_script_that_cannot_be_imported_again_fails_with_a_hint(tmp_path, temporary, sibling, sentence):
     (tmp_path / "sibling.py").write_text(f"{sibling}\ndef nothing(): pass\n")
     as_library = "from hardware.real.workers import fork_server\nfork_server.LIBRARIES += ('sibling',)"

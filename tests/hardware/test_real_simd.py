@@ -13,6 +13,8 @@ from harness.errors import UserError, WorkerFailed
 from harness.runner.baseline import sequential
 from tests.hardware.toys import Telling, machine, no_progress, program
 
+pytestmark = pytest.mark.linux("hardware.simd")
+
 
 def has(level):
     try:

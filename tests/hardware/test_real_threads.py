@@ -9,7 +9,7 @@ import torch
 from naming import lacks
 from patience import PATIENCE_S
 
-from harness.environment.system import allowed_cpus
+from harness.environment.system import allowed_cpus, is_linux
 from harness.errors import UserError, WorkerFailed
 from tests.hardware.toys import (
     StuckWithLock,
@@ -43,7 +43,8 @@ def test_two_threads_share_one_model_and_the_budget():
     assert [seen.samples for seen in execution.observations] == [64, 128, 192, 256]
     assert execution.observations[-1].updates == 256
     assert 20 < execution.observations[-1].parameters.item() < 45  # the mean is 31.5
-    assert execution.facts["placement"]["model"] == {"policy": "first_touch", "pages_by_node": {"0": 1}}
+    pages = {"0": 1} if is_linux() else "unproved: move_pages is not known on other systems than Linux"
+    assert execution.facts["placement"]["model"] == {"policy": "first_touch", "pages_by_node": pages}
     for worker in execution.workers:
         assert 0 <= worker.compute_s < worker.finish_s <= execution.run_s  # one may have done it all
         assert (worker.comm_s, worker.idle_s, worker.sent_bytes, worker.peak_bytes) == (0.0, 0.0, 0, None)
@@ -63,6 +64,7 @@ def seen(monkeypatch):
     return seen
 
 
+@pytest.mark.linux("pinning")
 def test_each_thread_is_pinned(seen):
     two = machine(2)
     two.execute(program(Wild), no_progress)

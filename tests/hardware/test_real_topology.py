@@ -134,6 +134,7 @@ def replaced(monkeypatch, cores):
 ONE_NODE = tuple(Core((cpu,), 0, 0) for cpu in range(2))
 
 
+@pytest.mark.linux("pinning")
 def test_virtual_sockets_get_a_note(monkeypatch):
     replaced(monkeypatch, ONE_NODE)
     assert machine(num_nodes=2).check() == [
@@ -144,6 +145,7 @@ def test_virtual_sockets_get_a_note(monkeypatch):
     assert "1 core, which 2 virtual sockets share" in machine(1, num_nodes=2).check()[0]
 
 
+@pytest.mark.linux("pinning")
 def test_oversubscription_gets_a_note(monkeypatch):
     replaced(monkeypatch, ONE_NODE)
     assert machine(2).check() == []
@@ -160,6 +162,7 @@ def test_strict_hardware_refuses_what_would_otherwise_get_a_note(monkeypatch, se
         machine(strict=True, **settings).check()
 
 
+@pytest.mark.linux("pinning")
 def test_the_machine_offers_one_worker_per_core(monkeypatch, tree):
     replaced(monkeypatch, read_topology(tree(TWO_NODES), set(range(8))).cores)
     assert machine(None).workers_offered == 4
@@ -190,6 +193,7 @@ def test_a_pin_policy_without_pinning_gets_a_note(monkeypatch):
     assert machine(2, pinning=False).check() == []
 
 
+@pytest.mark.linux("pinning")
 def test_pin_policy_siblings_is_refused_without_hyperthreads(monkeypatch):
     replaced(monkeypatch, ONE_NODE)
     with pytest.raises(UserError, match=r"hardware\.pin_policy=siblings .* hardware=sim_cpu"):
@@ -197,6 +201,7 @@ def test_pin_policy_siblings_is_refused_without_hyperthreads(monkeypatch):
     machine(2, pinning=False, pin_policy="siblings").check_there()  # nobody is bound to anything
 
 
+@pytest.mark.linux("pinning")
 def test_pin_policy_siblings_offers_one_worker_per_hardware_thread(monkeypatch, tree):
     replaced(monkeypatch, read_topology(tree(TWO_NODES), set(range(8))).cores)
     machine(2, pin_policy="siblings").check_there()

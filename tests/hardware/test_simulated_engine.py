@@ -268,6 +268,7 @@ def test_error_in_an_event_is_a_failure_of_the_simulation():
     assert str(execute(body, 1).failure) == "the simulation failed: IndexError: pop from empty list"
 
 
+@pytest.mark.linux("pinning")
 def test_rank_threads_are_pinned_to_one_core():
     cores = results(lambda worker: os.sched_getaffinity(0), 3)
     assert len(cores[0]) == 1 and cores == [cores[0]] * 3
