@@ -166,6 +166,7 @@ def backbone():
 
 
 @pytest.mark.parametrize("make", only_first([of_numpy, in_a_thread, lambda: nn.Sequential(backbone(), Block())], 1))
+@pytest.mark.linux("one copy of a model on a host")
 def test_a_model_whose_constructor_reads_its_values_is_built_once_for_all_ranks(make):
     with forked_generators(0):
         builds, expected = [], by_pytorch(made(make), "sgd")

@@ -22,7 +22,6 @@ SMALL = ("problem.synthetic_samples=2000", "budget.epochs=1", "budget.observatio
 SAMPLE = (  # of `make test`: each needs a fallback, or Linux
     "tests/hardware/test_memory_file.py",
     "tests/hardware/test_real_metering.py",
-    "tests/hardware/test_real_threads.py",
     "tests/hardware/test_gloo_threads.py",
     "tests/hardware/test_shared_locks.py",
     "tests/harness/test_limits.py",

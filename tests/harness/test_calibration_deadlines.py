@@ -121,6 +121,7 @@ def test_earlier_rounds_are_kept_if_a_measurement_does_not_end():
         second.measure()
 
 
+@pytest.mark.linux("pinning")
 def test_no_probe_begins_if_its_partner_cannot_be_bound():
     begun = []
     with pytest.raises(OSError, match="Invalid argument"):
