@@ -98,8 +98,8 @@ def _sections(runs: Sequence[ShownRun]) -> list[ws.Section]:
     evaluated = sorted({key for run in runs for key in run.summary if key.startswith("eval/")})
     curves += [_curves(runs, key, "time/run_s", f"{key} over time") for key in evaluated]
     bars = [BarPlot(title=title, metrics=[*keys], max_runs_to_show=len(runs)) for title, keys in BARS.items()]
-    bars.append(ScatterPlot(title="throughput speedup over workers", x="run/num_workers", y="speedup/throughput"))
-    return [*sections, _section("More curves", curves, is_open=False), _section("Time", bars, is_open=False)]
+    rate = ScatterPlot(title="throughput speedup over workers", x="run/num_workers", y="speedup/throughput")
+    return [*sections, _section("More curves", curves, is_open=False), _section("Time", [*bars, rate], is_open=False)]
 
 
 def _section(name: str, panels: list[Any], is_open: bool) -> ws.Section:

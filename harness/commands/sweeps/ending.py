@@ -18,7 +18,8 @@ REPORT = "report.html"
 
 def conclude(directory: Path) -> int:
     """Print and save the results of a sweep, and return how many of its jobs did not finish."""
-    ended, console = journal.read(directory).values(), Terminal()
+    ended = journal.read(directory).values()
+    console = Terminal()
     failed = [each for each in ended if each.status != "finished"]
     try:
         runs, skipped = read_runs([directory])
