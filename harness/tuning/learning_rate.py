@@ -64,10 +64,15 @@ class RateSearch:
     Args:
         others: the trials' settings other than the learning rate.
         most_epochs: the length of the longest trial.
+        is_brief: whether the search is one of several, such as one for each batch size. It then refines with one
+            neighbour on each side, and confirms the best two rates.
     """
 
-    def __init__(self, case: Hashable, others: Settings, most_epochs: float = math.inf) -> None:
-        self._case, self._others, self._most_epochs = case, others, most_epochs
+    def __init__(self, case: Hashable, others: Settings, most_epochs: float = math.inf, is_brief: bool = False) -> None:
+        self._case = case
+        self._others = others
+        self._most_epochs = most_epochs
+        self._is_brief = is_brief
         self._results: dict[tuple[int, int], Result] = {}  # by (grid point, seed)
         self._start = 0
 
@@ -77,14 +82,29 @@ class RateSearch:
         Args:
             is_near: whether `rate` and `epochs` come from a similar case, so that the coarse search may be skipped.
         """
-        self._start, epochs = point_of(rate), min(epochs, self._most_epochs)
+        yield from self.locate(rate, epochs, is_near)
+        return (yield from self.confirm())
+
+    def locate(self, rate: float, epochs: float, is_near: bool) -> Search[BestRate]:
+        """Run the first part of `run`, which finds the best learning rate with one seed."""
+        self._start = point_of(rate)
+        epochs = min(epochs, self._most_epochs)
         if is_near:
             yield from self._try(self._around(self._start, 1, 1), SEEDS[:1], epochs)
         if not self._first(self._best()).reached:
             yield from self._approach(epochs)
+        if self._first(self._best()).reached:
+            yield from self._refine()
+        return self._result(self._best())
+
+    def confirm(self) -> Search[BestRate]:
+        """Give more seeds to the best rates that `locate` has found, and return the best one over all seeds."""
         best = self._best()
         if self._first(best).reached:
-            best = yield from self._confirm((yield from self._refine()))
+            best = yield from self._confirm(best)
+        return self._result(best)
+
+    def _result(self, best: int) -> BestRate:
         tried = {rate_at(point): self._mean(point) for point in self._points()}
         return BestRate(rate_at(best), self._mean(best), self._first(best), tried)
 
@@ -112,22 +132,24 @@ class RateSearch:
             centre, left_before, reach = best, left, min(3 * reach, DEEPEST) if is_stagnant else 1
             epochs = min(GROWTH * epochs, self._most_epochs)
 
-    def _refine(self) -> Search[int]:
+    def _refine(self) -> Search[None]:
         best = None
+        reach = 1 if self._is_brief else 2
         while best != (best := self._best()):
-            yield from self._try(self._around(best, 1, 2), SEEDS[:1], HOPELESS * self._first(best).epochs)
-        return best
+            yield from self._try(self._around(best, 1, reach), SEEDS[:1], HOPELESS * self._first(best).epochs)
 
     def _confirm(self, best: int) -> Search[int]:
         epochs = self._first(best).epochs
         close = [point for point in self._points() if self._first(point).epochs <= CLOSE * epochs]
-        points = sorted(close, key=lambda point: self._first(point).epochs)[:3]
+        points = sorted(close, key=lambda point: self._first(point).epochs)[: 2 if self._is_brief else 3]
         while True:
             yield from self._try(points, SEEDS, UNLUCKY * epochs)
             best = min(points, key=lambda point: (self._score(point, UNLUCKY * epochs) * self._doubt(point), point))
             yield from self._try(self._around(best, 1, 1), SEEDS[:1], HOPELESS * epochs)
             limit = CLOSE * self._score(best, UNLUCKY * epochs)
-            more = [each for each in self._around(best, 1, 1) if self._first(each).epochs <= limit]
+            more = [
+                each for each in self._around(best, 1, 1) if not self._is_brief and self._first(each).epochs <= limit
+            ]
             is_unsafe = self._mean(best) == math.inf and best - 1 >= min(close) - 2  # a seed missed the target
             if not (more := sorted({*more, *([best - 1] if is_unsafe else [])} - {*points})):
                 return best

@@ -1,14 +1,15 @@
 """Finds the settings that reach the target in the least time, such as the batch size or the period.
 
 One setting at a time moves along its grid for as long as that is faster. Each value gets its own learning rate (Shallue
-et al., arXiv:1811.03600), and one run on the hardware to measure its time.
+et al., arXiv:1811.03600), and one run on the hardware to measure its time. Values are compared with one seed, the same
+for all; only the two fastest get the further seeds that decide between them and between their best learning rates.
 """
 
 import math
-from collections.abc import Hashable, Mapping
+from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from harness.tuning.learning_rate import SEEDS, UNLUCKY, BestRate, RateSearch
+from harness.tuning.learning_rate import CLOSE, SEEDS, UNLUCKY, BestRate, RateSearch
 from harness.tuning.trials import BATCH, RATE, Search, Settings, Trial, together
 
 FIRST_STEPS = 16  # the length in steps of the first trials, if no similar case is known
@@ -65,16 +66,16 @@ def tuned(question: Question, near: Tuned | None = None) -> Search[Tuned]:
     Args:
         near: the result of a similar question, as for fewer workers. Its learning rate is tried first.
     """
+    start = _Candidate(question, question.others)
+    search = start.locate if question.others else start.run
     if near is not None and near.time_s < math.inf:
-        best = yield from _at(question, question.others, near.best.rate, 1.5 * near.steps * question.step_epochs, True)
+        yield from search(near.best.rate, 1.5 * near.steps * question.step_epochs, is_near=True)
     else:
-        best = yield from _at(question, question.others, question.rate, FIRST_STEPS * question.step_epochs, False)
-    steps, tried, before = best.best.epochs / question.step_epochs, {best.others: best.time_s}, None
-    while best.time_s < math.inf and before != best.others:
-        before = best.others
-        for key, _ in question.others:
-            best = yield from _along(question, key, best, tried)
-    return replace(best, steps=steps, tried=tried)
+        yield from search(question.rate, FIRST_STEPS * question.step_epochs, is_near=False)
+    tried = [start]
+    best = (yield from _walk(tried)) if question.others else start.found
+    times = {each.others: each.found.time_s for each in tried}
+    return replace(best, steps=start.found.best.epochs / question.step_epochs, tried=times)
 
 
 def neighbours(value: float) -> list[float]:
@@ -88,34 +89,110 @@ def neighbours(value: float) -> list[float]:
     return [float(f"{value * 2**power:.3g}") for power in (-0.5, 0.5)]
 
 
-def _along(question: Question, key: str, best: Tuned, tried: dict[Settings, float]) -> Search[Tuned]:
+class _Candidate:
+    """Values of the settings other than the learning rate, with the search for their learning rate.
+
+    Attributes:
+        found: the best learning rate so far, and its time.
+        first_s: the time to the target with the first seed, by which candidates are compared until they are confirmed.
+        is_confirmed: whether `found` is over all seeds of the trials.
+    """
+
+    found: Tuned
+
+    def __init__(self, question: Question, others: Settings, most_epochs: float = math.inf) -> None:
+        self.question = question
+        self.others = others
+        self.first_s = math.inf
+        self.is_confirmed = False
+        self._search = RateSearch(question.cheap_case, others, most_epochs, is_brief=bool(others))
+        self._epoch_s: float | None = None
+
+    def run(self, rate: float, epochs: float, is_near: bool) -> Search[None]:
+        """Run the whole search for the learning rate; see `RateSearch.run`."""
+        yield from self._time((yield from self._search.run(rate, epochs, is_near)))
+
+    def locate(self, rate: float, epochs: float, is_near: bool) -> Search[None]:
+        """Find the best learning rate with one seed; see `RateSearch.locate`."""
+        yield from self._time((yield from self._search.locate(rate, epochs, is_near)))
+        self.first_s = self.found.time_s
+
+    def confirm(self) -> Search[None]:
+        """Choose among the best learning rates with all seeds."""
+        yield from self._time((yield from self._search.confirm()))
+        self.is_confirmed = True
+
+    def _time(self, best: BestRate) -> Search[None]:
+        """Keep a learning rate with its time. An epoch is timed once, if the trials ran on other hardware."""
+        case, timed = self.question.case, best.first
+        if best.epochs < math.inf and (self._epoch_s is None or case == self.question.cheap_case):
+            if case != self.question.cheap_case:
+                (timed,) = yield [Trial(case, (*self.others, (RATE, best.rate)), SEEDS[0], UNLUCKY * best.epochs)]
+            self._epoch_s = timed.time_s / timed.epochs if timed.reached else None
+        time_s = math.inf if self._epoch_s is None or best.epochs == math.inf else self._epoch_s * best.epochs
+        self.found = Tuned(self.others, best, time_s)
+
+
+def _walk(tried: list[_Candidate]) -> Search[Tuned]:
+    """Move the settings from the only candidate in `tried`, add the others to it, and return the fastest settings."""
+    (best,) = tried
+    while best.found.time_s < math.inf:
+        leader = yield from _descend(best, tried)
+        yield from together([each.confirm() for each in _finalists(leader, tried) if not each.is_confirmed])
+        best = min((each for each in tried if each.is_confirmed), key=lambda each: each.found.time_s)
+        while best.found.time_s == math.inf and (rest := _unconfirmed(tried)):  # a further seed has missed the target
+            best = rest[0]
+            yield from best.confirm()
+        if not any(_untried(best, key, tried) for key, _ in best.others):
+            break
+    return best.found
+
+
+def _descend(best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
+    """Move one setting at a time for as long as a neighbour is faster with the first seed; add them to `tried`."""
+    before = None
+    while before is not best:
+        before = best
+        for key, _ in best.others:
+            best = yield from _along(key, best, tried)
+    return best
+
+
+def _along(key: str, best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
     """Move one setting for as long as a neighbour is faster."""
     while True:
-        own, searches = dict(best.others), []
-        for value in neighbours(own[key]):
-            others = tuple((own | {key: value}).items())
-            if not any(
-                all(math.isclose(a, b, rel_tol=0.02) for (_, a), (_, b) in zip(others, each, strict=True))
-                for each in tried
-            ):
-                epochs = best.best.epochs * (max(1.0, value / own[key]) if key == BATCH else 1.0)
-                searches.append(_at(question, others, best.best.rate, 1.5 * epochs, True, SLOWER * epochs))
-        found = yield from together(searches)
-        tried |= {each.others: each.time_s for each in found}
-        fastest = min(found, key=lambda each: each.time_s, default=best)
-        if fastest.time_s >= BETTER * best.time_s:
+        found, searches = [], []
+        for others in _untried(best, key, tried):
+            growth = dict(others)[key] / dict(best.others)[key] if key == BATCH else 1.0
+            epochs = best.found.best.epochs * max(1.0, growth)
+            rate = best.found.best.rate * math.sqrt(growth)  # a larger batch usually allows a larger rate
+            found.append(_Candidate(best.question, others, SLOWER * epochs))
+            searches.append(found[-1].locate(rate, 1.5 * epochs, is_near=True))
+        yield from together(searches)
+        tried += found
+        fastest = min(found, key=lambda each: each.first_s, default=best)
+        if fastest.first_s >= BETTER * best.first_s:
             return best
         best = fastest
 
 
-def _at(
-    question: Question, others: Settings, rate: float, epochs: float, is_near: bool, most_epochs: float = math.inf
-) -> Search[Tuned]:
-    """Tune the learning rate for some values of the other settings, and time the best one."""
-    best = yield from RateSearch(question.cheap_case, others, most_epochs).run(rate, epochs, is_near)
-    if best.epochs == math.inf:
-        return Tuned(others, best, math.inf)
-    timed = best.first
-    if question.case != question.cheap_case:
-        (timed,) = yield [Trial(question.case, (*others, (RATE, best.rate)), SEEDS[0], UNLUCKY * best.epochs)]
-    return Tuned(others, best, timed.time_s * best.epochs / timed.epochs if timed.reached else math.inf)
+def _untried(centre: _Candidate, key: str, tried: Sequence[_Candidate]) -> list[Settings]:
+    """Return the settings that differ from a candidate's by one step of one setting, and have not been tried."""
+    own = dict(centre.others)
+    near = [tuple((own | {key: value}).items()) for value in neighbours(own[key])]
+    return [others for others in near if not any(_are_alike(others, each.others) for each in tried)]
+
+
+def _are_alike(one: Settings, other: Settings) -> bool:
+    return all(math.isclose(a, b, rel_tol=0.02) for (_, a), (_, b) in zip(one, other, strict=True))
+
+
+def _finalists(leader: _Candidate, tried: Sequence[_Candidate]) -> list[_Candidate]:
+    """Return the candidates that deserve more seeds: the leader, and the next one if it is close."""
+    others = sorted((each for each in tried if each is not leader), key=lambda each: each.first_s)
+    return [leader, *(each for each in others[:1] if each.first_s <= CLOSE * leader.first_s)]
+
+
+def _unconfirmed(tried: Sequence[_Candidate]) -> list[_Candidate]:
+    rest = (each for each in tried if each.first_s < math.inf and not each.is_confirmed)
+    return sorted(rest, key=lambda each: each.first_s)

@@ -3,12 +3,13 @@
 import math
 import random
 from functools import partial
+from statistics import geometric_mean
 
 import pytest
 
 from harness.compare.statistics import CONFIDENCE, student
 from harness.tuning.critical_batch import fitted
-from harness.tuning.learning_rate import rate_at
+from harness.tuning.learning_rate import SEEDS, rate_at
 from harness.tuning.settings import Question, tuned
 from harness.tuning.trials import BATCH, RATE, Result, driven, together
 
@@ -70,6 +71,28 @@ def test_noise_of_10_percent_between_seeds_costs_less_than_the_promised_15_perce
 def test_the_batch_size_with_the_least_time_is_found(start):
     found = driven(tuned(question(0.1, (BATCH, start))), machine())
     assert dict(found.others)[BATCH] == 32  # the minimum of (1 + 20 / B) (1 + B / 50)
+
+
+def test_a_search_for_the_batch_size_takes_few_trials_and_loses_little_to_the_full_grid():
+    log, losses = [], []
+    for limit in (1 + number / 20 for number in range(20)):
+        found = driven(tuned(question(0.1, (BATCH, 16))), machine(limit, noise=0.1, log=log))
+        grid = [(rate_at(point), 2**power) for point in range(-9, 9) for power in range(10)]
+        times = {(rate, batch): steps_of(rate, batch, limit) * (1 + batch / 50) for rate, batch in grid}
+        losses.append(times[found.best.rate, dict(found.others)[BATCH]] / min(times.values()))
+    assert len(log) <= 20 * 45  # a whole search for the learning rate of each batch size takes about 60
+    assert geometric_mean(losses) <= 1.02 and max(losses) <= 1.1  # the noise of one trial is 10%
+
+
+def test_settings_with_which_a_further_seed_misses_the_target_do_not_win():
+    usual = machine()
+
+    def run(trials):
+        misses = [dict(trial.settings)[BATCH] != 8 and trial.seed != SEEDS[0] for trial in trials]
+        return [Result(error="nan") if miss else result for miss, result in zip(misses, usual(trials), strict=True)]
+
+    found = driven(tuned(question(0.1, (BATCH, 16))), run)
+    assert dict(found.others)[BATCH] == 8 and found.time_s < math.inf
 
 
 @pytest.mark.parametrize(
