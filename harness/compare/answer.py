@@ -7,9 +7,10 @@ from statistics import median
 from harness.compare.baselines import Baseline
 from harness.compare.decisions import choices, winner
 from harness.compare.errors import TOLERANCE
+from harness.compare.machines import ANOTHER, name_true_twin
 from harness.compare.partners import described
 from harness.compare.quantities import quantity, tokens_per_s
-from harness.compare.ranking import RANKED_BY, SCRIPT_STEP, TARGET, Line, Table
+from harness.compare.ranking import RANKED_BY, SCRIPT_STEP, TARGET, Line, Row, Table
 from harness.compare.references import ID
 from harness.compare.sentences import counted, deciding_sentence, factor, lead_phrase, rough_sentence
 from harness.compare.undecided import Undecided, undecided
@@ -18,23 +19,36 @@ from harness.target import LOSS
 from harness.terminal.summary import seconds, written
 
 KINDS = ("real", "simulated")
-COMMANDS = 3  # the most commands per clock that the answer suggests; the notes below the table list the others
+COMMANDS = 3  # the most commands per clock among the caveats; the notes below the tables list the others
 
 
 def answer(table: Table) -> Iterator[tuple[str, str]]:
-    """Yield the main conclusions of a comparison, as pairs of a label and a sentence."""
+    """Yield the main conclusions of a comparison and then their caveats, as pairs of a label and a sentence."""
+    yield from headlines(table)
+    yield from caveats(table)
+
+
+def headlines(table: Table) -> Iterator[tuple[str, str]]:
+    """Yield at most five lines: the fastest row and the baseline of each clock, and the verdict on the simulator."""
     step = " step" if table.key == SCRIPT_STEP and not table.unit else ""  # more workers may do more in a step
-    if note := table.lines[0].cell.runs[0].summary.get("timed_as/note"):
-        yield "timed as", note
     for kind in KINDS:
         if table.key and (lines := table.on(kind)):
             races = undecided(lines)
             yield f"fastest {kind}{step}", _open_race(races) if races else _fastest(table, kind)
-            yield from (("to decide", deciding_sentence(race)) for race in races[:COMMANDS])
     yield from ((f"{each.cell.kind} baseline", _baseline(table, each)) for each in table.baselines)
+    if verdict := "; ".join(filter(None, (_accuracy(table), _choice(table)))):
+        yield "simulator", verdict
+
+
+def caveats(table: Table) -> Iterator[tuple[str, str]]:
+    """Yield what the marks in the ranking mean, and what to do about them."""
+    for kind in KINDS if table.key else ():
+        yield from (("to decide", deciding_sentence(race)) for race in undecided(table.on(kind))[:COMMANDS])
     found = {
+        "timed as": table.lines[0].cell.runs[0].summary.get("timed_as/note", ""),
+        "common value": _common_values(table),
         "rough": rough_sentence(table),
-        "simulator": "; ".join(filter(None, (_accuracy(table), _choice(table)))),
+        ANOTHER: _other_machines(table) if _true_twins(table) else "",  # otherwise the line "simulator" says it
         "disturbed": _disturbed(table),
         "short baselines": _short_baselines(table),
         "too few runs": _too_few_runs(table),
@@ -61,12 +75,10 @@ def _fastest(table: Table, kind: str) -> str:
 
 
 def _open_race(races: Sequence[Undecided]) -> str:
-    leader, first = races[0].leader, races[0]
-    stopped = seconds(first.stopped_s, dict(first.line.cell.runs[0].summary))
-    others = f"; {counted(len(races) - 1, 'more row')} stopped earlier too" * (len(races) > 1)
+    leader = races[0].leader
     reached = f"{described(leader.cell)} reached the target in {_time(leader)}"
     reached += f" ({leader.reached})" if leader.reached else ""
-    return f"undecided: {reached}, but {described(first.line.cell)} stopped earlier, after {stopped}{others}"
+    return f"undecided: {reached}, but {counted(len(races), 'row')} stopped earlier"
 
 
 def _time(line: Line) -> str:
@@ -85,7 +97,7 @@ def _rate(line: Line, unit: str) -> str:
 def _speedup(line: Line) -> str:
     speedup = line.speedups.get("time_to_target")
     about = "about " if line.has_rough_speedup else ""
-    return f"{about}{factor(speedup.value)} as fast as its sequential baseline" if speedup else ""
+    return f"{about}{factor(speedup.value)} as fast as its baseline" if speedup else ""
 
 
 def _baseline(table: Table, baseline: Baseline) -> str:
@@ -105,9 +117,12 @@ def _baseline(table: Table, baseline: Baseline) -> str:
 
 def _accuracy(table: Table) -> str:
     """Return the verdict on the simulator's error in the ranked time, or else in the time per epoch."""
-    errors, quantity = [row.error for row in table.rows if row.error], RANKED_BY[table.key]
+    rows = _true_twins(table)
+    if not rows and (others := _other_machines(table)):
+        return f"not checked: {others}"
+    errors, quantity = [row.error for row in rows if row.error], RANKED_BY[table.key]
     if not errors:
-        errors = [row.errors["time_per_epoch"] for row in table.rows if "time_per_epoch" in row.errors]
+        errors = [row.errors["time_per_epoch"] for row in rows if "time_per_epoch" in row.errors]
         quantity = "time per epoch"
     if not errors:
         is_simulated = any(row.simulated for row in table.rows)
@@ -121,6 +136,31 @@ def _accuracy(table: Table) -> str:
     counts = ", ".join(f"{count} {verdict}" for verdict, count in sorted(verdicts.items(), reverse=True))
     typical = signed(median(map(abs, values))).removeprefix("+")
     return f"{quantity} predicted with a median error of {typical}, {signed(values[-1])} at worst ({counts})"
+
+
+def _true_twins(table: Table) -> list[Row]:
+    return [row for row in table.rows if row.real and row.simulated and not row.is_another_machine]
+
+
+def _other_machines(table: Table) -> str:
+    """Return which simulated machines are not those of their real partners, and which machine is; "" if all are."""
+    pairs = [row.twins.cells for row in table.rows if row.is_another_machine]
+    if not pairs:
+        return ""
+    names = list(dict.fromkeys(simulated.runs[0].manifest["tags"][1] for _, simulated in pairs))
+    models = f"is a model of {ANOTHER}" if len(names) == 1 else "are models of other machines"
+    return f"{' and '.join(names)} {models}; {name_true_twin(pairs[0][0].runs[0])}"
+
+
+def _common_values(table: Table) -> str:
+    if not any(line.common_speedups for line in table.lines):
+        return ""
+    why = "the run or its baseline missed the target" if table.key == TARGET else "there is no target"
+    rough = "; with ~, between evaluations that are far apart" * any(
+        line.has_rough_common_value for line in table.lines
+    )
+    value = f"the best {table.target.metric} that run and baseline both reached"
+    return f"a speedup with * is taken at {value}, since {why}{rough}"
 
 
 def _choice(table: Table) -> str:
@@ -140,7 +180,7 @@ def _disturbed(table: Table) -> str:
         parts.append(f"{counted(count, 'real run')} shared cores with other programs; {effect}: repeat on idle cores")
     if count := sum(run.has_disturbed_baseline for run in runs):
         fix = "" if runs[0].is_script else ": use baseline=fresh"
-        parts.append(f"a disturbed baseline inflates the speedup of {counted(count, 'run')}{fix}")
+        parts.append(f"a disturbed baseline (!) inflates the speedup of {counted(count, 'run')}{fix}")
     return "; ".join(parts)
 
 
@@ -151,7 +191,7 @@ def _short_baselines(table: Table) -> str:
 
 
 def _too_few_runs(table: Table) -> str:
-    errors = [error for row in table.rows for error in (row.error, *row.errors.values()) if error]
+    errors = [error for row in _true_twins(table) for error in (row.error, *row.errors.values()) if error]
     if not (unsure := [error for error in errors if error.missing_runs]):
         return ""
     seeds = "--seed 0,1,2" if table.lines[0].cell.runs[0].is_script else "-m seed=0,1,2"

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 from harness.compare.labels import COLUMNS, extent, goal, schedule, settings
+from harness.compare.machines import is_another_machine
 from harness.compare.runs import Run
 
 
@@ -72,6 +73,11 @@ class Twins:
         """The cells that exist; the real one first."""
         return [cell for cell in (self.real, self.simulated) if cell is not None]
 
+    @property
+    def is_another_machine(self) -> bool:
+        """Whether the simulated cell models another machine than the real one had, so that they are no true twins."""
+        return bool(self.real and self.simulated and is_another_machine(self.simulated.runs[0], self.real.runs[0]))
+
 
 def cells(runs: Sequence[Run]) -> list[Cell]:
     """Group runs that differ only in seed or repetition, in order of first appearance."""
@@ -99,7 +105,8 @@ def twins(cells: Sequence[Cell]) -> list[Twins]:
     Twins share a `pair_id`, the target, the budget with its evaluations, the schedule of checkpoints and faults, and
     the values of all hardware settings that both have. The twin of `numa2` is `sim_numa2` if there is one, and the
     twins of `cpu` are `sim_cpu` and `sim_here`. Otherwise a real cell is paired with every simulated machine that has
-    no such namesake. A simulated cell is paired once: with the most similar real one.
+    no such namesake, and always with a model of its own machine if its namesake models another one. A simulated cell is
+    paired once: with the most similar real one.
     """
     shared = {id(cell): _identities(cell) for cell in cells}
     real = [cell for cell in cells if cell.kind == "real"]
@@ -111,8 +118,13 @@ def twins(cells: Sequence[Cell]) -> list[Twins]:
     pairs: list[Twins] = []
     for by_name in (True, False):
         settled = {id(cell) for pair in pairs for cell in pair.cells}
+        has_true_twin = {id(pair.real) for pair in pairs if not pair.is_another_machine}
         for other in (each for each in simulated if id(each) not in settled):
-            free = (one for one in able[id(other)] if id(one) not in settled)
+            free = (
+                one
+                for one in able[id(other)]
+                if id(one) not in (settled if Twins(one, other).is_another_machine else has_true_twin)
+            )
             if found := [one for one in free if not by_name or _machine(one) == _machine(other)]:
                 pairs.append(Twins(min(found, key=partial(_distance, other)), other))
     paired = {id(cell) for pair in pairs for cell in pair.cells}

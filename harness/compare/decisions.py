@@ -61,7 +61,7 @@ def choices(table: Table) -> list[Choice]:
     """Compare the simulator's order of algorithms with the real one, for each machine and number of workers."""
     groups: dict[tuple, list[Row]] = {}
     for row in table.rows if table.key else ():
-        if row.real and row.simulated and not row.real.cell.is_disturbed:
+        if row.real and row.simulated and not row.real.cell.is_disturbed and not row.is_another_machine:
             cells = (row.real.cell, row.simulated.cell)
             groups.setdefault((*(cell.hardware for cell in cells), cells[0].num_workers), []).append(row)
     return [choice for rows in groups.values() if (choice := _choice(rows))]

@@ -186,16 +186,16 @@ def labelled(option: str, *settings: str) -> str:
 
 
 def shortened(label: str, labels: Iterable[str]) -> str:
-    """Shorten a long label by dropping the settings that all labels of the same option share.
+    """Drop the settings that all labels of the same option share, if one of these labels is long.
 
     >>> labels = ["ddp(optimizer=adam,batch_size=8)", "ddp(optimizer=adam,batch_size=4)", "fsdp(checkpointing=True)"]
     >>> [shortened(label, labels) for label in labels]
-    ['ddp(batch_size=8,…)', 'ddp(batch_size=4,…)', 'fsdp(checkpointing=True)']
+    ['ddp(batch_size=8)', 'ddp(batch_size=4)', 'fsdp(checkpointing=True)']
     """
     option, own = _parsed(label)
-    others = [found for name, found in map(_parsed, labels) if name == option]
-    needed = [setting for setting in own if not all(setting in each for each in others)]
-    return label if len(label) <= SHORT or needed == own else labelled(option, *needed, "…")
+    kin = [each for each in labels if _parsed(each)[0] == option]
+    needed = [setting for setting in own if not all(setting in _parsed(each)[1] for each in kin)]
+    return labelled(option, *needed) if any(len(each) > SHORT for each in (label, *kin)) else label
 
 
 def _parsed(label: str) -> tuple[str, list[str]]:

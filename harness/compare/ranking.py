@@ -20,7 +20,7 @@ from harness.compare.quantities import QUANTITIES, period, quantity, shares, ste
 from harness.compare.runs import Run
 from harness.compare.statistics import Interval, Reach
 from harness.compare.targets import with_uncertainty
-from harness.target import Target, is_rough
+from harness.target import ROUGH, Target, is_rough
 
 TARGET, EPOCH, STEP = "target/time_s", "perf/time_per_epoch_s", "predicted/step_s"
 SCRIPT_STEP, RUN = "perf/step_s", "time/run_s"  # the ranked time of scripts with and without optimizer steps
@@ -31,6 +31,11 @@ SPEEDUPS = {  # the first speedup is the product of the other two
     "throughput": "speedup/throughput",
     "statistical_efficiency": "stat/efficiency_ratio",
 }
+COMMON = {  # the same for runs without a speedup to the target, at the best value that run and baseline both reached
+    "time_to_target": "speedup/time_to_common_value",
+    "statistical_efficiency": "stat/efficiency_at_common_value",
+}
+COMMON_VALUE = "target/common_value"
 PRIMITIVE = re.compile(r"primitives/(\w+)/(\d+)_bytes/sync_s_max")
 
 
@@ -123,6 +128,29 @@ class Line:
         return known
 
     @cached_property
+    def common_speedups(self) -> Mapping[str, Interval]:
+        """Speedup and statistical efficiency at the common value, by the names in `COMMON`.
+
+        They are geometric means over the runs that have them, and absent if the cell has a speedup to the target.
+        """
+        if "time_to_target" in self.speedups:
+            return {}
+        found = {name: quantity(self.cell, partial(value, key=key)) for name, key in COMMON.items()}
+        known = {name: each for name, each in found.items() if each is not None}
+        return known if len(known) == len(COMMON) else {}
+
+    @property
+    def has_rough_common_value(self) -> bool:
+        """Whether `common_speedups` are taken between evaluations that are far apart."""
+        return bool(self.common_speedups) and max(self.cell.values("target/common_uncertainty_frac"), default=0) > ROUGH
+
+    @property
+    def common_value(self) -> float | None:
+        """The value of the target's metric at which `common_speedups` are taken, as the mean over runs; else None."""
+        values = self.cell.values(COMMON_VALUE)
+        return fmean(values) if values and self.common_speedups else None
+
+    @cached_property
     def shares(self) -> Mapping[str, float]:
         """The fractions of workers x run time by activity, which sum to 1; empty for a primitive."""
         return {} if self.is_primitive else shares(self.cell)
@@ -145,7 +173,8 @@ class Row:
 
     Args:
         name: the algorithm, or the primitive.
-        error: the simulator's error of the ranked time; None without a twin that has it.
+        error: the simulator's error of the ranked time; None without a twin that has it. For a model of another
+            machine, this and `errors` are mere differences.
         nearest: for a simulated cell without a twin, the nearest measured case.
     """
 
@@ -160,6 +189,11 @@ class Row:
     def lines(self) -> list[Line]:
         """The lines that exist; the real one first."""
         return [line for line in (self.real, self.simulated) if line is not None]
+
+    @cached_property
+    def is_another_machine(self) -> bool:
+        """Whether the simulated line models another machine than the real line had."""
+        return self.twins.is_another_machine
 
     @property
     def alias(self) -> str:
@@ -238,6 +272,11 @@ def _table(problem: str, key: str, runs: Sequence[Run]) -> Table:
     return Table(problem, key, _rows(twins(cells(runs)), key, unit), baselines=baselines, unit=unit)
 
 
+def rank_against(runs: Sequence[Run], baselines: Sequence[Baseline]) -> Table:
+    """Rank one problem's runs by their time to the target. Their speedups must already be against `baselines`."""
+    return Table(runs[0].problem, TARGET, _rows(twins(cells(runs)), TARGET, ""), baselines=baselines)
+
+
 def _unit(runs: Sequence[Run]) -> str:
     """Return the unit in which the work of all these runs' steps is known: "samples", "batches" or "".
 
@@ -269,7 +308,7 @@ def _ranked_by(run: Run) -> str:
 
 def _rows(pairs: Sequence[Twins], key: str, unit: str) -> list[Row]:
     rows = [_row(pair, pair.cells[0].algorithm, key, unit) for pair in pairs] if key else [*_primitives(pairs)]
-    measured = [(row.twins, row.error) for row in rows if row.error is not None]
+    measured = [(row.twins, row.error) for row in rows if row.error is not None and not row.is_another_machine]
     rows = [row if row.real else replace(row, nearest=nearest(row.twins.cells[0], measured)) for row in rows]
     return _ranked(rows) if key else rows
 

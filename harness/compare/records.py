@@ -93,6 +93,7 @@ def _record(table: Table, row: Row, races: Sequence[Undecided]) -> Record:
     if table.key and (batch := global_batch(row.lines[0].cell.runs[0])):
         found["global_batch"] = batch
     found |= {"simulated_algorithm": row.alias} if row.alias else {}
+    found |= {"simulated_is_another_machine": True} if row.is_another_machine else {}
     for line in row.lines:
         entries = (*_line(line), *_rates(line, table.unit), *_baseline(line, table), *_undecided(line, races))
         found |= {f"{line.cell.kind}_{key}": value for key, value in entries}
@@ -127,6 +128,10 @@ def _line(line: Line) -> Iterator[tuple[str, Any]]:
         yield "missed_for_s", line.missed_s
     for name, speedup in line.speedups.items():
         yield from _interval(f"{name}_speedup" if name != "statistical_efficiency" else name, speedup)
+    if common := line.common_speedups:
+        yield from _interval("time_to_common_value_speedup", common["time_to_target"])
+        yield from _interval("statistical_efficiency_at_common_value", common["statistical_efficiency"])
+        yield "common_value", line.common_value
     yield from ((f"{name}_share", share) for name, share in line.shares.items())
     for name in ("time_per_epoch", "bytes", "memory"):
         if found := line.quantity(name):

@@ -59,7 +59,7 @@ def rough_sentence(table: Table) -> str:
     width = max(run.summary.get("target/uncertainty_frac", 0.0) for run in runs)
     whose = counted(len(rough), "row") if rough else "the baseline"
     return (
-        f"the time to the target of {whose} is interpolated between evaluations that are up to {width:.0%} of it "
+        f"the time to the target of {whose} (~) is interpolated between evaluations that are up to {width:.0%} of it "
         "apart, so smaller differences mean little: new runs with this target locate it by target.resolution"
     )
 

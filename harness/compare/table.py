@@ -1,6 +1,6 @@
 """Prints a comparison: the fastest runs, the simulator's errors, and the runs that could not be compared."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from statistics import fmean
 
 from rich.console import Console
@@ -8,9 +8,11 @@ from rich.table import Table as Grid
 from rich.text import Text
 
 from harness import target
-from harness.compare.answer import COMMANDS, KINDS, answer
+from harness.compare.answer import COMMANDS, KINDS, caveats, headlines
+from harness.compare.baselines import LIMIT
 from harness.compare.decisions import choices
 from harness.compare.errors import Error
+from harness.compare.machines import ANOTHER
 from harness.compare.partners import alone, versions
 from harness.compare.quantities import QUANTITIES, global_batch, period, quantity, tokens_per_s
 from harness.compare.ranking import RANKED_BY, SCRIPT_STEP, SPEEDUPS, TARGET, Line, Row, Table, tables
@@ -68,10 +70,13 @@ def show(runs: Sequence[Run], skipped: Sequence[Skipped], console: Console, metr
 def parts(table: Table) -> Iterator[tuple[str, Grid]]:
     """Yield everything that is printed in columns, each grid with its heading."""
     yield f"ranking of {table.problem}" if table.key else "time of each primitive", _ranking(table)
-    if any(row.errors for row in table.rows):
-        yield "simulated against real", _errors(table.rows)
-    if any(row.causes for row in table.rows):
-        yield f"the error of the time per {table.period} by the workers' activity", _causes(table.rows)
+    twins = [row for row in table.rows if not row.is_another_machine]
+    others = [row for row in table.rows if row.is_another_machine]
+    for rows, model, word in ((twins, "simulated", "error"), (others, f"a model of {ANOTHER}", "difference")):
+        if any(row.errors for row in rows):
+            yield f"{model} against real", _errors(rows)
+        if any(row.causes for row in rows):
+            yield f"the {word} of the time per {table.period} by the workers' activity", _causes(rows, word)
 
 
 def conclusions(table: Table) -> Iterator[str]:
@@ -88,17 +93,23 @@ def conclusions(table: Table) -> Iterator[str]:
 
 def _show_answer(table: Table, console: Console) -> None:
     _head(console, title(table))
-    for label, sentence in answer(table):
+    _show_labelled(headlines(table), console)
+
+
+def _show_labelled(sentences: Iterable[tuple[str, str]], console: Console) -> None:
+    for label, sentence in sentences:
         console.print(Text.assemble((f"{label}:", "bold"), f" {sentence}"), soft_wrap=True)
 
 
 def _show_table(table: Table, console: Console) -> None:
-    for heading, grid in parts(table):
+    for number, (heading, grid) in enumerate(parts(table)):
         _head(console, heading)
         left_out = _fit(grid, console)
         console.print(grid)
         if left_out:
             console.print(f"a wider terminal also shows {', '.join(left_out)}", style="dim", highlight=False)
+        if number == 0:
+            _show_labelled(caveats(table), console)
     if sentences := list(conclusions(table)):
         _say(console, "\n".join(["", *sentences]))
 
@@ -163,6 +174,8 @@ def _ranking(table: Table) -> Grid:
         _line(row, line, table, unit, id(line.cell) in stopped) | _metrics(line, table.metrics)
         for row, line in lines.values()
     ]
+    if not any(row.error and not row.is_another_machine for row in table.rows):  # the column has only marks
+        found = [{"   " if header == "error" else header: text for header, text in each.items()} for each in found]
     if len({each[BATCH] for each in found} - {""}) < 2:
         found = [each | {BATCH: ""} for each in found]
     return _grid(found)
@@ -171,6 +184,7 @@ def _ranking(table: Table) -> Grid:
 def _line(row: Row, line: Line, table: Table, unit: str, is_undecided: bool) -> dict[str, str]:
     rank, is_first_clock = str(line.rank or ""), line.cell.kind == table.rows[0].lines[0].cell.kind
     metric, batch = table.target.metric, None if line.is_primitive else global_batch(line.cell.runs[0])
+    is_another_machine = line is row.simulated and row.is_another_machine
     return {
         "#": rank if is_first_clock else "",
         "algorithm": row.name.replace(",", ", ") if line is row.lines[0] else row.alias,
@@ -183,9 +197,12 @@ def _line(row: Row, line: Line, table: Table, unit: str, is_undecided: bool) -> 
         "95%\ninterval": line.reached or _range(line.time, unit),
         "  ": "undecided" if is_undecided else "",
         LOSS if metric == target.LOSS else f"{metric}\nat the end": _number(line.missed_loss),
-        "error": _against(row) if line is row.simulated else ("disturbed" if line.cell.is_disturbed else ""),
+        "error": _error_or_mark(row, line),
+        ANOTHER.replace(" ", "\n"): (signed(row.error.signed) if row.error else "yes") if is_another_machine else "",
         "sim.\nrank": "" if is_first_clock or len(table.rows) == 1 else rank,
         "speedup =\nthroughput x stat.": _speedup(line),
+        "* at\nvalue": _number(line.common_value),
+        "    ": "short baseline" if line.cell.values(LIMIT) else "",
         **{header: f"{100 * line.shares[name]:.0f}" if name in line.shares else "" for name, header in HEADERS.items()},
         "sent\na step" if table.key == SCRIPT_STEP else "sent": _bytes(line.quantity("bytes")),
         "memory": _bytes(line.quantity("memory")),
@@ -211,8 +228,12 @@ def _metrics(line: Line, keys: Sequence[str]) -> dict[str, str]:
     return {key.replace("/", "/\n"): f"{fmean(values):.4g}" if values else "" for key, values in found.items()}
 
 
-def _against(row: Row) -> str:
-    """Return the error against the real twin, or else the error at the nearest measured number of workers."""
+def _error_or_mark(row: Row, line: Line) -> str:
+    """Return the error against the real twin or at the nearest measured case, or the mark of a disturbed line."""
+    if line is row.real:
+        return "disturbed" if line.cell.is_disturbed else ""
+    if row.is_another_machine:
+        return ""
     if row.error is not None:
         return signed(row.error.signed)
     if row.nearest is None:
@@ -227,9 +248,14 @@ def _percent(shares: Sequence[float]) -> str:
 
 def _speedup(line: Line) -> str:
     values = [f"{_factor(line.speedups[name].value)}" for name in SPEEDUPS if name in line.speedups]
+    mark = "!" if any(run.has_disturbed_baseline for run in line.cell.runs) else ""
     if len(values) == len(SPEEDUPS):
-        return ("~" if line.has_rough_speedup else "") + "{} = {} x {}".format(*values)
-    return f"throughput {values[0]}" if values else ""
+        return mark + ("~" if line.has_rough_speedup else "") + "{} = {} x {}".format(*values)
+    if line.common_speedups:
+        speedup, efficiency = (each.value for each in line.common_speedups.values())
+        mark += "~" if line.has_rough_common_value else ""
+        return f"{mark}*{_factor(speedup)} = {_factor(speedup / efficiency)} x {_factor(efficiency)}"
+    return f"{mark}throughput {values[0]}" if values else ""
 
 
 def _factor(value: float) -> str:
@@ -247,7 +273,7 @@ def _error_lines(row: Row) -> Iterator[dict[str, str]]:
     workers = str(row.lines[0].cell.num_workers)
     hardware = " / ".join(line.cell.hardware for line in reversed(row.lines))
     names = {"algorithm": row.name.replace(",", ", "), "workers": workers, "hardware": hardware}
-    for what, text in LINES.items():
+    for what, text in (DIFFERENCES if row.is_another_machine else LINES).items():
         found = {name.replace("_", " "): text(row.errors[name]) if name in row.errors else "" for name in QUANTITIES}
         if any(found.values()):
             yield names | {" ": what} | found
@@ -272,16 +298,20 @@ LINES: dict[str, Callable[[Error], str]] = {  # the lines that each pair of twin
     "95% interval": _between,
     "real runs vary": lambda error: signed(error.spread).lstrip("+") if error.spread and not error.is_exact else "",
 }
+DIFFERENCES: dict[str, Callable[[Error], str]] = {  # a model of another machine gets no verdict
+    "difference": lambda error: signed(error.signed),
+    "95% interval": _between,
+}
 
 
-def _causes(rows: Sequence[Row]) -> Grid:
+def _causes(rows: Sequence[Row], word: str) -> Grid:
     return _grid(
         [
             {
                 "algorithm": row.name,
                 "workers": str(row.lines[0].cell.num_workers),
                 "hardware": row.lines[-1].cell.hardware,
-                "error": signed(row.errors[f"time_per_{period(row.lines[0].cell)}"].signed),
+                word: signed(row.errors[f"time_per_{period(row.lines[0].cell)}"].signed),
                 **{header: signed(row.causes[part]) if part in row.causes else "" for part, header in CAUSES.items()},
             }
             for row in rows

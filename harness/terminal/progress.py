@@ -46,6 +46,11 @@ class Progress:
         if self._phase is not None:
             self._phase.loss = loss
 
+    def expect(self, total: int) -> None:
+        """Change the amount of work of the current phase, if it can only be estimated."""
+        if self._phase is not None:
+            self._phase.total = total
+
     @contextmanager
     def phase(
         self, name: str, total: int | None, of: str = "samples", rate: str = "samples/s"
@@ -90,7 +95,8 @@ class Progress:
 
             def draw() -> None:
                 phase.due_s = phase.elapsed_s() + REFRESH_S
-                bar.update(task, completed=phase.done, text=phase.text(), refresh=True)
+                total = phase.total if phase.total < math.inf else None
+                bar.update(task, total=total, completed=phase.done, text=phase.text(), refresh=True)
 
             yield draw
 

@@ -30,6 +30,7 @@ def parsed(arguments: list[str]) -> argparse.Namespace:
     add("--jobs", type=int, metavar="N", help="processes for simulated trials (default: one for each core)")
     add("--json", type=Path, metavar="FILE", help="write the results, best first")
     add("--html", type=Path, metavar="FILE", help="write the report here too")
+    add("--figures", type=Path, metavar="FOLDER", help="write each figure of the report as PDF, SVG and PNG")
     add("--config-dir", type=Path, metavar="DIR", help="a folder with your own algorithms, problems or hardware")
     given = parser.parse_intermixed_args(arguments)
     require(1 <= given.seeds <= MOST_SEEDS, "--seeds", f"must lie between 1 and {MOST_SEEDS}", given.seeds)
@@ -38,7 +39,19 @@ def parsed(arguments: list[str]) -> argparse.Namespace:
     for flag, path in (("--json", given.json), ("--html", given.html)):
         is_free = path is None or (not path.is_dir() and os.access(path if path.exists() else path.parent, os.W_OK))
         require(is_free, flag, "must name a file in a folder that can be written", str(path))
+    if given.figures is not None:
+        _check_figures(given.figures)
     return given
+
+
+def _check_figures(folder: Path) -> None:
+    """Refuse --figures before the trials, if the figures could not be written after them."""
+    existing = next(each for each in (folder, *folder.absolute().parents) if each.exists())
+    is_free = existing.is_dir() and os.access(existing, os.W_OK)
+    require(is_free, "--figures", "must name a folder that can be written", str(folder))
+    from harness.compare.reports.export import find_browser  # noqa: PLC0415 - imports Plotly, unlike --help
+
+    find_browser()
 
 
 def tuned_as_typed(typed_arguments: list[str]) -> tuple[list[dict[str, Any]], bool]:

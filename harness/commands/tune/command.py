@@ -13,6 +13,7 @@ from harness.commands.dashboard import end_with_workspace, update_runs
 from harness.commands.tune import lines, pool
 from harness.commands.tune.answer import Contest, Entry
 from harness.commands.tune.cases import Case, Row, rows_of
+from harness.commands.tune.forecast import Forecast
 from harness.commands.tune.journal import Journal, begin
 from harness.commands.tune.scaling import Scaling, scalings
 from harness.commands.tune.study import grouped, study
@@ -66,16 +67,26 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
 
 
 def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Progress) -> list[Answered]:
+    forecast = Forecast()
+
     def search() -> Search[list[Answered]]:
-        winners = yield from study(rows, given.seeds, folder / "runs", progress.say)
+        winners = yield from study(rows, given.seeds, folder / "runs", progress.say, forecast)
         contests = [Contest(each) for each in grouped(winners, lambda winner: winner.row.contest)]
         return [*zip(contests, (yield from together([scalings(each) for each in contests])), strict=True)]
 
     cores, of_launcher = sorted(allowed_cpus()), [each for each in given.settings if of_hydra(each)]
-    with pool.processes(given.jobs or len(cores), cores) as own, progress.phase("tuning", None, "trials", "") as update:
+    with (
+        pool.processes(given.jobs or len(cores), cores) as own,
+        progress.phase("tuning", None, "expected trials", "") as update,
+    ):
+
+        def show_progress() -> None:
+            progress.expect(forecast.total)
+            update(forecast.done)
+
         parallel = pool.launcher(of_launcher, folder / "jobs") if of_launcher else own
         journal = Journal(folder)
-        answers = driven(search(), lambda trials: _results(trials, journal, parallel, update))
+        answers = driven(search(), lambda trials: _results(trials, journal, parallel, forecast, show_progress))
     for contest, _ in answers:
         contest.amend_records()
         if contest.baseline is not None:
@@ -84,15 +95,21 @@ def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Prog
     return answers
 
 
-def _results(trials: list[Trial], journal: Journal, parallel: pool.Pool, update: Callable[[int], None]) -> list[Result]:
+def _results(
+    trials: list[Trial], journal: Journal, parallel: pool.Pool, forecast: Forecast, show_progress: Callable[[], None]
+) -> list[Result]:
     """Run the trials that the journal lacks. Real trials run one at a time, and take turns by seed."""
     missing = [trial for trial in dict.fromkeys(trials) if journal.get(trial) is None]
+    forecast.ask(trials)
+    for trial in {*trials} - {*missing}:
+        forecast.end(trial)
     real = [trial for trial in missing if isinstance(trial.case, Case) and trial.case.is_real]
     simulated = sorted((each for each in missing if each not in real), key=lambda trial: -trial.stop_epochs)
     for run, own in ((parallel, simulated), (pool.here, sorted(real, key=lambda trial: trial.seed))):
         for trial, result in run(own) if own else ():
             journal.add(trial, result)
-            update(len(journal))
+            forecast.end(trial)
+            show_progress()
     return [each for each in map(journal.get, trials) if each is not None]
 
 
@@ -110,7 +127,7 @@ def _show(console: Terminal, contest: Contest, found: Sequence[Scaling]) -> None
 def _write(
     answers: Sequence[Answered], entries: list[Entry], folder: Path | None, given: Namespace, console: Terminal
 ) -> None:
-    from harness.commands.tune.page import page  # noqa: PLC0415 - plotly takes a second
+    from harness.commands.tune.page import page, write_figures  # noqa: PLC0415 - plotly takes a second
 
     _save(given.json, to_json(entries, indent=1) + "\n")
     html = page(answers) if folder or given.html else ""
@@ -120,6 +137,12 @@ def _write(
         _save(folder / RESULTS, to_json({"entries": entries, "scaling": fits}, indent=1) + "\n")
         _save(folder / REPORT, html)
         console.say(f"\nreport: {shown(folder / REPORT)}")
+    if given.figures:
+        try:
+            write_figures(answers, given.figures)
+        except OSError as error:
+            raise UserError(unwritable(given.figures, error)) from error
+        console.say(f"figures: {shown(given.figures)}")
     tracking = answers[0][0].setup.tracking
     if isinstance(tracking, WandB) and tracking.mode != "disabled":
         try:

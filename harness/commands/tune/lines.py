@@ -15,11 +15,16 @@ LEFT = ("algorithm", "hardware", "tuned")
 
 def title(contest: Contest) -> str:
     """Return a title that names the problem, its target and its clock."""
-    setup = contest.setup
-    own = [each for each in contest.rows[0].winner.row.varied if each.startswith(("problem.", "weights."))]
+    return title_of_problem([contest])
+
+
+def title_of_problem(contests: Sequence[Contest]) -> str:
+    """Return the title of the contests of one problem and target, which differ in their clock."""
+    setup = contests[0].setup
+    own = [each for each in contests[0].rows[0].winner.row.varied if each.startswith(("problem.", "weights."))]
     own += [] if setup.timed_as is None else [f"timed as {setup.choices['timed_as']}"]
-    clock = "virtual time" if setup.hardware.clock_kind == "virtual" else "wall time"
-    return f"{' '.join([setup.choices['problem'], *own])}, {clock} until {setup.settings.target}"
+    clocks = " and ".join(contest.setup.hardware.clock_kind for contest in contests)
+    return f"{' '.join([setup.choices['problem'], *own])}, {clocks} time until {setup.settings.target}"
 
 
 def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[str, str]]:
@@ -89,6 +94,7 @@ def table(contest: Contest) -> list[Cells]:
         cells["time to target"] = ("~" if entry["rough"] else "") + _time(contest, entry["time_to_target_s"])
         cells["95% interval"] = _interval(row)
         cells["speedup = throughput x stat."] = _speedup(entry)
+        cells[" "] = "disturbed" if entry["disturbed"] else ""
         cells["seeds"] = "" if row.is_whole else f"{len(row.summaries)} of {len(row.winner.runs)}"
         rows.append(cells)
     is_alike = len({each["hardware"] for each in rows}) == 1

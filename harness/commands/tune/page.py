@@ -4,17 +4,23 @@ import math
 from collections.abc import Iterator, Sequence
 from html import escape
 from itertools import cycle
+from pathlib import Path
 
 import numpy as np
 import plotly.graph_objects as go
 
 from harness.commands.tune import lines as words
 from harness.commands.tune.answer import Contest
+from harness.commands.tune.panels import draw_panels, rank_winners
 from harness.commands.tune.scaling import Scaling
-from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.looks import PALETTE
-from harness.compare.plots.style import GREY, Axis, mark_timed, pale
+from harness.commands.tune.study import grouped
+from harness.compare.answer import headlines
+from harness.compare.plots.lines import Line, Stroke, lines
+from harness.compare.plots.looks import PALETTE, SHAPES
+from harness.compare.plots.style import INK, Axis, mark_timed, pale
+from harness.compare.ranking import Table
 from harness.compare.reports import report
+from harness.compare.reports.export import Captioned, write_drawn
 from harness.compare.statistics import geometric_mean
 
 READING = {
@@ -22,34 +28,83 @@ READING = {
     "epochs_over_learning_rate": "Trials that reached the target. Rings are winners; paler lines have fewer workers.",
     "steps_over_batch": "Runs with fresh seeds, and the fit if it holds. Ring and bar: critical batch and interval.",
 }
+HEADLINES = ("fastest", "baseline")  # the labels of the sentences above the panels; the others follow the table
 
 Answered = tuple[Contest, Sequence[Scaling]]
 
 
 def page(answers: Sequence[Answered]) -> str:
-    """Return the report of a tuning as one HTML page."""
+    """Return the report of a tuning as one HTML page. The two clocks of a problem share their panels."""
     body: list[str] = []
     drawn: list[str] = []
-    for contest, scalings in answers:
-        said = (f"<dt>{label}</dt><dd>{escape(text)}</dd>" for label, text in words.sentences(contest, scalings))
-        body += [f"<h2>{escape(words.title(contest))}</h2><dl>", *said, "</dl>", *_table(words.table(contest))]
-        body.append('<div class="figures">')
-        for name, figure in figures(contest, scalings).items():
-            heading, figure.layout.title = figure.layout.title.text, None
-            canvas = f'<div id="figure{len(drawn)}" style="height: {figure.layout.height:.0f}px"></div>'
-            body.append(f"<figure><h3>{heading}</h3>{canvas}<figcaption>{READING[name]}</figcaption></figure>")
-            drawn.append(figure.to_json())
-        body.append("</div>")
-        if predicted := words.predictions(contest, scalings):
-            body += ["<h3>Predictions, which were neither tuned nor run</h3>", *_table(predicted)]
-        commands = [contest.entry(row)["command"] for row in contest.rows if row.winner.runs]
-        body += ["<h3>Commands</h3><ol>", *(f"<li><code>{escape(each)}</code></li>" for each in commands), "</ol>"]
+    for own in _by_problem(answers):
+        contests = [contest for contest, _ in own]
+        table = rank_winners(contests)
+        body.append(f"<h2>{escape(words.title_of_problem(contests))}</h2>")
+        body += report.show_sentences(_headlines(own, table))
+        body += report.show_panels(draw_panels(table), drawn)
+        for contest, scalings in own:
+            body += _details(contest, scalings, f", {contest.setup.hardware.kind}" if len(own) > 1 else "")
+        body += report.fold_figures(_own_figures(own), drawn)
     return report.page("Tuning", body, drawn)
 
 
+def write_figures(answers: Sequence[Answered], folder: Path) -> None:
+    """Write every figure of the report into a folder, as PDF, SVG and PNG, and their captions into captions.txt.
+
+    Raises:
+        UserError: if Kaleido or a browser is missing.
+    """
+    problems = []
+    for own in _by_problem(answers):
+        contests = [contest for contest, _ in own]
+        problems.append((contests[0].setup.choices["problem"], draw_panels(rank_winners(contests)) | _own_figures(own)))
+    write_drawn(problems, folder)
+
+
+def _by_problem(answers: Sequence[Answered]) -> list[list[Answered]]:
+    return grouped(answers, lambda answer: answer[0].rows[0].winner.row.contest[:2])
+
+
+def _headlines(answers: Sequence[Answered], table: Table | None) -> Iterator[tuple[str, str]]:
+    """Yield at most five lines: the fastest row and the baseline of each clock, and the verdict on the simulator."""
+    for contest, scalings in answers:
+        clock = f", {contest.setup.hardware.kind}" if len(answers) > 1 else ""
+        yield from ((label + clock, text) for label, text in words.sentences(contest, scalings) if label in HEADLINES)
+    if table and len(answers) > 1:
+        yield from ((label, text) for label, text in headlines(table) if label == "simulator")
+
+
+def _details(contest: Contest, scalings: Sequence[Scaling], clock: str) -> Iterator[str]:
+    """Yield the HTML of a contest's ranking with its caveats and, folded away, of its predictions and commands."""
+    caveats = [(label, text) for label, text in words.sentences(contest, scalings) if label not in HEADLINES]
+    ranking = [*_table(words.table(contest)), *report.show_sentences(caveats, "caveats")]
+    yield report.fold(f"ranking{clock}", ranking, is_open=len(contest.rows) <= report.OPEN_LINES)
+    if predicted := words.predictions(contest, scalings):
+        yield report.fold(f"predictions, which were neither tuned nor run{clock}", _table(predicted))
+    commands = [contest.entry(row)["command"] for row in contest.rows if row.winner.runs]
+    yield report.fold(
+        f"commands{clock}", ["<ol>", *(f"<li><code>{escape(each)}</code></li>" for each in commands), "</ol>"]
+    )
+
+
+def _own_figures(answers: Sequence[Answered]) -> dict[str, Captioned]:
+    """Return the `figures` of a problem's contests with their readings, by names that differ from the panels'."""
+    found = {}
+    for contest, scalings in answers:
+        clock = f"_{contest.setup.hardware.kind}" if len(answers) > 1 else ""
+        for name, figure in figures(contest, scalings).items():
+            found[f"{name.replace('speedup_over_workers', 'speedup_with_intervals')}{clock}"] = READING[name], figure
+    return found
+
+
 def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figure]:
-    """Return the figures that have data, by name. An algorithm on a machine has the same colour in all figures."""
-    looks = [(each, words.name_of(each, scalings), colour) for each, colour in zip(scalings, cycle(PALETTE))]
+    """Return the figures that only a tuning has, by name. An algorithm on a machine looks the same in all of them."""
+    ranked = sorted(scalings, key=lambda each: min(map(contest.rows.index, each.rows)))  # the order of the panels
+    looks = [
+        (each, words.name_of(each, scalings), colour, shape)
+        for each, colour, shape in zip(ranked, cycle(PALETTE), cycle(SHAPES))
+    ]
     workers = sorted(
         {row.num_workers for row in contest.rows} | {p["num_workers"] for s in scalings for p in s.predictions}
     )
@@ -59,7 +114,7 @@ def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figur
             [line for look in looks for line in _speedups(contest, *look)],
             Axis("workers", log=True, ticks=workers),
             Axis(f"speedup to the target, in {clock}", log=True, suffix="x"),
-            "Speedup over workers",
+            "Speedup over workers, with 95% intervals",
         ),
         "epochs_over_learning_rate": (
             [line for look in looks for line in _rates(*look)],
@@ -75,43 +130,41 @@ def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figur
         ),
     }
     if parts["speedup_over_workers"][0]:
-        parts["speedup_over_workers"][0].append(
-            Line(workers, [1.0] * len(workers), "tuned baseline", GREY, "dot", width=1)
-        )
+        parts["speedup_over_workers"][0].append(Line(workers, [1.0] * len(workers), "tuned baseline", INK, width=1))
     drawn = {name: lines(*part) for name, part in parts.items() if part[0]}
     for figure in drawn.values() if contest.setup.timed_as is not None else ():
         mark_timed(figure, contest.setup.choices["timed_as"])
     return drawn
 
 
-def _speedups(contest: Contest, scaling: Scaling, name: str, colour: str) -> Iterator[Line]:
+def _speedups(contest: Contest, scaling: Scaling, name: str, colour: str, shape: str) -> Iterator[Line]:
     if contest.baseline is None:
         return
     found = [contest.baseline.over(row) for row in scaling.rows]
     has_band = all(each.is_informative for each in found)
     low, high = ([each.low for each in found], [each.high for each in found]) if has_band else ((), ())
     workers, values = [row.num_workers for row in scaling.rows], [each.value for each in found]
-    stroke = "solid" if contest.setup.hardware.kind == "real" else "dash"
-    yield Line(workers, values, name, colour, stroke, "filled", low=low, high=high, group=name)  # type: ignore[arg-type]
+    stroke: Stroke = "solid" if contest.setup.hardware.kind == "real" else "dash"
+    yield Line(workers, values, name, colour, stroke, "filled", low=low, high=high, group=name, symbol=shape)
     if points := [(each["num_workers"], each["speedup"]) for each in scaling.predictions if each["speedup"]]:
         x, y = zip(*points, strict=True)
-        yield Line(x, y, f"{name}, predicted", colour, "", "hollow")
+        yield Line(x, y, f"{name}, predicted", colour, "", "hollow", symbol=shape)
 
 
-def _rates(scaling: Scaling, name: str, colour: str) -> Iterator[Line]:
+def _rates(scaling: Scaling, name: str, colour: str, shape: str) -> Iterator[Line]:
     for number, row in enumerate(reversed(scaling.rows)):
         best, own = row.winner.tuned.best, pale(colour, 0.6 * number / len(scaling.rows))
         rates = [rate for rate, epochs in best.tried.items() if epochs < math.inf]
         label = f"{name}, {row.num_workers} worker{'s' if row.num_workers > 1 else ''}"
-        yield Line(rates, [best.tried[rate] for rate in rates], label, own, marks="filled", group=label)
+        yield Line(rates, [best.tried[rate] for rate in rates], label, own, marks="filled", group=label, symbol=shape)
         yield Line([best.rate], [best.epochs], label, own, "", "ring", group=label)
 
 
-def _steps(scaling: Scaling, name: str, colour: str) -> Iterator[Line]:
+def _steps(scaling: Scaling, name: str, colour: str, shape: str) -> Iterator[Line]:
     if len(batches := sorted(scaling.steps)) < 2:
         return
     means = [geometric_mean([[each] for each in scaling.steps[batch]]).value for batch in batches]
-    yield Line(batches, means, name, colour, "", "filled", group=name)
+    yield Line(batches, means, name, colour, "", "filled", group=name, symbol=shape)
     if (fit := scaling.fit) is None or not fit.holds:
         return
     is_bounded = fit.low > 0 and fit.high < math.inf

@@ -9,6 +9,7 @@ from typing import TypeVar
 
 from harness.commands.tune.cases import Row, baselines_of
 from harness.commands.tune.executing import as_overrides
+from harness.commands.tune.forecast import Forecast
 from harness.runner.tuned import RESERVE
 from harness.tuning.learning_rate import point_of, rate_at
 from harness.tuning.settings import Tuned, tuned
@@ -36,17 +37,28 @@ class Winner:
     runs: dict[int, Result]
 
 
-def study(rows: Sequence[Row], seeds: int, folder: Path, say: Callable[[str], None]) -> Search[list[Winner]]:
+def study(
+    rows: Sequence[Row], seeds: int, folder: Path, say: Callable[[str], None], forecast: Forecast | None = None
+) -> Search[list[Winner]]:
     """Search for the winner of each row, and for the best baseline of each problem and clock.
 
     Args:
         seeds: the number of fresh seeds for each winner.
         folder: the folder for the records of the final runs.
+        forecast: is told which searches there are, and when each has finished.
     """
     chains = [sorted(each, key=lambda row: row.setup.num_workers) for each in grouped(rows, lambda row: row.series)]
     chains += [[row] for row in baselines_of(rows)]
     numbers, total = count(1), sum(map(len, chains))
-    searches = [_chain(each, lambda text: say(f"tuned {next(numbers)} of {total}: {text}")) for each in chains]
+    forecast = forecast or Forecast()
+    forecast.plan(chains, final_runs=seeds * (len(rows) + len({row.contest for row in rows})))
+
+    def report(row: Row, best: Tuned) -> None:
+        forecast.finish(row)
+        settings = " ".join(as_overrides(best.settings)) if best.time_s < math.inf else "no trial has won"
+        say(f"tuned {next(numbers)} of {total}: {row}, {settings}")
+
+    searches = [_chain(each, report) for each in chains]
     found = [pair for chain in (yield from together(searches)) for pair in chain]
     sequential = grouped([pair for pair in found if pair[0].case.is_sequential], lambda pair: pair[0].contest)
     chosen = [min(each, key=lambda pair: pair[1].time_s) for each in sequential]
@@ -60,12 +72,13 @@ def grouped(items: Iterable[_Item], key: Callable[[_Item], tuple]) -> list[list[
     return [[*group] for _, group in groupby(sorted(items, key=key), key)]
 
 
-def _chain(rows: Sequence[Row], say: Callable[[str], None]) -> Search[list[tuple[Row, Tuned]]]:
+def _chain(rows: Sequence[Row], report: Callable[[Row, Tuned], None]) -> Search[list[tuple[Row, Tuned]]]:
     """Tune rows one after the other; each search starts at the best learning rate of the row with fewer workers."""
     found: list[tuple[Row, Tuned]] = []
     for row in rows:
-        found.append((row, best := (yield from tuned(row.question, found[-1][1] if found else None))))
-        say(f"{row}, {' '.join(as_overrides(best.settings)) if best.time_s < math.inf else 'no trial has won'}")
+        best = yield from tuned(row.question, found[-1][1] if found else None)
+        found.append((row, best))
+        report(row, best)
     return found
 
 

@@ -1,8 +1,11 @@
 """Plots the simulator's accuracy: predicted against measured times, and the signed error against workers."""
 
+from collections.abc import Sequence
+
 import plotly.graph_objects as go
 
 from harness.compare.errors import TOLERANCE
+from harness.compare.machines import ANOTHER
 from harness.compare.plots.lines import Line, agreement, lines
 from harness.compare.plots.looks import Look, series, twins, workers_axis
 from harness.compare.plots.selection import Selection
@@ -14,24 +17,26 @@ QUANTITY = "time_per_epoch"  # runs of scripts use their time per step instead
 
 def predicted_and_measured(table: Table) -> go.Figure | None:
     """Plot the simulated time per epoch against the real one. They are equal on the diagonal."""
-    known = _known(table)
+    known = [look for look in twins(table) if _epoch_s(look)]
     if not known:
         return None
     times = {id(look): _epoch_s(look) for look in known}
     name, size = unit([time_s for pair in times.values() for time_s in pair])
-    drawn = []
+    drawn, are_others = [], all(look.is_another_machine for look in known)
     for group in series(known):
         real, simulated = ([times[id(look)][clock] / size for look in group] for clock in (0, 1))
-        counts = [f"{look.cell.num_workers}" for look in group]
-        drawn.append(Line(real, simulated, group[0].pair, group[0].tint, "", "filled", labels=counts))
+        labels, first = [_label(look, known) for look in group], group[0]
+        name_of_pair = f"{first.pair} ({ANOTHER})" if first.is_another_machine and not are_others else first.pair
+        drawn.append(Line(real, simulated, name_of_pair, first.tint, "", "filled", labels=labels, symbol=first.symbol))
     what = "a step" if table.period == "step" else "an epoch"
     x, y = Axis(f"real time of {what} ({name})", log=True), Axis(f"simulated (virtual {name})", log=True)
-    return _selection(table).noted(agreement(drawn, x, y, "Predicted and measured"))
+    title = f"A model of {ANOTHER} against real time" if are_others else "Simulated against real time"
+    return _selection(table, known).noted(agreement(drawn, x, y, title))
 
 
 def error_over_workers(table: Table) -> go.Figure | None:
     """Plot the signed error of the simulated time per epoch against the number of workers."""
-    known = _known(table)
+    known = [look for look in twins(table) if _quantity(look) in look.row.errors and not look.is_another_machine]
     if len({look.cell.num_workers for look in known}) < 2:
         return None
     x = workers_axis(known)
@@ -44,30 +49,38 @@ def error_over_workers(table: Table) -> go.Figure | None:
         if not all(each.is_informative for each in ratios):
             low, high = [], []
         counts = [look.cell.num_workers for look in group]
-        drawn.append(Line(counts, mean, group[0].pair, group[0].tint, "solid", "filled", low=low, high=high))
+        first = group[0]
+        drawn.append(
+            Line(counts, mean, first.pair, first.tint, marks="filled", low=low, high=high, symbol=first.symbol)
+        )
     errors = [error for line in drawn for error in line.y]
     room = max(10, 0.3 * (max(errors) - min(errors)))
     y = Axis("error of the simulated time", limits=(min(errors) - room, max(errors) + room), suffix="%")
-    return _selection(table).noted(lines(drawn, x, y, "The simulator's error"))
+    return _selection(table, known).noted(lines(drawn, x, y, "The simulator's error"))
 
 
 def _quantity(look: Look) -> str:
     return "time_per_step" if look.cell.runs[0].is_script else QUANTITY
 
 
-def _known(table: Table) -> list[Look]:
-    return [look for look in twins(table) if _quantity(look) in look.row.errors]
+def _label(look: Look, known: Sequence[Look]) -> str:
+    """Return the text at a pair's point: its workers if they vary, and "!" if its real time is of disturbed runs."""
+    has_workers = any(each.cell.num_workers != look.cell.num_workers for each in known)
+    return f"{look.cell.num_workers}" * has_workers + "!" * (_quantity(look) not in look.row.errors)
 
 
-def _selection(table: Table) -> Selection:
-    known = {id(cell) for look in _known(table) for cell in look.row.twins.cells}
+def _selection(table: Table, known: Sequence[Look]) -> Selection:
+    shown = {id(cell) for look in known for cell in look.row.twins.cells}
     chosen = Selection(table).keep(lambda look: len(look.row.lines) == 2, "there is no twin")
-    chosen.keep(lambda look: id(look.cell) in known or not look.row.lines[0].cell.is_disturbed, "runs were disturbed")
-    return chosen.keep(lambda look: id(look.cell) in known, "no times were recorded")
+    chosen.keep(lambda look: id(look.cell) in shown or not look.row.is_another_machine, f"the model is of {ANOTHER}")
+    chosen.keep(lambda look: id(look.cell) in shown or not look.row.lines[0].cell.is_disturbed, "runs were disturbed")
+    return chosen.keep(lambda look: id(look.cell) in shown, "no times were recorded")
 
 
-def _epoch_s(look: Look) -> tuple[float, float]:
-    """Return the real and the simulated time per epoch. Disturbed runs are left out, as in the table's error."""
-    simulated = look.line.quantity(_quantity(look))
-    assert simulated, "a row with an error has both times"
-    return simulated.value / look.row.errors[_quantity(look)].ratio.value, simulated.value
+def _epoch_s(look: Look) -> tuple[float, ...]:
+    """Return the real and the simulated time per epoch, or nothing. Disturbed runs count only if there is no other."""
+    real, simulated = (line.quantity(_quantity(look)) for line in look.row.lines)
+    if real is None or simulated is None:
+        return ()
+    error = look.row.errors.get(_quantity(look))
+    return simulated.value / error.ratio.value if error else real.value, simulated.value

@@ -1,14 +1,16 @@
 """All figures of a comparison, in the order of a report, each with a sentence that explains how to read it."""
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
 import plotly.graph_objects as go
 
-from harness.compare.plots import accuracy, causes, curves, scaling, timelines, tradeoffs, varied
-from harness.compare.plots.style import mark_timed
+from harness.compare.plots import accuracy, causes, curves, efficiency, scaling, timelines, tradeoffs, varied
+from harness.compare.plots.lines import Line, lines, note
+from harness.compare.plots.panels import in_two_columns
+from harness.compare.plots.style import Axis, mark_timed
 from harness.compare.ranking import TARGET, Table
 from harness.compare.sentences import rough_sentence
 from harness.compare.undecided import undecided
@@ -22,12 +24,14 @@ class Plot(NamedTuple):
         reading: a sentence that explains how to read the figure.
         key: the metric that the figure shows, if the user has asked for one.
         setting: the setting against which the result is plotted, if any.
+        absent: for a panel of the overview, its title and the sentence that stands in its place if there is no data.
     """
 
     draw: Callable[[Table], go.Figure | None]
     reading: str
     key: str = ""
     setting: str = ""
+    absent: tuple[str, str] = ("", "")
 
     @property
     def name(self) -> str:
@@ -37,8 +41,31 @@ class Plot(NamedTuple):
         return re.sub(r"\W+", "_", self.key) + "_over_epochs" if self.key else self.draw.__name__
 
 
+PANELS = (  # every report begins with these
+    Plot(
+        efficiency.speedup_over_workers,
+        "The baseline's time to the target / the run's; bars reach from the lowest to the highest seed. "
+        "Without that time (*), it is taken at the best value that both reached.",
+        absent=("Speedup over workers", "No run has a baseline."),
+    ),
+    Plot(
+        efficiency.statistical_efficiency_over_workers,
+        "The baseline's samples to the target / the run's: below 1, the run learns less from a sample.",
+        absent=("Statistical efficiency over workers", "No run has a baseline's curve to compare with."),
+    ),
+    Plot(
+        curves.loss_over_time,
+        "The curve that reaches the target first wins; each is timed by its own clock. Later parts may be cut off.",
+        absent=("Loss over run time", "No run has a curve."),
+    ),
+    Plot(
+        accuracy.predicted_and_measured,
+        "Above the line the real run takes less time than the simulated one. Numbers are workers; ! is disturbed.",
+        absent=("Simulated against real time", "No run has a twin, as with hardware=cpu,sim_here."),
+    ),
+)
 PLOTS = (
-    Plot(curves.loss_over_time, "The curve that reaches the target first wins; each is timed by its own clock."),
+    *PANELS,
     Plot(
         curves.loss_over_epochs,
         "A curve that improves sooner learns more from the same samples, whatever time they take.",
@@ -59,7 +86,6 @@ PLOTS = (
     Plot(causes.staleness, "The further right, the older are the weights that gradients were computed with."),
     Plot(causes.cumulative_staleness, "The height is the fraction of updates with at most this staleness."),
     Plot(causes.update_times, "A steep curve means even steps; a long tail means stragglers or a busy machine."),
-    Plot(accuracy.predicted_and_measured, "Above the line the real run takes less time than predicted."),
     Plot(accuracy.error_over_workers, "Above 0% the prediction is too slow; bands are 95% intervals over seeds."),
     Plot(timelines.first_steps, "Look for simulated steps that last longer than the real ones, or differ in order."),
 )
@@ -70,17 +96,39 @@ OVER_SETTING = (
     "A line joins runs that differ in this setting alone; if its best point is at an end, try further values. "
     "A cross shows how long a run lasted that missed the target."
 )
-AT_TARGET = (curves.loss_over_time, scaling.time_speedup, tradeoffs.efficiency_plane, tradeoffs.time_and_bytes)
+AT_TARGET = (
+    efficiency.speedup_over_workers,
+    curves.loss_over_time,
+    scaling.time_speedup,
+    tradeoffs.efficiency_plane,
+    tradeoffs.time_and_bytes,
+)
 
 
 def drawn(table: Table) -> Iterator[tuple[Plot, go.Figure]]:
-    """Draw every plot for which a table has data. Tables of communication primitives have no plots."""
+    """Draw every plot for which a table has data, the `PANELS` first. Communication primitives have no plots."""
     if not table.key:
         return
     chosen = [Plot(partial(curves.metric_over_epochs, key=key), MEANS, key) for key in table.metrics]
     swept = [Plot(partial(varied.result_over, name=name), OVER_SETTING, setting=name) for name in varied.numbers(table)]
+    yield from draw_plots(table, (*PANELS, *swept, *PLOTS[len(PANELS) :], *chosen))
+
+
+def overview(figures: Mapping[str, go.Figure]) -> go.Figure:
+    """Return the four `PANELS` as one figure, given a table's figures by name. A panel without data says why."""
+    return in_two_columns(*(figures.get(plot.name) or _empty_panel(*plot.absent) for plot in PANELS))
+
+
+def _empty_panel(title: str, reason: str) -> go.Figure:
+    figure = lines([Line((), ())], Axis(limits=(0, 1)), Axis(limits=(0, 1)), title)
+    note(figure, 0, 0.9, reason)
+    return figure.update_xaxes(visible=False).update_yaxes(visible=False)
+
+
+def draw_plots(table: Table, plots: Sequence[Plot]) -> Iterator[tuple[Plot, go.Figure]]:
+    """Draw those of some plots for which a table has data, with the table's caveats in their readings."""
     doubts = _doubts(table)
-    for plot in (*PLOTS[:1], *swept, *PLOTS[1:], *chosen):
+    for plot in plots:
         if figure := plot.draw(table):
             if large := table.lines[0].cell.runs[0].timed_as:
                 mark_timed(figure, large)

@@ -106,4 +106,4 @@ def _staleness(chosen: Selection) -> Iterator[tuple[Look, tuple[np.ndarray, np.n
 
 
 def _distribution(look: Look, x: Numbers, y: Numbers, steps: Literal["after", "middle"], shown: bool = True) -> Line:
-    return Line(x, y, look.name, look.shade, look.stroke, steps=steps, shown=shown)
+    return Line(x, y, look.name, look.shade, steps=steps, shown=shown, sparse=True, **look.style)

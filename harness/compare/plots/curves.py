@@ -1,24 +1,29 @@
 """Learning curves with a band over seeds: the target's metric over epochs, run time and updates, and other metrics."""
 
+import math
 from collections.abc import Sequence
 from dataclasses import replace
+from statistics import median_low
 from typing import NamedTuple
 
 import numpy as np
 import plotly.graph_objects as go
 
 from harness.compare.cells import Cell
-from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.looks import clock, looks
+from harness.compare.plots.lines import Line, Stroke, lines
+from harness.compare.plots.looks import clock, legend_group, legend_keys, looks
 from harness.compare.plots.selection import Selection
-from harness.compare.plots.style import GREY, Axis, unit
+from harness.compare.plots.style import GREY, INK, Axis, unit
 from harness.compare.ranking import Table
-from harness.compare.runs import Run
-from harness.target import LOSS
+from harness.compare.runs import Run, with_readable_rows
+from harness.target import LOSS, Target
 
 POINTS = 250  # the most points of a curve, which is enough for a column of a paper
-SHOWN = 6  # the number of table rows that are visible at first; a click on a name shows another one
-WIDE = 8  # the time axis is logarithmic if the longest run exceeds the shortest by this ratio
+SHOWN = 6  # the most curves that get a band; more bands would hide each other
+WIDE = 8  # the time axis is logarithmic if it is this many times as long as the time of the fastest curve
+BEYOND = 1.5  # an axis ends this factor after the last curve has reached the target, and above the initial loss
+MARGIN = 1.1  # the room at the ends of a logarithmic axis of time, as a factor
+DEEPER = 3  # a logarithmic axis ends this factor below the target
 
 
 class Curve(NamedTuple):
@@ -45,8 +50,7 @@ def loss_over_time(table: Table) -> go.Figure | None:
     found = looks(table)
     ends = [run.rows[-1]["time/run_s"] for look in found for run in look.cell.runs if run.rows]
     name, size = unit(ends)
-    axis = Axis(f"run time ({clock(found, name)})", log=bool(ends) and max(ends) > WIDE * min(ends))
-    return _figure(table, "time/run_s", axis, "run time", size)
+    return _figure(table, "time/run_s", Axis(f"run time ({clock(found, name)})"), "run time", size)
 
 
 def metric_over_epochs(table: Table, key: str) -> go.Figure | None:
@@ -105,22 +109,74 @@ def _figure(table: Table, over: str, x: Axis, words: str, size: float = 1, key: 
     key = key or target.metric
     curves = {id(look): curve(look.cell, over, key) for look in chosen.kept}
     found = chosen.keep(lambda look: curves[id(look)], f"a run has fewer than two finite values of {key}").kept
-    first = {id(look) for look in chosen.limit(SHOWN, "lines").kept}
+    if not found:
+        return None
     drawn = []
-    for look in sorted(found, key=lambda look: id(look) not in first):
+    for look in found:
         if each := curves[id(look)]:
-            shown = id(look) in first
-            line = Line(each.x / size, each.y, look.name, look.shade, look.stroke, shown=shown)
-            if shown and len(look.cell.runs) > 1:
+            group = legend_group(look, found, by_workers=True)
+            line = Line(each.x / size, each.y, look.name, look.shade, width=1.5, group=group, sparse=True, **look.style)
+            if len(found) <= SHOWN and len(look.cell.runs) > 1:
                 (low_x, low), (high_x, high) = each.low, each.high
                 line = replace(line, low=low, high=high, band_x=(low_x / size, high_x / size))
             drawn.append(line)
-    if not drawn:
-        return None
-    if key == target.metric and target.level is not None:
-        visible = [value for line in drawn if line.shown for value in line.x if value > 0 or not x.log]
-        ends = [min(visible, default=0), max(visible, default=0)]
-        drawn.insert(len(first), Line(ends, [target.level] * 2, "target", GREY, "dot", width=1))
+    baselines = _baselines(table, over, key, size)
+    drawn += baselines
+    level = target.level if key == target.metric else None
+    x = _across(x, drawn, target if level is not None else None, may_be_log=over == "time/run_s")
     falls = key == LOSS or (key == target.metric and not target.rises)
     y = Axis("training loss" if key == LOSS else key, log=falls and min(min(line.y) for line in drawn) > 0)
-    return chosen.noted(lines(drawn, x, y, title))
+    if y.log:
+        y = replace(y, limits=_loss_limits(drawn, x, level))
+    if level is not None:
+        places = [value for line in drawn for value in line.x if value > 0 or not x.log]
+        ends = [x.limits[1] or max(places), 1.01 * (x.limits[0] or min(places))]  # curves leave room on the left
+        drawn.append(Line(ends, [level] * 2, "target", GREY, "dot", width=1, is_guide=True))
+    keys = legend_keys(found, by_workers=True)
+    if len(baselines) > 1:
+        keys.append(Line((), (), "baseline", INK, width=1.5, group="baseline"))
+    return chosen.noted(lines(drawn, x, y, title, keys=keys))
+
+
+def _baselines(table: Table, over: str, key: str, size: float) -> list[Line]:
+    """Return the curve of each clock's sequential baseline, unless its history is gone or damaged."""
+    drawn = []
+    for cell in (each.cell for each in table.baselines):
+        if not with_readable_rows(cell.runs)[1] and (found := curve(cell, over, key)):
+            stroke: Stroke = "solid" if cell.kind == "real" else "dash"
+            name = f"baseline, {cell.kind}" if len(table.baselines) > 1 else "baseline"
+            drawn.append(Line(found.x / size, found.y, name, INK, stroke, width=1.5, group="baseline"))
+    return drawn
+
+
+def _across(x: Axis, drawn: Sequence[Line], target: Target | None, may_be_log: bool) -> Axis:
+    """Return the x axis of curves. It ends soon after the last one has reached the target, however long losers ran.
+
+    It is at least as long as the median curve, and has the first evaluation of each.
+    """
+    arrivals = [_arrival(line, target) if target else None for line in drawn]
+    lengths = [arrival or line.x[-1] for arrival, line in zip(arrivals, drawn, strict=True)]
+    end = BEYOND * max(median_low(lengths), *filter(None, arrivals), *(line.x[1] for line in drawn))
+    longest = max(line.x[-1] for line in drawn)
+    is_log = may_be_log and min(end, longest) > WIDE * min(lengths) > 0
+    if is_log:
+        begin = max(min(lengths) / WIDE, min(value for line in drawn for value in line.x if value > 0))
+        return replace(x, log=True, limits=(begin / MARGIN, min(end, MARGIN * longest)))
+    return replace(x, limits=(0, end)) if end < longest else x
+
+
+def _arrival(line: Line, target: Target) -> float | None:
+    """Return the x of a curve's first point that meets the target; None if there is none."""
+    return next((x for x, y in zip(line.x, line.y, strict=True) if target.gap({target.metric: y}) <= 0), None)
+
+
+def _loss_limits(drawn: Sequence[Line], x: Axis, level: float | None) -> tuple[float, float]:
+    """Return the limits of a logarithmic axis of losses, without a loss that explodes or falls far below the target."""
+    end = x.limits[1] or math.inf
+    values = [y for line in drawn for place, y in zip(line.x, line.y, strict=True) if place <= end]
+    low, high = min(values), min(max(values), BEYOND * max(line.y[0] for line in drawn))
+    if level is not None and level > 0:
+        low = min(max(low, level / DEEPER), level)
+        high = max(high, level)
+    margin = max(high / low, 1.01) ** 0.05
+    return low / margin, high * margin

@@ -13,6 +13,7 @@ from harness.compare.plots.style import (
     FONT_SIZE,
     GREY,
     HEIGHT,
+    SLANTED,
     TEMPLATE,
     Axis,
     faded,
@@ -24,6 +25,7 @@ from harness.compare.plots.style import (
 Numbers = Sequence[float] | np.ndarray
 Stroke = Literal["solid", "dash", "dot", "dashdot", ""]
 SYMBOLS = {"filled": "circle", "hollow": "circle-open", "ring": "circle-open", "cross": "x-thin-open"}
+SPARSE = 6  # the most marks on a line whose marks only tell it from others
 SHAPES = {"": "linear", "after": "hv", "middle": "hvh"}
 
 
@@ -45,6 +47,10 @@ class Line:
         hover: a plain text for each point, instead of its numbers.
         group: lines of the same group share the legend entry of the first one.
         shown: whether the line is visible at first; a click on its name shows a hidden line.
+        symbol: Plotly's name for the shape of filled and hollow marks, such as "square".
+        sparse: whether only a few points get their mark, as on a curve.
+        bars: whether `low` and `high` are drawn as a bar at each point, instead of a band.
+        is_guide: whether the name stands at the last point and not in the legend, where all guides would look alike.
     """
 
     x: Numbers
@@ -62,26 +68,40 @@ class Line:
     hover: Sequence[str] = ()
     group: str = ""
     shown: bool = True
+    symbol: str = "circle"
+    sparse: bool = False
+    bars: bool = False
+    is_guide: bool = False
 
 
 def lines(
-    drawn: Sequence[Line], x: Axis, y: Axis, title: str = "", names: Literal["legend", "ends"] = "legend"
+    drawn: Sequence[Line],
+    x: Axis,
+    y: Axis,
+    title: str = "",
+    names: Literal["legend", "ends"] = "legend",
+    keys: Sequence[Line] = (),
 ) -> go.Figure:
     """Return a figure of lines, named in a legend or at their right ends.
 
     A logarithmic x axis cannot show points at 0, so such lines begin at their next point.
+
+    Args:
+        keys: lines without points, which only appear in the legend. A key stands for the lines of its group.
     """
     if x.log:
         drawn = [line for line in map(_above_zero, drawn) if len(line.x)]
-    groups = [line.group or f"{number}" for number, line in enumerate(drawn)]
+    listed = [*keys, *drawn]
+    groups = [line.group or f"{number}" for number, line in enumerate(listed)]
     traces = [
         trace
-        for number, (line, group) in enumerate(zip(drawn, groups, strict=True))
+        for number, (line, group) in enumerate(zip(listed, groups, strict=True))
         for trace in _traces(line, group, in_legend=names == "legend" and groups.index(group) == number)
     ]
     layout: dict[str, Any] = {"template": TEMPLATE, "height": HEIGHT, **titled(title)}
     layout["xaxis"] = x.settings([value for line in drawn for value in line.x])
     layout["yaxis"] = y.settings([value for line in drawn for value in line.y])
+    layout["height"] += SLANTED * x.slanted
     if names == "ends":
         named = [line for line in drawn if line.name]
         layout["annotations"] = _at_ends(named, x, y)
@@ -103,7 +123,7 @@ def agreement(points: Sequence[Line], x: Axis, y: Axis, title: str = "", within:
     values = [value for line in points for value in (*line.x, *line.y)]
     ends = [min(values) / 1.25, max(values) * 1.25]
     low, high = ([factor * end for end in ends] for factor in (1 - within, 1 + within))
-    equal = Line(ends, ends, f"equal, ±{within:.0%}", GREY, "dot", low=low, high=high, width=1)
+    equal = Line(ends, ends, f"equal, ±{within:.0%}", GREY, "dot", low=low, high=high, width=1, is_guide=True)
     return lines([equal, *points], x, y, title)
 
 
@@ -124,10 +144,10 @@ def _above_zero(line: Line) -> Line:
 
 def _traces(line: Line, group: str, in_legend: bool) -> list[dict[str, Any]]:
     common: dict[str, Any] = {"type": "scatter", "legendgroup": group, "visible": True if line.shown else "legendonly"}
-    common |= {"name": text(line.name), "x": _short(line.x)}
+    common |= {"name": text(line.name), "x": _short(line.x) or [None]}  # the legend omits an empty trace
     parts = {"lines": line.stroke, "markers": line.marks, "text": line.labels}
     main = common | {
-        "y": _short(line.y),
+        "y": _short(line.y) or [None],
         "mode": "+".join(name for name, used in parts.items() if used),
         "line": {
             "color": line.colour,
@@ -138,25 +158,40 @@ def _traces(line: Line, group: str, in_legend: bool) -> list[dict[str, Any]]:
         "showlegend": in_legend and bool(line.name),
     }
     if line.marks:
-        size = 14 if line.marks == "ring" else 7
-        main["marker"] = {"color": line.colour, "size": size, "symbol": SYMBOLS[line.marks]}
-        if line.marks != "filled":
-            main["marker"]["line"] = {"width": 1.6}
+        main["marker"] = _marker(line)
     if line.labels:
         main |= {"text": [text(each) for each in line.labels], "textposition": "top center", "cliponaxis": False}
         main["textfont"] = {"color": line.colour, "size": FONT_SIZE - 2}
+    if line.is_guide:
+        main |= {"mode": "lines+text", "text": [""] * (len(line.x) - 1) + [text(line.name)], "showlegend": False}
+        side = "left" if line.x[-1] > line.x[0] else "right"
+        main |= {"textposition": f"top {side}", "textfont": {"color": line.colour}, "cliponaxis": False}
     if line.hover:
         main |= {"hovertext": [text(each) for each in line.hover], "hoverinfo": "text"}
     elif not line.name:
         main["hoverinfo"] = "skip"
     if not len(line.low):
         return [main]
+    if line.bars:
+        bars = {"array": _short(np.subtract(line.high, line.y)), "arrayminus": _short(np.subtract(line.y, line.low))}
+        return [main | {"error_y": bars | {"color": line.colour, "thickness": 1, "width": 2}}]
     edge = common | {"mode": "lines", "line": {"width": 0, "shape": SHAPES[line.steps]}, "showlegend": False}
     edge |= {"hoverinfo": "skip"}
     filled = {"fill": "tonexty", "fillcolor": faded(line.colour)}
     low_x, high_x = map(_short, line.band_x or (line.x, line.x))
     low = edge | {"x": low_x, "y": _short(line.low)}
     return [low, edge | filled | {"x": high_x, "y": _short(line.high)}, main]
+
+
+def _marker(line: Line) -> dict[str, Any]:
+    symbol = SYMBOLS[line.marks] if line.marks == "ring" else SYMBOLS[line.marks].replace("circle", line.symbol)
+    size = 14 if line.marks == "ring" else 7 if line.symbol in ("circle", "square") else 8.5  # these have larger areas
+    found: dict[str, Any] = {"color": line.colour, "size": size, "symbol": symbol}
+    if line.marks != "filled":
+        found["line"] = {"width": 1.6}
+    if line.sparse:
+        found["maxdisplayed"] = SPARSE
+    return found
 
 
 def _short(values: Numbers) -> list[float]:

@@ -1,23 +1,27 @@
 """The name and the colour of each cell of a table, which are the same in all figures.
 
 An algorithm has one colour, whatever its settings and machine. The algorithm's fastest row has the full colour, slower
-ones are paler, and twins look alike. Real runs are solid lines and filled marks, simulated ones dashed lines and hollow
-marks. No colour is used for two algorithms in a comparison, and whatever is not an algorithm is grey.
+ones are paler, and twins look alike. Each algorithm, with its settings and machine, also has marks of its own shape, so
+that a figure can be printed in grey. Real runs are solid lines and filled marks, simulated ones dashed lines and hollow
+marks. No colour is used for two algorithms in a comparison, the baseline is black, and whatever else is grey.
 """
 
 from collections import Counter
 from collections.abc import Hashable, Iterable, Sequence
 from colorsys import hls_to_rgb
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Literal
 
 from harness.compare import ranking
 from harness.compare.cells import Cell
 from harness.compare.labels import shortened
-from harness.compare.plots.style import BLUE, GREEN, ORANGE, PURPLE, RED, Axis, pale
+from harness.compare.machines import ANOTHER
+from harness.compare.plots.lines import Line
+from harness.compare.plots.style import BLUE, GREEN, GREY, ORANGE, PURPLE, RED, Axis, pale
 
 # Sky blue is left out, since it looks like a pale shade of blue.
 PALETTE = BLUE, ORANGE, GREEN, RED, PURPLE, "#442299", "#99992B", "#881144", "#00BBCC", "#664411"
+SHAPES = ("circle", "square", "triangle-up", "diamond", "triangle-down", "cross", "star", "x", "pentagon", "hourglass")
 COMPUTING, COMMUNICATING, WAITING, OTHER = "#333333", "#8C8C8C", "#C4C4C4", "#E8E8E8"
 LOADING = "#5F5F5F"
 PALEST = 0.78  # the largest fraction of white in a shade of a colour
@@ -36,6 +40,7 @@ class Look:
         colour: the colour of the algorithm.
         shade: the colour of this cell, in figures that distinguish numbers of workers.
         tint: the colour of the pair, in figures that join numbers of workers; by default `colour`.
+        symbol: the shape of the pair's marks.
     """
 
     row: ranking.Row
@@ -46,6 +51,7 @@ class Look:
     colour: str
     shade: str
     tint: str = ""
+    symbol: str = "circle"
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "tint", self.tint or self.colour)
@@ -65,6 +71,16 @@ class Look:
         """The style of the cell's points."""
         return "filled" if self.cell.kind == "real" else "hollow"
 
+    @property
+    def style(self) -> dict[str, Any]:
+        """The fields of a `Line` that show the cell's pair and clock, apart from the colour."""
+        return {"stroke": self.stroke, "marks": self.marks, "symbol": self.symbol}
+
+    @property
+    def is_another_machine(self) -> bool:
+        """Whether the cell is simulated, on a model of another machine than its real partner had."""
+        return self.line is self.row.simulated and self.row.is_another_machine
+
 
 def looks(table: ranking.Table) -> list[Look]:
     """Return the `Look` of each cell in table order. A cell with several twins appears once."""
@@ -83,9 +99,12 @@ def _looks(table: ranking.Table) -> list[Look]:
     of_row, cells = colours(table), [line.cell for line in table.lines]
     own = [of_row[id(row)] for row in table.rows]
     tints, shades = paler(own, _pairs(table.rows)), paler(own, range(len(own)))
+    order = list(dict.fromkeys(_pairs(table.rows)))
+    symbols = [SHAPES[order.index(pair) % len(SHAPES)] for pair in _pairs(table.rows)]
+    others = {row.lines[-1].cell.hardware for row in table.rows if row.is_another_machine}
     return [
-        Look(row, line, *_names(line.cell, cells), colour, shade, tint)
-        for row, colour, shade, tint in zip(table.rows, own, shades, tints, strict=True)
+        Look(row, line, *_names(line.cell, cells, others), colour, shade, tint, symbol)
+        for row, colour, shade, tint, symbol in zip(table.rows, own, shades, tints, symbols, strict=True)
         for line in row.lines
     ]
 
@@ -102,8 +121,12 @@ def paler(colours: Sequence[str], keys: Iterable[Hashable]) -> list[str]:
     return [pale(colour, white) if white else colour for colour, white in zip(colours, whites, strict=True)]
 
 
-def _names(cell: Cell, cells: Sequence[Cell]) -> tuple[str, str, str]:
-    """Return a look's `pair`, `series` and `name`, with only the parts that distinguish the cell from the others."""
+def _names(cell: Cell, cells: Sequence[Cell], others: set[str]) -> tuple[str, str, str]:
+    """Return a look's `pair`, `series` and `name`, with only the parts that distinguish the cell from the others.
+
+    Args:
+        others: the simulated machines that are not those of their real partners.
+    """
     name = shortened(cell.algorithm, {each.algorithm for each in cells})
     kinds = {each.kind for each in cells}
     workers = f", {counted(cell.num_workers)}" if any(each.num_workers != cell.num_workers for each in cells) else ""
@@ -111,7 +134,42 @@ def _names(cell: Cell, cells: Sequence[Cell]) -> tuple[str, str, str]:
         name, kind = f"{name} on {cell.hardware}", ""
     else:
         kind = f", {cell.kind}" if len(kinds) > 1 else ""
+    kind += f" ({ANOTHER})" if cell.hardware in others else ""
     return name, f"{name}{kind}", f"{name}{workers}{kind}" + (" (disturbed)" if cell.is_disturbed else "")
+
+
+def legend_keys(found: Sequence[Look], by_workers: bool = False) -> list[Line]:
+    """Return a short legend: an entry for each pair, whatever its clock, and one for each clock.
+
+    With one clock there is no such entry, since the lines' own names are as short.
+    A cell's line must be in the group `legend_group(look, found, by_workers)`.
+
+    Args:
+        by_workers: whether each number of workers has an entry of its own.
+    """
+    clocks = {_clock_name(look): look.style | {"symbol": "circle"} for look in found}
+    if len(clocks) < 2:
+        return []
+    keys: dict[str, Line] = {}
+    pairs = [look.pair for look in found]
+    for look in sorted(found, key=lambda look: (pairs.index(look.pair), look.cell.num_workers, look.cell.kind)):
+        name = legend_group(look, found, by_workers)
+        keys.setdefault(name, Line((), (), name, look.shade if by_workers else look.tint, group=name, **look.style))
+    return [*keys.values(), *(Line((), (), name, GREY, **clocks[name]) for name in sorted(clocks))]
+
+
+def legend_group(look: Look, found: Sequence[Look], by_workers: bool = False) -> str:
+    """Return the name of the entry of `legend_keys` that stands for a cell."""
+    if len({_clock_name(each) for each in found}) < 2:
+        return look.name if by_workers else look.series
+    differ = by_workers and any(each.cell.num_workers != look.cell.num_workers for each in found)
+    return f"{look.pair}, {counted(look.cell.num_workers)}" if differ else look.pair
+
+
+def _clock_name(look: Look) -> str:
+    if look.is_another_machine:
+        return f"{look.cell.runs[0].manifest['tags'][1]} ({ANOTHER})"
+    return look.cell.kind
 
 
 def colours(table: ranking.Table) -> dict[int, str]:

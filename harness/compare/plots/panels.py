@@ -1,13 +1,15 @@
-"""Figures side by side, as one figure for a paper."""
+"""Figures side by side or in two columns, as one figure for a paper."""
 
+import math
 from typing import Any
 
 import plotly.graph_objects as go
 
-from harness.compare.plots.style import TEMPLATE, WIDTH
+from harness.compare.plots.style import CHARACTER, FONT_SIZE, SLANTED, TEMPLATE, WIDTH
 
 MARGIN = TEMPLATE["layout"]["margin"]
 TITLE = {"xref": "paper", "yref": "paper", "xanchor": "left", "yanchor": "bottom", "y": 1, "yshift": 8}
+PLOT, ABOVE, BELOW = 220, 34, 50  # the heights in pixels of a plot, its title and its axis
 
 
 def side_by_side(*figures: go.Figure) -> go.Figure:
@@ -35,3 +37,55 @@ def side_by_side(*figures: go.Figure) -> go.Figure:
         layout["annotations"].append(TITLE | title | {"showarrow": False})
         layout["barmode"] = own["layout"].get("barmode", layout.get("barmode"))
     return go.Figure(traces, layout)
+
+
+def in_two_columns(*figures: go.Figure) -> go.Figure:
+    """Return one figure with these figures of `lines` as panels, two in a row, above one legend for all.
+
+    Legend entries with the same name become one, and a click on it toggles the lines of all panels.
+    """
+    parts = [figure.to_plotly_json() for figure in figures]
+    traces = _share_legend([part["data"] for part in parts])
+    names = [trace["name"] for trace in traces if trace["showlegend"]]
+    columns = max(1, int(2 * WIDTH // (48 + CHARACTER * max(map(len, names), default=0))))
+    rows = [parts[first : first + 2] for first in range(0, len(parts), 2)]
+    heights = [
+        ABOVE + PLOT + BELOW + SLANTED * any("tickangle" in part["layout"]["xaxis"] for part in row) for row in rows
+    ]
+    legend = 1.6 * FONT_SIZE * (math.ceil(len(names) / columns) + 0.7)
+    height = sum(heights) + legend
+    layout: dict[str, Any] = {"template": TEMPLATE, "width": 2 * WIDTH, "height": height, "annotations": []}
+    layout["margin"] = {"l": 0, "r": 0, "t": 0, "b": 0}
+    layout["legend"] = {"xref": "paper", "yref": "paper", "y": legend / height, "yanchor": "top", "maxheight": legend}
+    for number, part in enumerate(parts):
+        row, column = divmod(number, 2)
+        suffix, own = _suffix(number), part["layout"]
+        across = [(column + (MARGIN["l"] + 10) / WIDTH) / 2, (column + 1 - MARGIN["r"] / WIDTH) / 2]
+        top = 1 - (sum(heights[:row]) + ABOVE) / height
+        fixed = {"automargin": False}
+        layout[f"xaxis{suffix}"] = own["xaxis"] | fixed | {"domain": across, "anchor": f"y{suffix}"}
+        layout[f"yaxis{suffix}"] = own["yaxis"] | fixed | {"domain": [top - PLOT / height, top], "anchor": f"x{suffix}"}
+        refs = {"xref": f"x{suffix}", "yref": f"y{suffix}"}
+        layout["annotations"] += [note | refs for note in own.get("annotations", ())]
+        title = {"text": own["title"]["text"], "font": TEMPLATE["layout"]["title"]["font"], "showarrow": False}
+        layout["annotations"].append(TITLE | title | {"x": across[0], "y": top, "yshift": 4})
+    return go.Figure(traces, layout)
+
+
+def _share_legend(panels: list[list[dict[str, Any]]]) -> list[dict[str, Any]]:
+    """Return the traces of all panels on their axes, with each name once in the legend."""
+    traces: list[dict[str, Any]] = []
+    listed: set[str] = set()
+    for number, own in enumerate(panels):
+        entries = {trace["legendgroup"]: trace["name"] for trace in own if trace["showlegend"]}
+        axes = {"xaxis": f"x{_suffix(number)}", "yaxis": f"y{_suffix(number)}"}
+        for trace in own:
+            entry = {"legendgroup": entries.get(trace["legendgroup"], "")}
+            traces.append(trace | axes | entry | {"showlegend": trace["showlegend"] and trace["name"] not in listed})
+        listed |= {*entries.values()}
+    return traces
+
+
+def _suffix(number: int) -> str:
+    """Return what Plotly appends to the names of the axes of a panel, which is counted from 0."""
+    return f"{number + 1}" if number else ""

@@ -55,7 +55,8 @@ def _speedups(table: Table, name: str, title: str) -> go.Figure | None:
     # The legend shows the first line of a group, so that line gets a neutral colour and not an algorithm's.
     keys = {fit.name: replace(fit, x=fit.x[:1], y=fit.y[:1], colour=INK) for fit in fits}.values()
     ideal = [end / _baseline_workers(found[0][0]) for end in ends]
-    drawn = [Line(ends, ideal, "ideal", GREY, "dot", width=1), *(_line(group, name) for group in found), *keys, *fits]
+    guides = [Line(ends, ideal, "ideal", GREY, "dot", width=1), Line(ends, [1, 1], "baseline", INK, width=1)]
+    drawn = [*guides, *(_line(group, name) for group in found), *keys, *fits]
     return chosen.noted(lines(drawn, x, Axis("speedup", log=True, suffix="x"), title))
 
 
@@ -78,7 +79,7 @@ def _line(group: Sequence[Look], name: str, per_worker: bool = False) -> Line:
         values.append((min(mean, *runs), mean, max(mean, *runs)))
     low, mean, high = np.transpose(values) / (np.divide(workers, _baseline_workers(group[0])) if per_worker else 1)
     look = group[0]
-    return Line(workers, mean, look.series, look.tint, look.stroke, look.marks, low=low, high=high)
+    return Line(workers, mean, look.series, look.tint, low=low, high=high, **look.style)
 
 
 def _fits(group: Sequence[Look], name: str) -> list[Line]:

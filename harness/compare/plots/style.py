@@ -16,6 +16,7 @@ COLOURS = BLUE, ORANGE, GREEN, RED, PURPLE, SKY = "#0072B2", "#E69F00", "#009E73
 GREY, FAINT, INK = "#666666", "#E5E5E5", "#222222"
 WIDTH, HEIGHT = 460, 340  # a figure's size in pixels for a paper's column; a web page may make it wider
 FONT_SIZE = 12
+SLANTED = 36  # the further height in pixels of an axis with slanted labels
 LEGEND = 140  # the largest height of a legend in pixels; a longer one scrolls
 CHARACTER = 0.56 * FONT_SIZE  # the mean width of a character in pixels
 TIMES = {"s": 1.0, "ms": 1e-3, "µs": 1e-6}
@@ -108,6 +109,7 @@ class Axis:
         limits: the smallest and the largest value shown; None to let the data decide.
         reverse: whether values grow to the left, or down.
         suffix: text after every number, such as "x" for a speedup.
+        slanted: whether the labels of ticks are slanted, so that long ones fit side by side.
     """
 
     title: str = ""
@@ -116,22 +118,30 @@ class Axis:
     limits: tuple[float | None, float | None] = (None, None)
     reverse: bool = False
     suffix: str = ""
+    slanted: bool = False
 
     def settings(self, values: Sequence[float] = ()) -> dict[str, Any]:
         """Return the axis as Plotly's `layout.xaxis` or `layout.yaxis`, for data with these values."""
         found: dict[str, Any] = {"title": {"text": text(self.title)}, "type": "log" if self.log else "linear"}
-        ticks = self.ticks or (_log_ticks(values) if self.log else ())
+        ticks = self.ticks or (_log_ticks(self._within_limits(values)) if self.log else ())
         if ticks:
             labels = ticks.values() if isinstance(ticks, Mapping) else [_number(tick) for tick in ticks]
             found |= {"tickvals": list(ticks), "ticktext": [text(f"{label}{self.suffix}") for label in labels]}
         elif self.suffix:
             found["ticksuffix"] = text(self.suffix)
+        if self.slanted:
+            found["tickangle"] = -25
         if self.limits != (None, None):
             limits = self._filled([self.place(value) for value in values if value > 0 or not self.log])
             found["range"] = limits[::-1] if self.reverse else limits
         elif self.reverse:
             found["autorange"] = "reversed"
         return found
+
+    def _within_limits(self, values: Sequence[float]) -> list[float]:
+        low, high = self.limits
+        inside = [value for value in values if (low is None or value >= low) and (high is None or value <= high)]
+        return inside + [limit for limit in self.limits if limit is not None]
 
     def _filled(self, places: Sequence[float]) -> list[float]:
         """Return both limits of the axis. Given only one, Plotly computes the other wrongly if there is a legend."""

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 import plotly.graph_objects as go
 
 from harness.compare.cells import Cell
+from harness.compare.machines import ANOTHER
 from harness.compare.plots.bars import lanes
 from harness.compare.plots.looks import COMMUNICATING, COMPUTING, WAITING, Look, clock, counted
 from harness.compare.plots.selection import Selection
@@ -51,6 +52,7 @@ def first_steps(table: Table) -> go.Figure | None:
     x = Axis(f"run time ({clock([look for look, _ in runs], name)})")
     chosen.keep(lambda look: any(look is each for each, _ in runs), "only the fastest with a timeline is drawn")
     title = f"The first steps of {first.pair} with {counted(first.cell.num_workers)}"
+    title += f"; {first.cell.hardware} models {ANOTHER}" if first.is_another_machine else ""
     return chosen.noted(lanes(drawn, x, title, COLOURS))
 
 

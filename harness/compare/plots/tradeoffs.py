@@ -65,7 +65,7 @@ def _paths(known: Sequence[Look], places: Sequence[tuple[float, ...]]) -> list[L
         x, y = ([at[id(each)][axis] for each in group] for axis in (0, 1))
         counts = [] if look.tint in labelled else [f"{each.cell.num_workers}" for each in group]
         labelled.add(look.tint)
-        found.append(Line(x, y, look.series, look.tint, look.stroke, look.marks, width=1, labels=counts))
+        found.append(Line(x, y, look.series, look.tint, width=1, labels=counts, **look.style))
     return found
 
 

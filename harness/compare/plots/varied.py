@@ -12,7 +12,7 @@ import plotly.graph_objects as go
 from harness.compare import ranking
 from harness.compare.labels import COLUMNS, differing, labelled, settings
 from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.looks import colours, counted, paler
+from harness.compare.plots.looks import SHAPES, colours, counted, paler
 from harness.compare.plots.style import Axis, unit
 from harness.compare.quantities import quantity, tokens_per_s
 from harness.compare.ranking import RANKED_BY, TARGET, Table
@@ -56,12 +56,14 @@ def result_over(table: Table, name: str) -> go.Figure | None:
     y, measure, size = _result(table, [point.line for point in points])
     groups = _series(points, name)
     names = _names(groups, name)
-    shades = paler([group[0].colour for group in groups], (re.sub(", (real|simulated)$", "", each) for each in names))
+    shades = paler([group[0].colour for group in groups], map(_without_clock, names))
+    pairs = list(dict.fromkeys(map(_without_clock, names)))
     first = _foremost(groups, names)
     drawn: list[Line] = []
     for group, label, shade in zip(groups, names, shades, strict=True):
         own = sorted(group, key=lambda point: point.settings[name])
         look = {"name": label, "colour": shade, "group": label, "shown": label in first}
+        look["symbol"] = SHAPES[pairs.index(_without_clock(label)) % len(SHAPES)]
         drawn += _lines(own, name, measure, size, look)
     if not drawn:
         return None
@@ -69,6 +71,10 @@ def result_over(table: Table, name: str) -> go.Figure | None:
     x = Axis(name, log=values[0] > 0 and values[-1] >= SPAN * values[0], ticks=values if len(values) <= TICKS else ())
     what = y.title.partition(" (")[0]
     return lines(drawn, x, y, f"{what if '/' in what else what.capitalize()} over {name.rpartition('.')[2]}")
+
+
+def _without_clock(name: str) -> str:
+    return re.sub(", (real|simulated)$", "", name)
 
 
 def _is_of_problem(name: str) -> bool:

@@ -4,12 +4,12 @@ import asyncio
 import logging
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 import plotly.graph_objects as go
 
-from harness.compare.plots.catalogue import Plot, drawn
+from harness.compare.plots.catalogue import Plot, drawn, overview
 from harness.compare.plots.selection import left_out, omission
 from harness.compare.plots.style import WIDTH
 from harness.compare.ranking import tables
@@ -19,6 +19,9 @@ from harness.errors import UserError
 SCALE = 3  # PNG pixels per pixel of the figure: about 300 dpi in a column of a paper
 
 NEEDED = "figures in files need Chrome or Chromium, such as from `apt install chromium`"
+OVERVIEW = "The four panels with which a report begins, above one legend. The captions of those with data follow."
+
+Captioned = tuple[str, go.Figure]  # a sentence that explains how to read a figure, and the figure
 
 
 def write_figures(runs: Sequence[Run], folder: Path, metrics: Sequence[str] = ()) -> None:
@@ -30,14 +33,55 @@ def write_figures(runs: Sequence[Run], folder: Path, metrics: Sequence[str] = ()
     Raises:
         UserError: if Kaleido or a browser is missing.
     """
+    write_drawn(((table.problem, name_figures(drawn(table))) for table in tables(runs, metrics)), folder)
+
+
+def name_figures(figures: Iterable[tuple[Plot, go.Figure]]) -> dict[str, Captioned]:
+    """Return figures with their readings, by name."""
+    return {plot.name: (plot.reading, figure) for plot, figure in figures}
+
+
+def write_drawn(problems: Iterable[tuple[str, Mapping[str, Captioned]]], folder: Path) -> None:
+    """Write the figures of each problem, and their overview, into files such as "digits_mlp-loss_over_time.pdf".
+
+    Raises:
+        UserError: if Kaleido or a browser is missing.
+    """
+    named: dict[str, Captioned] = {}
+    seen: Counter[str] = Counter()
+    for problem, own in problems:
+        stem = re.sub(r"[^\w.,=()-]+", "_", problem)
+        seen[stem] += 1
+        # A problem may have several tables, such as one without a target.
+        prefix = stem if seen[stem] == 1 else f"{stem}-{seen[stem]}"
+        if own:
+            named[f"{prefix}-overview"] = OVERVIEW, overview({name: figure for name, (_, figure) in own.items()})
+        named |= {f"{prefix}-{name}": each for name, each in own.items()}
     folder.mkdir(parents=True, exist_ok=True)
-    named = list(_named(runs, metrics))
-    save({folder / f"{name}.{kind}": figure for name, _, figure in named for kind in ("pdf", "svg", "png")})
-    (folder / "captions.txt").write_text("\n".join(_caption(*each) for each in named), encoding="utf-8")
+    save({folder / f"{name}.{kind}": figure for name, (_, figure) in named.items() for kind in ("pdf", "svg", "png")})
+    captions = (_caption(name, *each) for name, each in named.items())
+    (folder / "captions.txt").write_text("\n".join(captions), encoding="utf-8")
 
 
-def _caption(name: str, plot: Plot, figure: go.Figure) -> str:
-    return "\n".join([name, plot.reading, *(omission(*each) for each in left_out(figure).items()), ""])
+def _caption(name: str, reading: str, figure: go.Figure) -> str:
+    return "\n".join([name, reading, *(omission(*each) for each in left_out(figure).items()), ""])
+
+
+def find_browser() -> str:
+    """Return the path of the browser in which Kaleido draws.
+
+    Raises:
+        UserError: if Kaleido or a browser is missing.
+    """
+    try:
+        import kaleido  # noqa: F401, PLC0415 - an optional dependency
+        from choreographer.browsers import Chromium  # noqa: PLC0415 - it comes with Kaleido
+    except ImportError as error:
+        raise UserError("figures in files need Kaleido: pip install kaleido") from error
+    browser = Chromium.find_browser(skip_local=False)
+    if not browser or not Path(browser).is_file():
+        raise UserError(f"{NEEDED}: {f'BROWSER_PATH={browser} is no file' if browser else 'none was found'}")
+    return browser
 
 
 def save(figures: Mapping[Path, go.Figure]) -> None:
@@ -46,17 +90,13 @@ def save(figures: Mapping[Path, go.Figure]) -> None:
     Raises:
         UserError: if Kaleido or a browser is missing.
     """
-    try:
-        import kaleido  # noqa: PLC0415 - an optional dependency
-        from choreographer.browsers import BrowserFailedError, Chromium  # noqa: PLC0415 - it comes with Kaleido
-    except ImportError as error:
-        raise UserError("figures in files need Kaleido: pip install kaleido") from error
+    browser = find_browser()  # check first, since a failed Kaleido leaves threads behind
+    import kaleido  # noqa: PLC0415 - an optional dependency
+    from choreographer.browsers import BrowserFailedError  # noqa: PLC0415 - it comes with Kaleido
+
     asked = [
         {"fig": _as_printed(figure), "path": path, "opts": _size(figure, path)} for path, figure in figures.items()
     ]
-    browser = Chromium.find_browser(skip_local=False)
-    if not browser or not Path(browser).is_file():  # check first, since a failed Kaleido leaves threads behind
-        raise UserError(f"{NEEDED}: {f'BROWSER_PATH={browser} is no file' if browser else 'none was found'}")
     settings = {"path": browser, "mathjax": False}  # otherwise Kaleido would download MathJax
     # Choreographer logs the browser's normal exit as an error.
     logging.getLogger("choreographer").setLevel(logging.CRITICAL)
@@ -73,14 +113,3 @@ def _size(figure: go.Figure, path: Path) -> dict[str, float]:
 def _as_printed(figure: go.Figure) -> go.Figure:
     """Return a figure without the lines that are hidden until a reader clicks on them."""
     return go.Figure([trace for trace in figure.data if trace.visible != "legendonly"], figure.layout)
-
-
-def _named(runs: Sequence[Run], metrics: Sequence[str]) -> Iterator[tuple[str, Plot, go.Figure]]:
-    """Yield all figures with names for their files, such as "digits_mlp-loss_over_time"."""
-    seen: Counter[str] = Counter()
-    for table in tables(runs, metrics):
-        problem = re.sub(r"[^\w.,=()-]+", "_", table.problem)
-        seen[problem] += 1
-        # A problem may have several tables, such as one without a target.
-        prefix = problem if seen[problem] == 1 else f"{problem}-{seen[problem]}"
-        yield from ((f"{prefix}-{plot.name}", plot, figure) for plot, figure in drawn(table))

@@ -1,4 +1,4 @@
-"""A comparison as one HTML file that works offline: the answer, the loss over time, and then the details.
+"""A comparison as one HTML file that works offline: the answer, four panels, the ranking, and the rest folded away.
 
 The file contains Plotly's own JavaScript and the figures, compressed; the browser unpacks both. Text that users typed
 is escaped: by `escape` in HTML, by the figures in their labels. The scripts contain only base64.
@@ -6,7 +6,7 @@ is escaped: by `escape` in HTML, by the figures in their labels. The scripts con
 
 import base64
 import gzip
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from html import escape
 from importlib.resources import files
 from string import Template
@@ -15,11 +15,12 @@ import plotly.graph_objects as go
 from rich.table import Table as Grid
 from rich.text import Text
 
-from harness.compare.answer import answer
+from harness.compare.answer import caveats, headlines
 from harness.compare.partners import versions
-from harness.compare.plots.catalogue import Plot, drawn
+from harness.compare.plots.catalogue import PANELS, drawn
 from harness.compare.plots.selection import left_out, omission
 from harness.compare.ranking import Table, tables
+from harness.compare.reports.export import Captioned, name_figures
 from harness.compare.runs import Run, Skipped
 from harness.compare.sentences import counted
 from harness.compare.table import conclusions, parts, title
@@ -38,6 +39,7 @@ th.left, td.left { text-align: left }
 tbody tr:hover { background: #f3f3f3 }
 .red, dt, body > details > summary { font-weight: bold }
 dl { display: grid; grid-template-columns: max-content 1fr; gap: 4px 16px; background: #f5f5f5; padding: 12px 16px }
+dl.caveats { background: none; padding: 0; font-size: 13px; color: #555 } .absent { color: #555 }
 dd { margin: 0 } dd, li, h2, figcaption { overflow-wrap: anywhere }
 summary { cursor: pointer } body > details { margin: 12px 0 }
 @media (max-width: 600px) { dl { display: block } }
@@ -60,8 +62,18 @@ async function draw() {
   document.head.append(plotly);
   const mouse = matchMedia("(hover: hover)").matches;  // a finger scrolls the page instead of zooming into a figure
   const settings = { responsive: true, displaylogo: false, displayModeBar: mouse ? "hover" : false };
-  for (const [number, figure] of JSON.parse(await unpacked("figures")).entries())
-    await Plotly.newPlot(`figure${number}`, figure.data, { dragmode: mouse && "zoom", ...figure.layout }, settings);
+  const waiting = new Map(JSON.parse(await unpacked("figures")).entries());
+  function drawUnfolded() {  // a figure that is folded away has no width yet
+    for (const [number, figure] of waiting) {
+      const canvas = document.getElementById(`figure${number}`);
+      if (canvas.closest("details:not([open])")) continue;
+      waiting.delete(number);
+      Plotly.newPlot(canvas, figure.data, { dragmode: mouse && "zoom", ...figure.layout }, settings);
+    }
+  }
+  document.addEventListener("toggle", drawUnfolded, true);
+  addEventListener("beforeprint", drawUnfolded);
+  drawUnfolded();
 }
 addEventListener("beforeprint", () => document.querySelectorAll("details").forEach(each => each.open = true));
 draw().catch(error => {
@@ -96,11 +108,7 @@ def html(runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str]
         metrics: keys of `summary.json` to show too.
     """
     figures: list[str] = []
-    found = tables(runs, metrics)
-    body = [line for table in found for line in _answer(table)]
-    for table in found:
-        body += [f"<h2>{escape(table.problem)}</h2>"] * (len(found) > 1)
-        body += _section(table, figures)
+    body = [line for table in tables(runs, metrics) for line in _section(table, figures)]
     if differing := versions(runs):
         body.append(f"<p>These runs differ in their versions: {escape(differing)}</p>")
     if skipped:
@@ -127,41 +135,64 @@ def page(title: str, body: Iterable[str], figures: Iterable[str]) -> str:
     )
 
 
-def _answer(table: Table) -> Iterator[str]:
-    yield f"<h2>{escape(title(table))}</h2>"
-    if found := [f"<dt>{label}</dt><dd>{escape(sentence)}</dd>" for label, sentence in answer(table)]:
-        yield from ("<dl>", *found, "</dl>")
+def show_sentences(sentences: Iterable[tuple[str, str]], style: str = "answer") -> list[str]:
+    """Return the HTML of labelled sentences, in the style "answer" or, below a table, "caveats"."""
+    found = [f"<dt>{label}</dt><dd>{escape(sentence)}</dd>" for label, sentence in sentences]
+    return [f'<dl class="{style}">', *found, "</dl>"] if found else []
+
+
+def show_panels(named: Mapping[str, Captioned], figures: list[str]) -> list[str]:
+    """Return the HTML of the four `PANELS`, and append those that are in `named`, as JSON, to `figures`."""
+    found = ['<div class="figures">']
+    for plot in PANELS:
+        if plot.name in named:
+            found.append(_figure(*named[plot.name], figures))
+        else:
+            found.append('<div class="absent"><h3>{}</h3>{}</div>'.format(*map(escape, plot.absent)))
+    return [*found, "</div>"]
+
+
+def fold_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str]:
+    """Return the HTML of all figures but the `PANELS`, folded away, and append them, as JSON, to `figures`."""
+    panels = {plot.name for plot in PANELS}
+    found = [_figure(*each, figures) for name, each in named.items() if name not in panels]
+    return [fold(counted(len(found), "more figure"), ['<div class="figures">', *found, "</div>"])] if found else []
 
 
 def _section(table: Table, figures: list[str]) -> Iterator[str]:
     """Yield the HTML for one problem, and append its figures, as JSON, to `figures`."""
-    pictures = [_figure(plot, figure, figures) for plot, figure in drawn(table)]
-    yield from ('<div class="figures">', *pictures[:1], "</div>")
-    for number, (heading, grid) in enumerate(parts(table)):
-        yield _folded(heading, _grid(grid), is_open=not number and (grid.row_count <= OPEN_LINES or not pictures))
+    named = name_figures(drawn(table))
+    (heading, ranking), *others = parts(table)
+    yield f"<h2>{escape(title(table))}</h2>"
+    yield from show_sentences(headlines(table))
+    yield from show_panels(named, figures) if table.key else ()
+    marked = [*_grid(ranking), *show_sentences(caveats(table), "caveats")]
+    yield fold(heading, marked, is_open=ranking.row_count <= OPEN_LINES or not named)
+    yield from (fold(heading, _grid(grid)) for heading, grid in others)
     if notes := list(conclusions(table)):
-        yield _folded("the simulator's choices, and runs that could not be compared", _list(notes))
-    yield from ('<div class="figures">', *pictures[1:], "</div>")
+        yield fold("the simulator's choices, and runs that could not be compared", _list(notes))
+    yield from fold_figures(named, figures)
 
 
-def _figure(plot: Plot, figure: go.Figure, figures: list[str]) -> str:
+def _figure(reading: str, figure: go.Figure, figures: list[str]) -> str:
     """Return the HTML of a figure with its caption, and append its JSON to `figures`."""
     # The page shows the title itself, so that it can wrap.
     heading, figure.layout.title = figure.layout.title.text, None
     canvas = f'<div id="figure{len(figures)}" style="height: {figure.layout.height:.0f}px"></div>'
     figures.append(figure.to_json())
-    caption = [escape(plot.reading)]
+    caption = [escape(reading)]
     if any(trace.visible == "legendonly" for trace in figure.data):
         caption.append("Click a faint name in the legend to show its line.")
     for reason, names in left_out(figure).items():
         if len(names) <= OPEN_NAMES:
             caption.append(f"<div>{escape(omission(reason, names))}</div>")
         else:
-            caption.append(_folded(f"{len(names)} left out, because {reason}", _list(names)))
+            caption.append(fold(f"{len(names)} left out, because {reason}", _list(names)))
     return f"<figure><h3>{heading}</h3>{canvas}<figcaption>{' '.join(caption)}</figcaption></figure>"
 
 
-def _folded(heading: str, content: Iterable[str], is_open: bool = False) -> str:
+def fold(heading: str, content: Iterable[str], is_open: bool = False) -> str:
+    """Return lines of HTML below a heading, a click on which shows or hides them."""
     return "\n".join(
         [f"<details{' open' if is_open else ''}><summary>{escape(heading)}</summary>", *content, "</details>"]
     )

@@ -16,6 +16,7 @@ from harness.compare.table import parts
 
 TYPED = "x<b>bold</b>&lt;'\"</script><img src=x onerror=crash>"
 DRAWN = "document.querySelectorAll('.figures .js-plotly-plot .xaxislayer-above').length"
+UNFOLD = "document.querySelectorAll('details').forEach(each => each.open = true)"
 PLOTS = "[...document.querySelectorAll('.js-plotly-plot')]"
 
 
@@ -45,17 +46,19 @@ def test_every_figure_is_drawn_and_responds_to_the_mouse(browser, tmp_path):
     study = write_study(tmp_path / "runs", workers=(1, 2, 4, 8), seeds=(0, 1), rows=5)
     path = report(study, tmp_path / "report.html")
     figures = number_of_figures(path)
-    assert figures == 16
+    assert figures == 18
     with opened(browser, path) as page:
+        wait_for(lambda: page.run(DRAWN) == 4)
+        page.run(UNFOLD)
         wait_for(lambda: page.run(DRAWN) == figures)
         traces = "[...plot.querySelectorAll('.overplot .trace path')]"  # lines, marks and bars; axes lie elsewhere
         widths = page.run(f"{PLOTS}.map(plot => Math.max(...{traces}.map(each => each.getBBox().width)))")
         assert min(widths) > 10
         assert {"log", "linear"} <= set(page.run(f"{PLOTS}.map(plot => plot._fullLayout.yaxis.type)"))
-        page.click(*middle_of(page, "#figure0 .legendtoggle"))
-        wait_for(lambda: page.run("document.querySelector('#figure0').data.some(line => line.visible == 'legendonly')"))
-        page.move_to(*middle_of(page, "#figure3 .point:last-child"))
-        wait_for(lambda: page.run("document.querySelectorAll('#figure3 .hovertext').length"))
+        page.click(*middle_of(page, "#figure2 .legendtoggle"))
+        wait_for(lambda: page.run("document.querySelector('#figure2').data.some(line => line.visible == 'legendonly')"))
+        page.move_to(*middle_of(page, "#figure0 .point:last-child"))
+        wait_for(lambda: page.run("document.querySelectorAll('#figure0 .hovertext').length"))
         page.resize(390, 800, is_phone=True)
         wait_for(lambda: page.run(f"Math.max(...{PLOTS}.map(plot => plot._fullLayout.width))") <= 390)
         assert page.run("document.documentElement.scrollWidth") <= 390
@@ -70,12 +73,14 @@ def test_user_text_in_the_report_is_escaped(browser, tmp_path):
     write_run(tmp_path / "failed <i>", run__status="failed", run__error=TYPED)
     path = report(tmp_path, tmp_path / "report.html")
     with opened(browser, path) as page:
+        wait_for(lambda: page.run(DRAWN))
+        page.run(UNFOLD)
         wait_for(lambda: page.run(DRAWN) == number_of_figures(path))
         assert page.run("document.querySelectorAll('b, i, img').length") == 0
         for place in ("td", "h2", ".legendtext", ".ytick text", "li"):
             texts = page.run(f"[...document.querySelectorAll('{place}')].map(each => each.textContent)")
             assert any(in_one_line(TYPED) in in_one_line(text) for text in texts), place
-        page.move_to(*middle_of(page, "#figure4 .barlayer .point"))
+        page.move_to(*middle_of(page, ".barlayer .point"))
         wait_for(lambda: TYPED in (page.run("document.querySelector('.hovertext')?.textContent") or ""))
         assert page.complaints == []
 

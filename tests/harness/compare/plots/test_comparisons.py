@@ -134,7 +134,7 @@ def test_real_and_simulated_timelines_end_together(study):
 @pytest.mark.parametrize("draw", [curves.loss_over_time, causes.staleness, causes.update_times])
 def test_every_cell_is_drawn_or_named_as_left_out(study, draw):
     figure = draw(study)
-    visible = {line.name for line in figure.data if line.visible is True} - {"target"}
+    visible = {line.name for line in figure.data if line.visible is True and line.x != (None,)} - {"target"}
     named = [name for names in left_out(figure).values() for name in names]
     assert sorted([*visible, *named]) == sorted(look.name for look in looks(study))
 

@@ -1,0 +1,58 @@
+"""Estimates how many trials a tuning needs in all, so that its progress can show the time left."""
+
+from collections import Counter
+from collections.abc import Hashable, Sequence
+
+from harness.commands.tune.cases import Case, Row
+from harness.tuning.trials import Trial
+
+# The usual numbers of trials: for a learning rate, for one that starts from that of fewer workers, and for each further
+# setting.
+FIRST, NEAR, OTHER = 20, 13, 22
+UNFINISHED = 3  # a search that has exceeded its usual number is expected to need this many more
+
+
+class Forecast:
+    """Counts the trials that have ended, and those that the unfinished searches will probably ask for."""
+
+    def __init__(self) -> None:
+        self._ended: set[Trial] = set()
+        self._asked: set[Trial] = set()
+        self._searches: list[tuple[Row, int]] = []  # the unfinished rows, with their usual numbers of trials
+        self._final_runs = 0
+
+    def plan(self, chains: Sequence[Sequence[Row]], final_runs: int) -> None:
+        """Expect a search for each row, which starts from the row before it in its chain, and then the final runs."""
+        self._final_runs = final_runs
+        self._searches = [
+            (row, (NEAR if place else FIRST) + OTHER * len(row.question.others))
+            for chain in chains
+            for place, row in enumerate(chain)
+        ]
+
+    def finish(self, row: Row) -> None:
+        """Expect no further trial of a row's search."""
+        self._searches = [each for each in self._searches if each[0] is not row]
+
+    def ask(self, trials: Sequence[Trial]) -> None:
+        """Count trials that a search has asked for."""
+        self._asked.update(trials)
+
+    def end(self, trial: Trial) -> None:
+        """Count a trial as ended, in this process or before the tuning was resumed."""
+        self._ended.add(trial)
+
+    @property
+    def done(self) -> int:
+        """The number of trials that have ended."""
+        return len(self._ended)
+
+    @property
+    def total(self) -> int:
+        """The estimated number of all trials. Rows that share their trials count once."""
+        asked = Counter(trial.case for trial in self._asked)
+        left: dict[Hashable, int] = {
+            row.cheap: max(UNFINISHED, usual - asked[row.cheap]) for row, usual in self._searches
+        }
+        final_runs = sum(count for case, count in asked.items() if isinstance(case, Case) and case.folder)
+        return len(self._asked) + sum(left.values()) + max(0, self._final_runs - final_runs)

@@ -1,0 +1,62 @@
+"""The four panels with which a tuning's report begins: those of a comparison, of the runs with fresh seeds."""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from harness.commands.tune.answer import Contest, Measured
+from harness.compare.baselines import Baseline, against
+from harness.compare.cells import Cell
+from harness.compare.plots.catalogue import PANELS, draw_plots
+from harness.compare.ranking import SPEEDUPS, Table, rank_against
+from harness.compare.reports.export import Captioned, name_figures
+from harness.compare.runs import Run, read_run, with_readable_rows
+
+
+def rank_winners(contests: Sequence[Contest]) -> Table | None:
+    """Return the table of one problem's winners on each clock, with the tuning's speedups; None without any run."""
+    runs = [run for contest in contests for row in contest.rows for run in _compare_runs(row, contest.baseline)]
+    sequential = (_read_runs(contest.baseline) for contest in contests if contest.baseline)
+    baselines = [Baseline(Cell(own), tried=1, is_tuned=True) for own in sequential if own]
+    return rank_against(runs, baselines) if runs else None
+
+
+def draw_panels(table: Table | None) -> dict[str, Captioned]:
+    """Return the panels that have data, by name."""
+    return name_figures(draw_plots(table, PANELS)) if table else {}
+
+
+def _read_runs(row: Measured) -> list[Run]:
+    """Read a row's runs. They are named without their tuned settings, so that a line joins all numbers of workers."""
+    found = (read_run(Path(each.record)) for each in row.winner.runs.values() if each.record)
+    runs, _ = with_readable_rows([run for run in found if isinstance(run, Run)])
+    varied = ",".join(each.partition("=")[0].rpartition(".")[2] + "=" + each.partition("=")[2] for each in _varied(row))
+    return [run.changed(manifest={**run.manifest, "name": run.id}, varied={"algorithm": varied}) for run in runs]
+
+
+def _varied(row: Measured) -> list[str]:
+    """Return the overrides that tell a row from others of its contest. The contest's title has the problem."""
+    return [each for each in row.winner.row.varied if not each.startswith(("problem", "target", "weights."))]
+
+
+def _compare_runs(row: Measured, baseline: Measured | None) -> list[Run]:
+    """Return a row's runs with speedups whose geometric mean is that of the tuning's table.
+
+    A run that missed the target is compared with a run of the baseline, at their common value.
+    """
+    runs = _read_runs(row)
+    others = {run.seed: run for run in _read_runs(baseline) if run.seed in baseline.summaries} if baseline else {}
+    if baseline is None or not others:
+        return runs
+    compared = [against(run, others.get(run.seed, next(iter(others.values())))) for run in runs]
+    if row.summaries.keys() == baseline.summaries.keys():
+        return compared
+    return [_compare_with_mean(run, baseline) if run.seed in row.summaries else run for run in compared]
+
+
+def _compare_with_mean(run: Run, baseline: Measured) -> Run:
+    """Return a run with its speedups against the baseline's mean, for a row that has other seeds than the baseline."""
+    speedup, efficiency = (
+        baseline.mean(key).value / run.summary[key] for key in ("target/time_s", "stat/epochs_to_target")
+    )
+    found = zip(SPEEDUPS.values(), (speedup, speedup / efficiency, efficiency), strict=True)
+    return run.changed(summary={**run.summary, **dict(found)})
