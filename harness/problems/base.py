@@ -27,7 +27,7 @@ import copy
 import inspect
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, fields, is_dataclass, replace
 from functools import cached_property
@@ -283,10 +283,6 @@ class Problem(Component, ABC):
             a scalar that is differentiable with respect to the model's parameters.
         """
 
-    def add_gradient_natively(self, model: nn.Module, samples: Samples) -> bool:
-        """Do the work of `loss(model, samples).backward()` without autograd if possible, and return whether it was."""
-        return False
-
     @abstractmethod
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return `train/loss`, the objective over all training data, and `eval/*` if there is test data.
@@ -294,6 +290,15 @@ class Problem(Component, ABC):
         The model is in eval mode, and autograd is off. The model is on the CPU, unless `evaluates_on_device` is true or
         the model runs only on a GPU.
         """
+
+    @property
+    def models_per_pass(self) -> int:
+        """The number of models that `begin_evaluations` takes at once; 1 if the problem does not have that method."""
+        return 1
+
+    def begin_evaluations(self, models: Sequence[torch.Tensor]) -> list[Callable[[], dict[str, float]]]:
+        """Pass over the data once for several flat models. For each, return a function that gives its `evaluate`."""
+        raise NotImplementedError(f"{type(self).__name__} has no method `begin_evaluations`")
 
     @property
     def evaluates_on_device(self) -> bool:

@@ -9,7 +9,7 @@ Programming Computation 2013) solves the same problem without conflicts.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from functools import cached_property
 from pathlib import Path
 from statistics import fmean
@@ -22,16 +22,19 @@ from torch.nn.functional import embedding
 from typing_extensions import override
 
 from harness.data_files import datasets, ratings
+from harness.data_files.kept import Arrays
 from harness.data_files.known_ratings import Ratings, numbered
 from harness.errors import UserError, require
 from harness.kernels.factorization import FactorizationKernel, predictions
 from harness.kernels.minibatch import FACTOR_PASS
 from harness.kernels.sparse_linear import SQUARES
 from harness.problems.batch import Samples
+from harness.problems.generated import load_or_generate
 from harness.problems.native_loss import NativeLoss, NativePass
 from harness.problems.synthetic import low_rank_ratings
 from harness.rules import BelowOne, Count, Natural, NonNegative, Several
 
+_Sets = tuple[int, int, tuple[torch.Tensor, torch.Tensor], tuple[torch.Tensor, torch.Tensor]]
 _START = 0.1  # standard deviation of the initial L_u . R_v: small, but not so small that learning takes long to begin
 
 
@@ -203,9 +206,23 @@ class MatrixCompletion(NativeLoss):
         return datasets.find(self.path, self.download)
 
     @cached_property
-    def _sets(self) -> tuple[int, int, tuple[torch.Tensor, torch.Tensor], tuple[torch.Tensor, torch.Tensor]]:
+    def _sets(self) -> _Sets:
         """The numbers of users and items, then the training and held-out ratings, each as rows of [L; R] and values."""
-        train, test = self._split(self._generate() if self.path is None else ratings.read(self._file))
+        if self.path is not None:
+            return self._divide_ratings(ratings.read(self._file))
+
+        def generate() -> Arrays:
+            num_users, num_items, train, test = self._divide_ratings(self._generate())
+            parts = {"rows": train[0], "values": train[1], "test_rows": test[0], "test_values": test[1]}
+            return {"counts": np.array([num_users, num_items])} | {name: part.numpy() for name, part in parts.items()}
+
+        synthetic = [getattr(self, each.name) for each in fields(self) if each.name.startswith("synthetic_")]
+        data = load_or_generate(("ratings", self.dtype, self.seed, self.test_fraction, *synthetic), generate)
+        num_users, num_items = data["counts"].tolist()
+        return num_users, num_items, (data["rows"], data["values"]), (data["test_rows"], data["test_values"])
+
+    def _divide_ratings(self, known: Ratings) -> _Sets:
+        train, test = self._split(known)
         mean = train.values.mean() if self.center and self.path is not None else 0.0
         users, items = (numbered(ids)[0] for ids in (train.users, train.items))
         test = test[np.isin(test.users, users) & np.isin(test.items, items)]

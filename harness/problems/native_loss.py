@@ -60,8 +60,8 @@ class NativeLoss(Problem):
         run = partial(self._run_pass, samples)
         return _Pass.apply(run, partial(self.torch_loss, model, samples), *weights)
 
-    @override
     def add_gradient_natively(self, model: nn.Module, samples: Samples) -> bool:
+        """Do the work of `loss(model, samples).backward()` without autograd if possible, and return whether it was."""
         weights = self._native_weights(model, samples)
         gradients = [each.grad for each in weights if _takes_gradient_directly(each)]
         if not weights or len(gradients) < len(weights):

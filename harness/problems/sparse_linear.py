@@ -1,9 +1,9 @@
 """Linear models of two classes on sparse rows: the data, the model and the evaluation that all losses share."""
 
 from abc import abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from math import sqrt
 from pathlib import Path
 from statistics import fmean
@@ -15,16 +15,21 @@ from torch.nn.functional import embedding_bag
 from typing_extensions import override
 
 from harness.data_files import datasets, libsvm
+from harness.data_files.kept import Arrays
 from harness.errors import UserError, require
 from harness.kernels.minibatch import SPARSE_PASS
 from harness.kernels.sparse_linear import SparseLinearKernel
 from harness.kernels.sparse_rows import SparseRows
 from harness.problems.batch import Layout, Samples
+from harness.problems.generated import load_or_generate
+from harness.problems.many_margins import compute_margins, count_lanes
 from harness.problems.native_loss import NativeLoss, NativePass
 from harness.problems.synthetic import Popularity, sparse_rows
 from harness.rules import BelowOne, Natural, NonNegative, Several, Within
 
 _SORTED = 4  # a file counts as sorted if the held-out rows' class balance is off by this many standard errors
+_MANY_NONZEROS = 1_000_000  # fewer are evaluated in a millisecond, one model at a time
+_NONZEROS_PER_FEATURE = 32  # with fewer, laying the weights of several models side by side takes longer than it saves
 
 
 class LinearModel(nn.Module):
@@ -178,11 +183,26 @@ class SparseLinear(NativeLoss):
     @override
     def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
         each = [next(model.parameters()).detach().cpu().view(-1) for model in models]
-        (rows, labels), *tests = self._sets
+        return self._compute_metrics(each, [self._margins(rows, each) for rows, _ in self._sets])
+
+    @property
+    @override
+    def models_per_pass(self) -> int:
+        nonzeros = len(self.rows.values)
+        is_worth_it = nonzeros >= max(_MANY_NONZEROS, _NONZEROS_PER_FEATURE * self.rows.num_features)
+        return count_lanes(self.rows.values.dtype) if is_worth_it and not self.runs_user_code else 1
+
+    @override
+    def begin_evaluations(self, models: Sequence[torch.Tensor]) -> list[Callable[[], dict[str, float]]]:
+        of_sets = compute_margins([rows for rows, _ in self._sets], models)
+        by_model = zip(models, *of_sets, strict=True)
+        return [partial(self._compute_metrics, [weights], margins) for weights, *margins in by_model]
+
+    def _compute_metrics(self, each: Sequence[torch.Tensor], of_sets: Sequence[torch.Tensor]) -> dict[str, float]:
+        """Return the metrics of a model or an ensemble, given its weights and its margins on each set."""
         penalty = 0.5 * self.l2 * fmean(float(weights.double().square().sum()) for weights in each)
-        metrics = {"train/loss": self._mean_loss(self._margins(rows, each), labels) + penalty}
-        for test_rows, test_labels in tests:
-            margins = self._margins(test_rows, each)
+        metrics = {"train/loss": self._mean_loss(of_sets[0], self._sets[0][1]) + penalty}
+        for margins, (_, test_labels) in zip(of_sets[1:], self._sets[1:], strict=True):
             metrics["eval/loss"] = self._mean_loss(margins, test_labels)
             metrics["eval/accuracy"] = float(((margins >= 0) == (test_labels > 0)).double().mean())
         return metrics
@@ -218,7 +238,7 @@ class SparseLinear(NativeLoss):
         return [datasets.find(path, self.download, field) for field, path in given if path is not None]
 
     def _generate(self) -> tuple[SparseRows, torch.Tensor]:
-        return sparse_rows(
+        settings = (
             self.synthetic_samples,
             self.synthetic_features,
             self.synthetic_nonzeros_per_sample,
@@ -226,6 +246,15 @@ class SparseLinear(NativeLoss):
             self.seed,
             self.synthetic_popularity,
         )
+
+        def generate() -> Arrays:
+            rows, labels = sparse_rows(*settings)
+            values = rows.values.to(getattr(torch, self.dtype))
+            parts = {"indptr": rows.indptr, "indices": rows.indices, "values": values, "labels": labels}
+            return {name: part.numpy() for name, part in parts.items()}
+
+        data = load_or_generate(("sparse rows", self.dtype, *settings), generate)
+        return SparseRows(data["indptr"], data["indices"], data["values"], self.synthetic_features), data["labels"]
 
     def _split(self, rows: SparseRows, labels: torch.Tensor) -> list[tuple[SparseRows, torch.Tensor]]:
         held_out = round(self.test_fraction * len(rows))

@@ -19,6 +19,7 @@ from harness.state.random_streams import forked_generators
 
 CPU = torch.device("cpu")
 CHUNK = 2**17  # how many elements of the snapshots are in memory at a time while they are joined
+FEWEST_AHEAD = 3  # a pass for several models takes as long as two or three passes for one
 
 Point = list[Observation]  # the snapshots of one evaluation point: the run's model, or one from each worker
 
@@ -42,6 +43,7 @@ class Evaluator:
         self._problem = problem if device == CPU else problem.to(device)
         self._seed, self._device, self._cancellable = seed, device, cancellable
         self._built: dict[tuple[int, int], tuple[nn.Module, dict[str, torch.Tensor]]] = {}
+        self._begun: dict[tuple, Callable[[], dict[str, float]]] = {}  # the evaluations that `look_ahead` has begun
 
     def models(self, seen: Observation) -> list[nn.Module]:
         """Return a snapshot's model, or the members of its ensemble, in eval mode. The next call reuses the modules."""
@@ -59,7 +61,26 @@ class Evaluator:
 
     def metrics(self, seen: Observation) -> dict[str, float]:
         """Return the metrics of a snapshot, and free the model's parameters afterwards."""
+        finish = self._begun.pop(_identify(seen), None)
+        if finish is not None:
+            with _one_thread(), self._cancellable():
+                return finish()
         return self._metrics(self.models(seen)) if seen.metrics is None else dict(seen.metrics)
+
+    def look_ahead(self, coming: Sequence[Point]) -> None:
+        """Begin to evaluate the next point and those after it, if the problem can do that in one pass over its data."""
+        coming = coming[: self._problem.models_per_pass]
+        if len(coming) < FEWEST_AHEAD or _identify(stamp_of(coming[0])) in self._begun:
+            return
+        if any(seen.metrics is not None or seen.parameters.dim() > 1 for point in coming for seen in point):
+            return  # the workers have evaluated these models, or they are ensembles
+        flat = (sum(shape.numel() for shape in self._problem.traits.shapes.values()),)
+        dtype = getattr(torch, self._problem.dtype)
+        with _one_thread(), self._cancellable():
+            models = [joined(point)[0] for point in coming]
+            if all(seen.parameters.shape == flat and seen.parameters.dtype == dtype for seen in models):
+                begun = self._problem.begin_evaluations([seen.parameters for seen in models])
+                self._begun = dict(zip(map(_identify, models), begun, strict=True))
 
     def initial_metrics(self, seeds: Sequence[int]) -> dict[str, float]:
         """Return the metrics of the initial model. With several seeds, the models form an ensemble."""
@@ -90,6 +111,11 @@ class Evaluator:
         for parameter in (each for model in models for each in trainable(model).values()):
             parameter.data = parameter.new_zeros(()).expand(parameter.shape)
         return values
+
+
+def _identify(seen: Observation) -> tuple:
+    """Return a key that is equal for the stamp of a point and its joined model, and differs between points."""
+    return seen.is_probe, seen.milestone, seen.samples, seen.host_s
 
 
 def restored_models(problem: Problem, seed: int, observations: Sequence[Observation]) -> Iterator[list[nn.Module]]:

@@ -75,7 +75,9 @@ class Live(Monitor):
         self._due_s = time.perf_counter() + EVERY_S if self.trains else math.inf
         self._initial_metrics: Mapping[str, float] | None = None
         evaluate, target = self.evaluator.metrics, setup.settings.target
-        self.probes = Probes(target, grid, setup.num_workers, evaluate, self.initial_metrics, self._probe_row)
+        self.probes = Probes(
+            target, grid, setup.num_workers, evaluate, self.initial_metrics, self._probe_row, self.evaluator.look_ahead
+        )
         self._probing: ThreadPoolExecutor | None = None
 
     @property
@@ -285,6 +287,7 @@ class Live(Monitor):
         if point is self._initial:
             values = self.initial_metrics()
         else:
+            self.evaluator.look_ahead([each for each in self._waiting if each is not self._initial])
             model, spread = joined(point)
             are_own = self._setup.algorithm.known_settings.evaluate != "outer"
             values = self.evaluator.metrics(model) | (spread if are_own else {})

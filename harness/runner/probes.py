@@ -30,6 +30,7 @@ class Probes:
         evaluate: returns the metrics of a model.
         initial: returns the metrics of the initial model.
         row_of: builds a row from a snapshot and its metrics.
+        look_ahead: is told which probes may be evaluated next, in their order.
 
     Attributes:
         rows: the evaluated probes, with the same keys as the rows of a history.
@@ -44,7 +45,9 @@ class Probes:
         evaluate: Callable[[Observation], Metrics],
         initial: Callable[[], Metrics],
         row_of: Callable[[Observation, Metrics], Row],
+        look_ahead: Callable[[Sequence[Point]], None] = lambda coming: None,
     ) -> None:
+        self._look_ahead = look_ahead
         self._target, self._grid, self._num_workers = target, grid, num_workers
         self._evaluate, self._initial, self._row_of = evaluate, initial, row_of
         self.restart([])
@@ -77,6 +80,7 @@ class Probes:
             point = self._waiting[number]
             if self._grid[number] >= self.wanted_from:
                 self._initial()  # first, so that cancelling leaves nothing half done
+                self._look_ahead([self._waiting[each] for each in sorted(self._waiting) if each >= number])
                 values = self._evaluated[number] = self._evaluate(joined(point)[0])
                 self.rows.append(self._row_of(stamp_of(point), values))
                 self.wanted_from = self._next_after(self._grid[number])

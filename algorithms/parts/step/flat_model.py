@@ -34,6 +34,7 @@ from harness.core.contract.inner_work import inner_work
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
+from harness.problems.native_loss import NativeLoss
 from harness.state.parameters import Slot, trainable
 from twinclock_imports.users_modules import is_ours
 
@@ -90,9 +91,7 @@ class FlatModel:
     def backward(self, batch: Samples, first_forward: Block | None = None) -> None:
         """Accumulate the gradient of a batch's loss, weighted so that the workers' mean is the global gradient."""
         passes = self._algorithm.micro_batches_of(self._problem, batch)
-        # Autograd's bookkeeping takes as long as a native pass over 500 sparse rows.
-        may_bypass = passes == 1 and self._algorithm.autocast is None and not self._is_guarded
-        if not (may_bypass and self._problem.add_gradient_natively(self.module, batch)):
+        if not (passes == 1 and self._add_gradient_natively(batch)):
             backward(self._loss, batch, passes, nullcontext, first_forward or self.first_forward, self._weighing)
         if self._is_data_parallel:  # the -0.0 marks must not overwrite what the algorithm has written into the gradient
             self._marked = self.unused.mark() if self.gradient._version == self._zeroed else self.unused.names()
@@ -168,6 +167,12 @@ class FlatModel:
         """Report the memory of the first step, if the model was given a worker. `step` calls it."""
         if self._footprint is not None and not self._footprint.is_recorded:
             self._footprint.record(self.module.parameters(), optimizer.state)
+
+    def _add_gradient_natively(self, batch: Samples) -> bool:
+        """Try to bypass autograd, whose bookkeeping takes as long as a native pass over 500 sparse rows."""
+        if self._is_guarded or self._algorithm.autocast is not None or not isinstance(self._problem, NativeLoss):
+            return False
+        return self._problem.add_gradient_natively(self.module, batch)
 
     @cached_property
     def _parameters(self) -> dict[str, nn.Parameter]:

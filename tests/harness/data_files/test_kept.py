@@ -102,6 +102,19 @@ def test_a_damaged_entry_is_parsed_again(path):
     assert kept(path, "numbers", parse)["a"].tolist() == [0, 1, 2]
 
 
+@pytest.mark.parametrize("damage", ["flipped bit", "lost array", "lost checksum", "empty file"])
+def test_a_damaged_entry_is_never_used_and_is_replaced(path, damage):
+    kept(path, "numbers", parse)
+    (entry,) = entries(path)
+    content = (entry / "a.npy").read_bytes()
+    if damage.startswith("lost"):
+        (entry / ("a.npy" if damage == "lost array" else "crc32")).unlink()
+    else:
+        (entry / "a.npy").write_bytes(content[:-1] + b"\x01" if damage == "flipped bit" else b"")
+    for parser in (parse, never):
+        assert kept(path, "numbers", parser)["a"].tolist() == [0, 1, 2]
+
+
 def test_a_second_writer_keeps_the_first_entry(path):
     def together(path):
         kept(path, "numbers", parse)  # another process

@@ -1,0 +1,84 @@
+"""Computes the margins of several linear models in one pass over sparse rows.
+
+A pass over the rows waits for memory, not for arithmetic. So the weights that the models have for a feature are laid
+side by side in one cache line, and each nonzero is one vector operation for all models. Sums are taken in the order of
+`SparseRows.margins`, whose results these equal to the last bit.
+"""
+
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+import torch
+from llvmlite import ir
+from numba import njit, types
+from numba.extending import intrinsic
+
+from harness.kernels.native import LINE_BYTES, prefetch
+from harness.kernels.sparse_rows import SparseRows
+
+_AHEAD = 32  # nonzeros from the prefetch of a feature's weights to their use
+_SUMS = 4  # independent sums of a row, as in `dot` of harness/kernels/sparse_rows.py
+
+
+def count_lanes(dtype: torch.dtype) -> int:
+    """Return the number of models that one pass takes."""
+    return LINE_BYTES // dtype.itemsize
+
+
+def compute_margins(sets: Sequence[SparseRows], models: Sequence[torch.Tensor]) -> list[torch.Tensor]:
+    """Return x_i . w for each set of rows, shape (models, samples).
+
+    Args:
+        models: at most `count_lanes` vectors of the rows' dtype, shape (features,).
+    """
+    dtype = sets[0].values.dtype
+    table = torch.zeros(sets[0].num_features, count_lanes(dtype), dtype=dtype)
+    table[:, : len(models)] = torch.stack([*models]).T
+    sums = table.new_empty(_SUMS, count_lanes(dtype))
+    margins = [table.new_empty(len(models), len(rows)) for rows in sets]
+    for rows, out in zip(sets, margins, strict=True):
+        _fill_margins(*(each.numpy() for each in (rows.indptr, rows.indices, rows.values, table, sums, out)))
+    return margins
+
+
+@intrinsic
+def _add_line(typing_context: Any, sums: Any, number: Any, table: Any, feature: Any, value: Any) -> Any:
+    """Compute sums[number] += value * table[feature] on rows of one cache line, which numba would not vectorise."""
+
+    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        itemsize = value.bitwidth // 8
+        line = ir.VectorType(context.get_value_type(value), LINE_BYTES // itemsize)
+
+        def find_line(place: int) -> Any:
+            data = context.make_array(signature.args[place])(context, builder, arguments[place]).data
+            row = context.cast(builder, arguments[place + 1], signature.args[place + 1], types.intp)
+            return builder.gep(builder.bitcast(data, line.as_pointer()), [row])
+
+        first = builder.insert_element(line(None), arguments[4], ir.IntType(32)(0))
+        factors = builder.shuffle_vector(first, first, ir.VectorType(ir.IntType(32), line.count)(None))
+        products = builder.fmul(factors, builder.load(find_line(2), align=itemsize))
+        total = builder.fadd(builder.load(find_line(0), align=itemsize), products)
+        builder.store(total, find_line(0), align=itemsize)
+        return context.get_dummy_value()
+
+    return types.void(sums, number, table, feature, value), generate
+
+
+@njit(nogil=True, cache=True)
+def _fill_margins(indptr: Any, indices: Any, values: Any, table: Any, sums: Any, out: Any) -> None:
+    for row in range(out.shape[1]):
+        for number in range(_SUMS):
+            for lane in range(sums.shape[1]):
+                sums[number, lane] = 0
+        start = indptr[row]
+        whole = indptr[row + 1] - (indptr[row + 1] - start) % _SUMS
+        for first in range(start, whole, _SUMS):
+            for number in range(_SUMS):
+                position = np.uint64(first + number)
+                prefetch(table, indices[np.uint64(min(first + number + _AHEAD, len(indices) - 1))] * table.shape[1])
+                _add_line(sums, number, table, indices[position], values[position])
+        for rest in range(whole, indptr[row + 1]):
+            _add_line(sums, 0, table, indices[rest], values[rest])
+        for lane in range(len(out)):
+            out[lane, row] = (sums[0, lane] + sums[1, lane]) + (sums[2, lane] + sums[3, lane])
