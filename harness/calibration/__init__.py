@@ -15,5 +15,6 @@ messages.py        the cost of gloo's messages and collectives, from the loops o
 waking.py          the time that workers need to start, to leave a barrier and to answer
 loops.py, twins.py run loops and other programs on this machine and on a simulated one
 fit.py             fits constants, so that a model predicts the measured times
+storing.py         locks and writes the stored calibration
 files.py           writes the constants; `harness/records/stored_calibration.py` reads them
 """

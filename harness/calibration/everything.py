@@ -1,23 +1,22 @@
 """Measures what decides the time of a run on this machine, and stores it: all of it thoroughly, or parts quickly."""
 
-import datetime
-import fcntl
 import time
-from collections.abc import Callable, Iterator, Set
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Set
+from contextlib import closing
 from functools import partial
 from itertools import count
 
-from hardware.real.machine import RealMachine
 from harness.calibration import drift, files, memory, parts, twins
 from harness.calibration.constant import Constant, warning
 from harness.calibration.deadlines import Deadlines
 from harness.calibration.files import Stored
 from harness.calibration.rounds import Rounds
+from harness.calibration.storing import SEATS, lock_calibration, seats, store_calibration
 from harness.records import stored_calibration
 from harness.terminal.progress import Progress
 
-SEATS = ("sockets", "cores_per_socket", "cores")
+__all__ = ["SEATS", "Calibration", "calibrate", "calibrate_once", "calibrate_parts", "seats"]
+
 LEAST_ROUNDS = 3
 MEASURING_S = 115.0  # no further round begins after this time
 FITTING_S = 30.0  # the approximate time of the fits
@@ -72,12 +71,6 @@ class Calibration:
             Stored(found, earlier.parts | self._chosen, {**(earlier.probes or {}), **times}, was_disturbed)
         )
         return found
-
-
-def store_calibration(stored: Stored) -> None:
-    """Write a calibration to the file that `hardware=sim_here` reads."""
-    machine = f"{stored_calibration.processor()}, measured {datetime.date.today()}"
-    files.write_stored(stored_calibration.path(), machine, stored)
 
 
 def calibrate(progress: Progress, show: Callable[[Constant], None] = lambda constant: None) -> list[Constant]:
@@ -153,25 +146,3 @@ def calibrate_once(progress: Progress) -> None:
         if not stored_calibration.path().is_file():
             progress.say("note: the simulator calibrates this machine first, once, in about three minutes")
             calibrate(progress)
-
-
-@contextmanager
-def lock_calibration(progress: Progress) -> Iterator[None]:
-    """Hold a lock between processes, since two calibrations at once would disturb each other."""
-    with stored_calibration.path().with_suffix(".lock").open("w") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            progress.say(f"note: waiting for another process, which calibrates this machine and holds {lock.name}")
-            fcntl.flock(lock, fcntl.LOCK_EX)
-        yield
-
-
-def seats(machine: RealMachine) -> Iterator[Constant]:
-    """Yield the numbers of sockets, cores per socket and cores that workers use. Unequal sockets count as one."""
-    workers, sockets = machine.workers_offered, machine.topology.num_sockets
-    sockets = 1 if workers % sockets else sockets
-    how = f"for the {workers} workers of hardware=cpu"
-    yield from (
-        Constant(name, count, how) for name, count in zip(SEATS, (sockets, workers // sockets, workers), strict=True)
-    )

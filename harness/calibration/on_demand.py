@@ -4,9 +4,10 @@ import time
 from collections.abc import Set
 from dataclasses import replace
 
-from harness.calibration import drift, everything, files, memory, parts, twins
+from harness.calibration import drift, files, memory, parts, twins
 from harness.calibration.constant import Constant
 from harness.calibration.files import Stored
+from harness.calibration.storing import lock_calibration, seats, store_calibration
 from harness.records import stored_calibration
 from harness.terminal.commands import typed
 from harness.terminal.progress import Progress
@@ -40,9 +41,9 @@ def create_calibration(progress: Progress) -> None:
     """
     memory.check_system()
     files.check_folder(stored_calibration.path().parent, stored_calibration.VARIABLE)
-    with everything.lock_calibration(progress):
+    with lock_calibration(progress):
         if not stored_calibration.path().is_file():
-            everything.store_calibration(_make_blank())
+            store_calibration(_make_blank())
 
 
 def update_calibration(needed: Set[str], unchecked: Set[str], progress: Progress) -> None:
@@ -54,7 +55,7 @@ def update_calibration(needed: Set[str], unchecked: Set[str], progress: Progress
     """
     file = stored_calibration.path()
     files.check_folder(file.parent, stored_calibration.VARIABLE)
-    with everything.lock_calibration(progress):
+    with lock_calibration(progress):
         stored = files.read_stored(file)
         if stored.probes is None:
             fix = f"`{typed('calibrate')}` replaces it"
@@ -65,7 +66,9 @@ def update_calibration(needed: Set[str], unchecked: Set[str], progress: Progress
             stored = _check_speed(stored, names, progress)
         if lacking := needed - stored.parts:
             progress.say(f"note: the simulator first measures this machine: {parts.list_parts(lacking)}")
-            everything.calibrate_parts(lacking, stored, progress)
+            from harness.calibration.everything import calibrate_parts  # noqa: PLC0415 - takes seconds
+
+            calibrate_parts(lacking, stored, progress)
 
 
 def _check_speed(stored: Stored, names: list[str], progress: Progress) -> Stored:
@@ -81,7 +84,7 @@ def _check_speed(stored: Stored, names: list[str], progress: Progress) -> Stored
     if factors := drift.damp_factors(factors):
         times = {name: seconds * factors.get(name, 1.0) for name, seconds in (stored.probes or {}).items()}
         stored = replace(stored, constants=drift.rescale_constants(stored.constants, factors), probes=times)
-        everything.store_calibration(stored)
+        store_calibration(stored)
         changes = drift.describe_factors(factors)
         progress.say(f"note: this machine's speed has changed, so its calibrated times are rescaled: {changes}")
     stored_calibration.path().touch()
@@ -94,5 +97,5 @@ def _make_blank() -> Stored:
     usual = twins.option("hardware/memory/cascade_lake")
     assumed = {name: getattr(usual, name) for name in files.MEMORY} | PLACEHOLDERS
     found = {name: Constant(name, value, ASSUMED) for name, value in assumed.items()}
-    found |= {each.name: each for each in (*memory.read_sizes(machine.topology), *everything.seats(machine))}
+    found |= {each.name: each for each in (*memory.read_sizes(machine.topology), *seats(machine))}
     return Stored([*found.values()], frozenset())

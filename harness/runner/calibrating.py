@@ -40,9 +40,14 @@ def open_calibration(progress: Progress) -> None:
     """Make sure that there is a calibration from which hardware can be built. A new named one is measured whole."""
     if stored_calibration.path_in_use().is_file():
         return
-    from harness.calibration import everything, on_demand  # noqa: PLC0415 - compiles loops
+    if stored_calibration.is_named():
+        from harness.calibration.everything import calibrate_once  # noqa: PLC0415 - takes seconds
 
-    (everything.calibrate_once if stored_calibration.is_named() else on_demand.create_calibration)(progress)
+        calibrate_once(progress)
+    else:
+        from harness.calibration.on_demand import create_calibration  # noqa: PLC0415 - few commands need the probes
+
+        create_calibration(progress)
 
 
 def prepare_calibration(needed: Set[str], progress: Progress) -> bool:
@@ -65,7 +70,7 @@ def prepare_calibration(needed: Set[str], progress: Progress) -> bool:
     checked = {*filter(None, os.environ.get(CHECKED, "").split(","))}
     if not lacking and needed <= checked:
         return False
-    from harness.calibration.on_demand import update_calibration  # noqa: PLC0415 - compiles loops
+    from harness.calibration.on_demand import update_calibration  # noqa: PLC0415 - few commands need the probes
 
     update_calibration(needed, needed - checked, progress)
     os.environ[CHECKED] = ",".join(sorted(checked | needed))

@@ -17,7 +17,7 @@ from quick_calibration import measure_here, measure_quickly, needs_two_cores
 
 from hardware.simulated.costs import phases
 from hardware.simulated.costs.compute import Roofline
-from harness.calibration import drift, everything, files, on_demand, parts, twins
+from harness.calibration import drift, everything, files, on_demand, parts, storing, twins
 from harness.compare.labels import differing, settings
 from harness.environment.system import allowed_cpus
 from harness.errors import UserError
@@ -50,7 +50,7 @@ def machine(cache, monkeypatch):
     def measure(lacking, earlier, progress):
         found.measured.append({*lacking})
         constants = earlier.constants if earlier.parts else files.read_stored(Path(CALIBRATION)).constants
-        everything.store_calibration(files.Stored(constants, earlier.parts | lacking, found.times, found.is_busy))
+        storing.store_calibration(files.Stored(constants, earlier.parts | lacking, found.times, found.is_busy))
 
     def check(topology, names):
         found.checked.append(names)
