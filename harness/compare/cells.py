@@ -125,7 +125,7 @@ def twins(cells: Sequence[Cell]) -> list[Twins]:
                 for one in able[id(other)]
                 if id(one) not in (settled if Twins(one, other).is_another_machine else has_true_twin)
             )
-            if found := [one for one in free if not by_name or _machine(one) == _machine(other)]:
+            if found := [one for one in free if not by_name or _are_namesakes(one, other)]:
                 pairs.append(Twins(min(found, key=partial(_distance, other)), other))
     paired = {id(cell) for pair in pairs for cell in pair.cells}
     alone = [cell for cell in cells if id(cell) not in paired]
@@ -154,7 +154,24 @@ def _distance(simulated: Cell, real: Cell) -> tuple:
     differing = settings(first, "algorithm").items() ^ settings(second, "algorithm").items()
     is_elsewhere = first.get("host", {}).get("cpu") != second.get("host", {}).get("cpu")
     seeds = {run.seed for run in simulated.runs} & {run.seed for run in real.runs}
-    return len(differing), simulated.option != real.option, is_elsewhere, real.is_disturbed, -len(seeds)
+    is_other = simulated.option != real.option, _seats(simulated) != _seats(real)
+    return len(differing), *is_other, is_elsewhere, real.is_disturbed, -len(seeds)
+
+
+def _are_namesakes(real: Cell, simulated: Cell) -> bool:
+    """Return whether two cells name the same machine. With other sockets or policies, `sim_here` is not `cpu`."""
+    is_here = simulated.hardware.startswith("sim_here")
+    return _machine(real) == _machine(simulated) and (not is_here or _seats(real) == _seats(simulated))
+
+
+def _seats(cell: Cell) -> tuple:
+    """Return the number of sockets, the pin policy and the kind of memory policy, on either clock."""
+    manifest = cell.runs[0].manifest
+    hardware = manifest["config"].get("hardware", {})
+    own = hardware.get("memory") or hardware
+    cores = manifest.get("facts", {}).get("topology") or ()
+    sockets = own.get("sockets", len({core["socket"] for core in cores}))
+    return sockets, own.get("pin_policy"), str(own.get("memory_policy")).partition(":")[0]
 
 
 def _machine(cell: Cell) -> str:

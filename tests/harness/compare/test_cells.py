@@ -60,6 +60,15 @@ def test_a_cpu_run_is_paired_with_both_sim_cpu_and_sim_here(tmp_path):
     assert sorted(found) == [(False, "sim_ethernet"), (True, "sim_cpu"), (True, "sim_here")]
 
 
+def test_each_real_run_is_paired_with_the_sim_here_that_has_its_policies(tmp_path):
+    for name, policy in (("cpu", "first_touch"), ("numa2", "interleave")):
+        write_run(tmp_path / name, hardware=name, config={"hardware": {"memory_policy": policy}})
+        twin = {"hardware": {"memory": {"memory_policy": policy}}}
+        write_run(tmp_path / f"twin of {name}", hardware="here", kind="simulated", config=twin)
+    found = {(pair.real.hardware, pair.simulated.hardware) for pair in twins(cells(read_runs([tmp_path])[0]))}
+    assert found == {("cpu", "sim_here(memory_policy=first_touch)"), ("numa2", "sim_here(memory_policy=interleave)")}
+
+
 def test_a_machine_without_a_simulated_namesake_may_have_several_twins(tmp_path):
     write_run(tmp_path / "gpus", hardware="gpus")
     for name in ("dgx", "ethernet"):
