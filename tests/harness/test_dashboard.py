@@ -116,6 +116,15 @@ def test_the_winners_of_a_tuning_are_runs_with_curves_in_its_workspace(tmp_path)
         assert repr(each.summary()["speedup/time_to_target"]).encode() in file.read_bytes()
 
 
+def test_an_interrupt_during_the_report_says_that_the_jobs_are_kept(tmp_path, monkeypatch):
+    def interrupt(*arguments):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("harness.commands.sweeps.ending.write_html", interrupt)
+    with pytest.raises(KeyboardInterrupt, match="the results of all jobs are in"):
+        conclude(write_sweep(tmp_path, {0.1: [2]}))
+
+
 def test_a_failure_to_draw_does_not_fail_a_sweep(tmp_path, capsys, monkeypatch):
     sweep = write_sweep(tmp_path, {0.1: [2]}, tracked(tmp_path))
     for name in ("harness.compare.reports.report", "harness.records.wandb_workspace"):

@@ -32,6 +32,8 @@ def conclude(directory: Path) -> int:
             console.say(_write_report(runs, skipped, directory / REPORT))
         for line in end_with_workspace(directory):
             console.say(line)
+    except KeyboardInterrupt as interrupt:
+        raise KeyboardInterrupt(f"after the last job: the results of all jobs are in {shown(directory)}") from interrupt
     finally:
         console.say(f"{len(ended) - len(failed)} jobs finished, {len(failed)} failed: {shown(directory)}")
     return len(failed)
