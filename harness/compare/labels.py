@@ -58,6 +58,8 @@ def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
         found |= goal(config) | {"weights.load": config.get("weights", {}).get("load")}
     if column == "algorithm":
         found |= extent(config) | schedule(config)
+        # A default that follows the number of workers must not split an algorithm's line.
+        found |= {name: UNSET for name in manifest.get("suited", ()) if name in found}
         if any(found[name] for name in SCHEDULE):  # the costs of checkpoints and restarts matter only if a run has any
             costs = (pair for group in ("checkpoint", "faults") for pair in _dotted(group, config.get(group)))
             found |= {name: value for name, value in costs if name not in SCHEDULE}

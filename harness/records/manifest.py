@@ -40,6 +40,7 @@ class RunInfo:
         changes: descriptions of the settings that were changed when the run was resumed.
         mixes_clocks: whether one part of the run was real and another simulated, so that it has no run time.
         calibration: the `id` of the calibration that the hardware uses, and the `settings` that come from it.
+        suited: the settings whose defaults have given way to the chosen options.
     """
 
     id: str
@@ -57,6 +58,7 @@ class RunInfo:
     changes: Sequence[str] = ()
     mixes_clocks: bool = False
     calibration: Mapping[str, Any] = field(default_factory=dict)
+    suited: Sequence[str] = ()
 
     def stamp(self, tags: Sequence[str]) -> dict[str, Any]:
         """Return the entries of a summary that identify the run, with `tags` as `run/tags`."""
@@ -144,6 +146,7 @@ def manifest(info: RunInfo, notices: Sequence[str]) -> dict[str, Any]:
         **({"calibration": dict(info.calibration)} if info.calibration else {}),
         "config": info.config,
         "varied": dict(info.varied),
+        **({"suited": list(info.suited)} if info.suited else {}),
     }
 
 

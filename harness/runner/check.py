@@ -19,6 +19,7 @@ from harness.records.record import Record
 from harness.runner.budget_check import check_budget
 from harness.runner.float8_check import check_float8
 from harness.runner.kernel_check import name_kernel_obstacle
+from harness.runner.layers_check import with_workers_for_layers
 from harness.runner.loader_check import check_loader
 from harness.runner.model_check import check_model, with_embeddings_named
 from harness.runner.resuming import check_lasting
@@ -58,10 +59,11 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
     setup = replace(setup, problem=setup.problem.for_workers_on(setup.hardware.device_for_trials()))
     assert setup.problem.num_samples > 0  # loads the data, so that missing files are reported before anything starts
     _check_weights(setup)
-    notices = [*of_large, *torch_versions.notes(), *_notices_of_kernels(setup), *_notices_of_workers(setup)]
+    notices = [*filter(None, setup.suited.values()), *of_large, *torch_versions.notes()]
+    notices += [*_notices_of_kernels(setup), *_notices_of_workers(setup)]
     notices += [*_notices_of_room(setup), *notices_of_building(setup), *check_stream(setup)]
     setup = replace(setup, algorithm=with_embeddings_named(setup.algorithm, setup.problem))
-    setup = setup.with_workers(setup.num_workers)
+    setup, of_layers = with_workers_for_layers(setup)
     _ask_algorithm(setup)
     check_budget(setup)
     check_steps(setup)
@@ -71,7 +73,7 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
         _ask_algorithm(setup)  # ask again, since some settings need the kernel
     _check_compute(setup)
     setup.evaluates_on_workers  # noqa: B018 - this refuses `evaluate_on=workers` where it cannot be
-    notices += [*of_scheduler, *check_lasting(setup)]
+    notices += [*of_layers, *of_scheduler, *check_lasting(setup)]
     _check_replay(setup)
     setup.data.parts(setup.problem, setup.num_workers, setup.settings.seed)
     notices += [*setup.problem.notices(), *check_model(setup), *check_float8(setup)]

@@ -35,9 +35,11 @@ from harness.runner.evaluation_place import EvaluateOn, is_on_workers
 from harness.runner.faults import Faults
 from harness.runner.prediction import first_samples, most_samples
 from harness.runner.probing import usual_chunk, with_kernel_probes, with_probes
+from harness.runner.suiting import BATCH, EPOCHS, RATE, suit_options_, suit_training_
 from harness.sampling.policies import DataPolicy, Partitioned
 from harness.settings.build import build, instantiate
 from harness.settings.changed import changed_settings
+from harness.settings.defaults import Defaults
 from harness.settings.fake_problem import built_large_problem, built_problem
 from harness.settings.from_environment import FromEnvironment, recorded_config, settings_from_environment, with_types
 from harness.settings.invocation import Invocation
@@ -104,6 +106,8 @@ class Setup:
         stop_epochs: the epoch count at which a run with `budget.until_target` is given up, such as a hopeless trial.
         timed_as: the large model whose step times, bytes and memory are charged; None to charge the run's own problem.
         from_environment: the settings that read environment variables.
+        suited: the defaults that have given way to the chosen options, each with a note for the user, or with "".
+        has_default_workers: whether nobody has chosen the number of workers, so that a split model may take fewer.
     """
 
     algorithm: Algorithm
@@ -118,6 +122,8 @@ class Setup:
     timed_as: Problem | None = None
     from_environment: Sequence[FromEnvironment] = field(default=(), compare=False, repr=False)
     calibration: Mapping[str, Any] = field(default_factory=dict, compare=False, repr=False)
+    suited: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
+    has_default_workers: bool = field(default=False, compare=False, repr=False)
 
     @property
     def num_workers(self) -> int:
@@ -198,7 +204,7 @@ class Setup:
 
     def with_workers(self, num_workers: int) -> "Setup":
         """Return the same run with another number of workers."""
-        return replace(self, hardware=replace(self.hardware, num_workers=num_workers))
+        return replace(self, hardware=replace(self.hardware, num_workers=num_workers), has_default_workers=False)
 
     def large(self) -> "Setup":
         """Return the setup of the large model's prediction, which gives a run with `timed_as` its times."""
@@ -300,6 +306,7 @@ def run_info(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo
         tags=[choices["algorithm"], choices["hardware"], choices["problem"], *timed],
         config=recorded_config(config, setup.from_environment),
         varied=varied,
+        suited=[*setup.suited],
     )
 
 
@@ -318,8 +325,9 @@ def _name_details(setup: Setup, varied: Mapping[str, Any]) -> tuple[dict[str, An
 
 
 def changed(setup: Setup) -> dict[str, Any]:
-    """Return the algorithm's settings that differ from its YAML file."""
-    return changed_settings(setup.algorithm, setup.problem, setup.choices["algorithm"], setup.invocation.sources)
+    """Return the algorithm's settings that differ from its YAML file, except defaults that have given way."""
+    found = changed_settings(setup.algorithm, setup.problem, setup.choices["algorithm"], setup.invocation.sources)
+    return {key: value for key, value in found.items() if f"algorithm.{key}" not in setup.suited}
 
 
 GROUPS = {"algorithm": Algorithm, "hardware": Hardware, "problem": Problem, "data": DataPolicy, "tracking": Tracking}
@@ -330,14 +338,33 @@ SECTIONS |= {"loader": Loader}
 def compose(config: DictConfig) -> Setup:
     """Build every component of the composed configuration. Their modules may lie in the folder given by --config-dir.
 
+    Defaults that do not suit the chosen options are replaced in `config`.
+
     Raises:
         UserError: naming the field that cannot be built.
     """
     try:
-        return _composed(config)
+        defaults = Defaults(config, Invocation.current())
+        suit_options_(defaults)
+        return _with_suited_training(_composed(config), defaults)
     except Exception:
         with_types(settings_from_environment(config), {})  # the error may quote a value from the environment
         raise
+
+
+def _with_suited_training(setup: Setup, defaults: Defaults) -> Setup:
+    """Return the setup with a default batch size, learning rate and budget that suit its optimizer and hardware."""
+    algorithm, budget, config = setup.algorithm, setup.settings.budget, defaults.config
+    suit_training_(defaults, algorithm, setup.hardware, lambda: setup.num_workers)
+    if RATE in defaults.notes:
+        algorithm = replace(algorithm, learning_rate=config.algorithm.learning_rate)
+    if BATCH in defaults.notes:
+        algorithm = replace(algorithm, batch_size=config.algorithm.batch_size)
+    if EPOCHS in defaults.notes:
+        budget = replace(budget, epochs=config.budget.epochs)
+    setup = replace(setup, algorithm=algorithm, settings=replace(setup.settings, budget=budget), suited=defaults.notes)
+    is_free = algorithm.splits_model and not setup.hardware.joins_world and defaults.has("hardware.num_workers")
+    return replace(setup, has_default_workers=is_free)
 
 
 def _composed(config: DictConfig) -> Setup:

@@ -25,7 +25,8 @@ from typing_extensions import override
 from harness.environment.sizes import FILES
 
 MOST_KEPT = 256  # the most entries in each cache; a merged configuration takes about 0.3 MB
-_RESOLVER = re.compile(r"\$\{[^}]*:")  # matches resolvers such as ${oc.env:NAME}, whose values are in no file
+# This matches resolvers such as ${oc.env:NAME}, whose values are in no file.
+_RESOLVER = re.compile(r"\$\{(?!problem_for:)[^}]*:")
 
 SearchPath = tuple[tuple[str, str, str], ...]  # the scheme, path and provider of each source
 Lookup = tuple[SearchPath, str]  # where Hydra looks for a file, and its name

@@ -5,6 +5,7 @@ from typing import Any
 from omegaconf import OmegaConf
 
 from harness.errors import require
+from harness.settings.suited import problem_for
 from harness.settings.varied import job_folder
 
 
@@ -90,5 +91,6 @@ def register() -> None:
         per_rack,
         calibrated,
         job_folder,
+        problem_for,
     ):
         OmegaConf.register_new_resolver(resolver.__name__, resolver, replace=True)

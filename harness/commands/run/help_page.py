@@ -19,6 +19,7 @@ from harness.errors import UserError
 from harness.settings.commented_yaml import LOADER, settings
 from harness.settings.folders import CONF, CONFIG_DIR, GROUPS, found
 from harness.settings.nesting import ENDLESS_DEFAULTS, check_yaml
+from harness.settings.suited import problem_for
 from harness.terminal.commands import typed
 
 # the sections of config.yaml that have their own help page
@@ -78,6 +79,7 @@ def help_page(arguments: Sequence[str]) -> str:
 def _first_screen() -> str:
     text = (CONF / "config.yaml").read_text("utf-8")
     chosen = {group: name or "null" for group, name in _defaults(text) if group in GROUPS}
+    chosen["problem"] = problem_for(chosen["algorithm"])
     groups: Rows = {group: (None, " ".join(dict.fromkeys([name, *_files(group)]))) for group, name in chosen.items()}
     commands = {"run": typed("run"), "compare": f"{typed('compare')} runs"}
     commands["tune"] = f"{typed('tune')} algorithm=ddp,gossip"

@@ -1,0 +1,108 @@
+"""Defaults that give way to the chosen options, and values of users that do not."""
+
+import pytest
+from omegaconf import OmegaConf
+
+from harness.compare.labels import settings
+from harness.errors import UserError
+from harness.records.manifest import manifest
+from harness.runner.check import check
+from harness.runner.setup import compose, run_info
+from harness.settings.composing import composed
+from harness.settings.folders import CONF
+from harness.settings.suited import table
+
+SIMULATED, FEW = "hardware=sim_ethernet", "problem.synthetic_samples=2000"
+ADAMW, DIGITS = "algorithm/optimizer=adamw", "problem=digits_mlp"
+
+
+def typed(*overrides, config_dir=None):
+    """The unchecked setup of a command line, and its configuration."""
+    config = composed([SIMULATED, *overrides], config_dir, as_hydra=True)
+    return compose(config), OmegaConf.masked_copy(config, [key for key in config if key != "hydra"])
+
+
+@pytest.mark.parametrize(
+    ("overrides", "rate", "epochs"),
+    [
+        (["algorithm=ddp", "hardware.num_workers=1"], 512, 10),
+        (["algorithm=gossip", "hardware.num_workers=4"], 1024, 10),
+        (["algorithm=ddp", "hardware.num_workers=32"], 1024, 40),
+        (["algorithm=parameter_server"], 128, 10),
+        (["algorithm=ddp", ADAMW], 0.3, 10),
+        (["algorithm=ddp", ADAMW, FEW], 4e-3, 10),
+        (["algorithm=ddp", ADAMW, "problem=huggingface", "problem.path=a.txt"], 1e-4, 10),
+        (["algorithm=ddp", "algorithm/optimizer=torch", "problem=cnn"], 0.01, 10),
+        (["algorithm=ddp", FEW], 128, 10),
+        (["algorithm=ddp", "algorithm.linear_scaling=true"], 128, 10),
+        (["algorithm=ddp", "algorithm.batch_size=128"], 256, 10),
+        (["algorithm=ddp", "hardware.num_workers=32", "algorithm.learning_rate=128"], 128, 10),
+        (["algorithm=ddp", "hardware.num_workers=32", "budget.epochs=10"], 1024, 10),
+        (["algorithm=ddp", "hardware.num_workers=32", "budget.steps=5"], 1024, None),
+        (["algorithm=ddp", ADAMW, "problem.minibatch_learning_rate=128"], 128, 10),
+        (["algorithm=hogwild", DIGITS], 0.15, 10),
+        (["algorithm=hogwild", DIGITS, "algorithm.batch_size=1"], 0.1, 10),
+    ],
+)
+def test_only_a_default_learning_rate_and_budget_give_way(overrides, rate, epochs):
+    setup, config = typed(*overrides)
+    assert (setup.algorithm.learning_rate, setup.settings.budget.epochs) == (rate, epochs)
+    assert (config.algorithm.learning_rate, config.budget.epochs) == (rate, epochs)
+    assert compose(config) == setup
+
+
+def test_values_in_a_users_files_keep_their_meaning(tmp_path):
+    files = {
+        "problem/inherits": "defaults: [digits_mlp, _self_]\nhidden_sizes: [8]",
+        "problem/chooses": "defaults: [digits_mlp, _self_]\nminibatch_learning_rate: 0.5",
+        "experiment/mine": "# @package _global_\nalgorithm: {learning_rate: 4.0e-3}",
+    }
+    for name, text in files.items():
+        (path := tmp_path / f"{name}.yaml").parent.mkdir(exist_ok=True)
+        path.write_text(text)
+    chosen = [["problem=inherits"], ["problem=chooses"], ["algorithm=diloco", "experiment=mine"]]
+    setups = [typed("algorithm=ddp", ADAMW, *each, config_dir=tmp_path)[0] for each in chosen]
+    assert [each.algorithm.learning_rate for each in setups] == [4e-3, 0.5, 4e-3]
+
+
+@pytest.mark.parametrize(
+    ("chosen", "default"),
+    [
+        ("algorithm=hyperparameter_search algorithm/optimizer=sgd", "algorithm.space.momentum=uniform(0.0, 0.95)"),
+        ("algorithm=fedbuff algorithm/compression=top_k", "algorithm.compression.error_feedback=true"),
+        ("algorithm=stochastic_gradient_push algorithm/compression=top_k", "algorithm/mixing=one_peer_exponential"),
+        ("algorithm=pipeline", "hardware.num_workers=8"),
+        ("algorithm=tensor_parallel hardware=sim_wan", "hardware.num_workers=6"),
+    ],
+)
+def test_a_default_that_another_option_refuses_gives_way_unless_it_is_typed(chosen, default):
+    overrides = [*chosen.split(), *([] if "num_workers" in default else [FEW])]
+    notices = check(typed(*overrides)[0])[1]
+    key = default.partition("=")[0]
+    assert any(each.startswith(key.replace("/", ".")) and "replaces the default" in each for each in notices)
+    with pytest.raises(UserError, match=key.rpartition(".")[2]):
+        check(typed(*overrides, default)[0])
+
+
+def test_a_typed_problem_is_kept_where_the_default_one_gives_way():
+    assert typed("algorithm=pipeline")[0].choices["problem"] == "digits_mlp"
+    assert typed("algorithm=pipeline", "problem=svm")[0].choices["problem"] == "svm"
+    assert typed("algorithm=fsdp")[0].choices["problem"] == "logistic_regression"
+
+
+def test_defaults_that_follow_the_workers_leave_an_algorithm_one_name_and_one_line():
+    manifests = []
+    for num_workers in (1, 2, 16):
+        setup, config = typed("algorithm=gossip", f"hardware.num_workers={num_workers}")
+        manifests.append(manifest(run_info(setup, OmegaConf.to_container(config, resolve=True), None), []))
+    assert [each["config"]["algorithm"]["learning_rate"] for each in manifests] == [512, 1024, 1024]
+    assert all(each["name"].startswith("sim-gossip-") for each in manifests)
+    assert len({frozenset(settings(each, "algorithm").items()) for each in manifests}) == 1
+
+
+def test_the_table_names_only_options_that_exist():
+    named = {*table()["problem"], *(name for names in table()["workers"].values() for name in names)} - {"any"}
+    named |= {name for clash in table()["clashes"] for name in clash["algorithms"]}
+    for entry in table()["measured"].values():
+        named |= {*entry.get("algorithms", ()), *entry.get("epochs", ()), *entry.get("on_gpus", ())}
+    assert named <= {path.stem for path in (CONF / "algorithm").glob("*.yaml")}
