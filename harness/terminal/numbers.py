@@ -19,8 +19,8 @@ def seconds(value: float, summary: dict[str, Any]) -> str:
 def written(value: float, digits: int = 3) -> str:
     """Return a number with this many significant digits, and without an exponent if it is large.
 
-    >>> written(7.2345), written(999.7), written(11008.6, digits=4), written(1234567)
-    ('7.23', '1,000', '11,010', '1,230,000')
+    >>> written(7.2345), written(999.7), written(11008.6, digits=4), written(1234567), written(108, digits=2)
+    ('7.23', '1,000', '11,010', '1,230,000', '110')
     """
     short = f"{value:.{digits}g}"
-    return f"{float(short):,.0f}" if float(short) >= 1000 else short
+    return f"{float(short):,.0f}" if float(short) >= 10 ** min(digits, 3) else short

@@ -2,7 +2,7 @@
 
 One setting at a time moves along its grid for as long as that is faster. Each value gets its own learning rate (Shallue
 et al., arXiv:1811.03600), and one run on the hardware to measure its time. Values are compared with one seed, the same
-for all; only the two fastest get the further seeds that decide between them and between their best learning rates.
+for all. Where that shows no clear gain, the two fastest values get further seeds at their best learning rates.
 """
 
 import math
@@ -14,6 +14,7 @@ from harness.tuning.trials import BATCH, RATE, Search, Settings, Trial, together
 
 FIRST_STEPS = 16  # the length in steps of the first trials, if no similar case is known
 BETTER = 0.98  # another value wins only if it takes less than this fraction of the best time
+CLEARLY = 0.75  # with one seed, a value leads only if it takes less than this fraction, since seeds vary by 10% or more
 SLOWER = 6.0  # a neighbouring value is given up after this multiple of the best value's epochs
 
 
@@ -139,7 +140,8 @@ def _walk(tried: list[_Candidate]) -> Search[Tuned]:
     while best.found.time_s < math.inf:
         leader = yield from _descend(best, tried)
         yield from together([each.confirm() for each in _finalists(leader, tried) if not each.is_confirmed])
-        best = min((each for each in tried if each.is_confirmed), key=lambda each: each.found.time_s)
+        fastest = min((each for each in tried if each.is_confirmed), key=lambda each: each.found.time_s)
+        best = fastest if fastest.found.time_s < BETTER * leader.found.time_s else leader
         while best.found.time_s == math.inf and (rest := _unconfirmed(tried)):  # a further seed has missed the target
             best = rest[0]
             yield from best.confirm()
@@ -149,7 +151,7 @@ def _walk(tried: list[_Candidate]) -> Search[Tuned]:
 
 
 def _descend(best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
-    """Move one setting at a time for as long as a neighbour is faster with the first seed; add them to `tried`."""
+    """Move one setting at a time for as long as a neighbour is clearly faster with one seed; add them to `tried`."""
     before = None
     while before is not best:
         before = best
@@ -159,7 +161,7 @@ def _descend(best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
 
 
 def _along(key: str, best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
-    """Move one setting for as long as a neighbour is faster."""
+    """Move one setting for as long as a neighbour is clearly faster."""
     while True:
         found, searches = [], []
         for others in _untried(best, key, tried):
@@ -171,7 +173,7 @@ def _along(key: str, best: _Candidate, tried: list[_Candidate]) -> Search[_Candi
         yield from together(searches)
         tried += found
         fastest = min(found, key=lambda each: each.first_s, default=best)
-        if fastest.first_s >= BETTER * best.first_s:
+        if fastest.first_s >= CLEARLY * best.first_s:
             return best
         best = fastest
 
@@ -188,8 +190,8 @@ def _are_alike(one: Settings, other: Settings) -> bool:
 
 
 def _finalists(leader: _Candidate, tried: Sequence[_Candidate]) -> list[_Candidate]:
-    """Return the candidates that deserve more seeds: the leader, and the next one if it is close."""
-    others = sorted((each for each in tried if each is not leader), key=lambda each: each.first_s)
+    """Return the candidates that deserve more seeds: the leader, and its fastest unconfirmed rival if close."""
+    others = [each for each in _unconfirmed(tried) if each is not leader]
     return [leader, *(each for each in others[:1] if each.first_s <= CLOSE * leader.first_s)]
 
 

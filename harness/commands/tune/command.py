@@ -87,6 +87,7 @@ def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Prog
         parallel = pool.launcher(of_launcher, folder / "jobs") if of_launcher else own
         journal = Journal(folder)
         answers = driven(search(), lambda trials: _results(trials, journal, parallel, forecast, show_progress))
+        show_progress()  # a resumed tuning may have run no trial
     for contest, _ in answers:
         contest.amend_records()
         if contest.baseline is not None:

@@ -8,7 +8,7 @@ from harness.tuning.trials import Trial
 
 # The usual numbers of trials: for a learning rate, for one that starts from that of fewer workers, and for each further
 # setting.
-FIRST, NEAR, OTHER = 20, 13, 22
+FIRST, NEAR, OTHER = 18, 13, 15
 UNFINISHED = 3  # a search that has exceeded its usual number is expected to need this many more
 
 

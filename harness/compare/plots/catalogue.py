@@ -61,7 +61,7 @@ PANELS = (  # every report begins with these
     Plot(
         accuracy.predicted_and_measured,
         "Above the line the real run takes less time than the simulated one. Numbers are workers; ! is disturbed.",
-        absent=("Simulated against real time", "No run has a twin, as with hardware=cpu,sim_here."),
+        absent=("Simulated against real time", "No run has a twin; hardware=cpu,sim_here runs both."),
     ),
 )
 PLOTS = (

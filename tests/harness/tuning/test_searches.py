@@ -2,6 +2,7 @@
 
 import math
 import random
+from dataclasses import replace
 from functools import partial
 from statistics import geometric_mean
 
@@ -82,6 +83,22 @@ def test_a_search_for_the_batch_size_takes_few_trials_and_loses_little_to_the_fu
         losses.append(times[found.best.rate, dict(found.others)[BATCH]] / min(times.values()))
     assert len(log) <= 20 * 45  # a whole search for the learning rate of each batch size takes about 60
     assert geometric_mean(losses) <= 1.02 and max(losses) <= 1.1  # the noise of one trial is 10%
+
+
+def test_one_lucky_seed_does_not_move_the_batch_size():
+    usual, sizes = machine(), set()
+
+    def run(trials):
+        """Every batch size is as fast as 16, but with the first seed each halving seems to save 15%."""
+        found = usual([replace(trial, settings=trial.settings[1:]) for trial in trials])
+        sizes.update(dict(trial.settings)[BATCH] for trial in trials)
+        luck = [(dict(each.settings)[BATCH] / 16) ** (0.23 if each.seed == SEEDS[0] else -0.12) for each in trials]
+        return [
+            replace(each, epochs=each.epochs * factor, time_s=each.time_s * factor)
+            for each, factor in zip(found, luck, strict=True)
+        ]
+
+    assert dict(driven(tuned(question(0.1, (BATCH, 16))), run).others)[BATCH] == 16 and sizes == {8, 16, 32}
 
 
 def test_settings_with_which_a_further_seed_misses_the_target_do_not_win():

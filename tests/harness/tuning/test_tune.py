@@ -2,6 +2,7 @@
 
 import json
 import math
+import re
 import shlex
 import signal
 import time
@@ -14,7 +15,10 @@ from commands import Python, command, module
 from patience import PATIENCE_S
 
 import twinclock
+from experiments.manual.__main__ import figure_of
+from harness.commands.tune.arguments import parsed
 from harness.commands.tune.cases import baselines_of, rows_of
+from harness.compare.plots.catalogue import PANELS
 from harness.errors import UserError
 
 TUNE = "harness.commands.tune"
@@ -64,6 +68,34 @@ def test_only_runs_with_fresh_seeds_are_reported(tuning):
     assert {each["run/num_workers"] for each in baselines} == {1}
     assert entry["command"] in done.stdout and "virtual" in done.stdout
     assert "Epochs over the learning rate" in next(folder.glob("runs/tunings/*/report.html")).read_text()
+
+
+def test_the_report_begins_with_the_four_panels_and_has_the_speedup_of_the_table(tuning):
+    folder, _, (entry,) = tuning
+    (report,) = folder.glob("runs/tunings/*/report.html")
+    unfolded = report.read_text().partition("<details")[0]
+    assert re.findall("<h3>(.*?)</h3>", unfolded) == [plot.absent[0] for plot in PANELS]
+    speedups = {line.name: line.y for line in figure_of(report, "Speedup over workers").data}
+    assert speedups == {"baseline": (1, 1), "all_reduce": (pytest.approx(entry["speedup"], rel=1e-4),)}
+    assert "baseline" in {line.name for line in figure_of(report, "Loss over run time").data}
+
+
+def test_the_progress_has_the_expected_trials_and_ends_with_those_that_ran(tuning):
+    folder, done, _ = tuning
+    *earlier, last = re.findall(r"tuning: (\d+) of (\d+) expected trials", done.stdout)
+    assert (
+        int(last[0]) == int(last[1]) == next(folder.glob("runs/tunings/*/trials.jsonl")).read_text().count('"result"')
+    )
+    assert all(int(ended) <= int(expected) < 2 * int(last[1]) for ended, expected in earlier)
+
+
+def test_figures_that_cannot_be_written_are_refused_before_any_trial(tmp_path, monkeypatch):
+    (tmp_path / "file").touch()
+    with pytest.raises(UserError, match="--figures must name a folder"):
+        parsed([f"--figures={tmp_path}/file/figures"])
+    monkeypatch.setenv("BROWSER_PATH", "/no/browser")
+    with pytest.raises(UserError, match="/no/browser is no file"):
+        parsed([f"--figures={tmp_path}/figures"])
 
 
 def test_the_printed_command_repeats_the_first_run_with_the_tuned_baseline(tuning):
