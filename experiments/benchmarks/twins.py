@@ -60,7 +60,7 @@ def read_summaries(folder: Path, kind: str) -> dict[Case, list[dict[str, Any]]]:
     for file in sorted(folder.glob("runs/**/summary.json")):
         summary = json.loads(file.read_text())
         if summary["run/kind"] == kind:
-            algorithm, _, problem, *_ = summary["run/tags"]
+            algorithm, _, problem, *_ = json.loads(file.with_name("manifest.json").read_text())["tags"]
             found[algorithm, problem].append(summary)
     return found
 

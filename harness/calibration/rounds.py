@@ -77,7 +77,9 @@ class Rounds:
             (parts.MUTEXES, "mutexes", partial(memory.mutexes, topology)),
             (parts.KERNELS, "native kernels", partial(_kernels, cpus[0])),
         ]
-        self._unfitted = [Repetitions(partial(self._measured, *each)) for part, *each in unfitted if part in chosen]
+        self._unfitted = [
+            Repetitions(partial(self._measured, what, measure)) for part, what, measure in unfitted if part in chosen
+        ]
 
     def measure(self, between: Callable[[], None] = lambda: None) -> None:
         """Add a round, in a few seconds. If a measurement does not end, warn and keep the earlier rounds.
