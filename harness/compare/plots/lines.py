@@ -25,6 +25,7 @@ from harness.compare.plots.style import (
 Numbers = Sequence[float] | np.ndarray
 Stroke = Literal["solid", "dash", "dot", "dashdot", ""]
 SYMBOLS = {"filled": "circle", "hollow": "circle-open", "ring": "circle-open", "cross": "x-thin-open"}
+NO_POINT = (None,)  # the coordinates of a line without points; the legend would omit an empty one
 SPARSE = 6  # the most marks on a line whose marks only tell it from others
 SHAPES = {"": "linear", "after": "hv", "middle": "hvh"}
 
@@ -144,10 +145,10 @@ def _above_zero(line: Line) -> Line:
 
 def _traces(line: Line, group: str, in_legend: bool) -> list[dict[str, Any]]:
     common: dict[str, Any] = {"type": "scatter", "legendgroup": group, "visible": True if line.shown else "legendonly"}
-    common |= {"name": text(line.name), "x": _short(line.x) or [None]}  # the legend omits an empty trace
+    common |= {"name": text(line.name), "x": _short(line.x) or NO_POINT}
     parts = {"lines": line.stroke, "markers": line.marks, "text": line.labels}
     main = common | {
-        "y": _short(line.y) or [None],
+        "y": _short(line.y) or NO_POINT,
         "mode": "+".join(name for name, used in parts.items() if used),
         "line": {
             "color": line.colour,
