@@ -12,6 +12,7 @@ from harness.calibration.deadlines import Deadlines
 from harness.calibration.files import Stored
 from harness.calibration.rounds import Rounds
 from harness.calibration.storing import SEATS, lock_calibration, seats, store_calibration
+from harness.environment.system import is_linux
 from harness.records import stored_calibration
 from harness.terminal.progress import Progress
 
@@ -44,6 +45,8 @@ class Calibration:
         machine = twins.real(None)
         topology = machine.topology
         self._deadlines = deadlines or Deadlines(starts_workers=True)
+        if not is_linux():
+            self._deadlines.say("note: only Linux can bind threads to cores, so this calibration is rougher than there")
         is_quick = earlier is not None
         self._chosen = chosen
         self._earlier = earlier or Stored([], frozenset())

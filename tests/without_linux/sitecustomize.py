@@ -78,6 +78,7 @@ for name in OF_PROCESSES:
 for name in ("stat", "lstat", "readlink", "access"):
     setattr(os, name, hide_files_from(getattr(os, name)))
 sys.modules.pop("selectors")  # it has chosen epoll
+importlib.import_module("multiprocessing.heap").Arena._dir_candidates = []  # as on macOS, in place of /dev/shm
 if BIN not in os.environ.get("PATH", ""):
     os.environ["PATH"] = os.pathsep.join([BIN, os.environ.get("PATH", os.defpath)])
 sys.addaudithook(deny)
