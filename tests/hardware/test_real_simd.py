@@ -73,6 +73,16 @@ def test_native_kernels_are_refused_with_limited_vector_instructions():
         checked("algorithm=hogwild", "hardware=cpu", "hardware.simd=default", "problem=least_squares")
 
 
+@pytest.mark.parametrize("level", ["default", "null"])
+def test_minibatches_have_no_native_pass_with_limited_vector_instructions(level):
+    """Autograd keeps activations, and the native pass of a flat model has none."""
+    tiny = ["problem=least_squares", "problem.samples=64", "problem.features=4", "budget.epochs=1", "tracking=none"]
+    run = setup(*tiny, "algorithm=all_reduce", "hardware=cpu", "hardware.num_workers=1", f"hardware.simd={level}")
+    done = run.machine.execute(run.program(), no_progress)
+    assert done.failure is None
+    assert (done.metrics["mem/activation_bytes_max"] > 0) == (level == "default")
+
+
 def test_the_baseline_has_the_same_instructions_and_one_thread():
     chosen = ["algorithm=sgd", "algorithm.batch_size=64", "problem=least_squares", "tracking=none", "hardware=cpu"]
     run = setup(*chosen, "hardware.simd=default", "hardware.intra_op_threads=2")

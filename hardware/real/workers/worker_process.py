@@ -45,6 +45,7 @@ from harness.environment import torch_private
 from harness.environment.cuda_switches import switched
 from harness.environment.processes import PR_SET_PDEATHSIG, die_after, read_peak_bytes
 from harness.environment.system import allowed_cpus, is_linux, pin
+from harness.kernels.minibatch import allowing_passes
 from harness.state.random_streams import RandomStream
 
 F_SETSIG = 10  # fcntl(2)
@@ -111,7 +112,8 @@ def import_optimizers() -> None:
 @contextlib.contextmanager
 def prepared(program: Program, place: RankPlace) -> Iterator[None]:
     """Run a block in which the rank has its loader processes, and torch's switches are set for its GPU."""
-    with loading(program, place), switched(place.crew.tf32, place.crew.cudnn_benchmark):
+    passes = allowing_passes(place.crew.simd is None)  # compiled code uses all vector instructions of the processor
+    with loading(program, place), switched(place.crew.tf32, place.crew.cudnn_benchmark), passes:
         yield
 
 
