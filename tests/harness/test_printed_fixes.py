@@ -31,7 +31,7 @@ def test_a_suggested_command_does_not_resume_the_run_that_printed_it():
         "algorithm=hogwild algorithm.sharing=hot_replica",
         "algorithm=hogwild algorithm.locking=global_spin",
         "algorithm=hogwild algorithm.gradient_delay_s=0.1",
-        "algorithm=hyperparameter_search algorithm/optimizer=adam",
+        "algorithm=hyperparameter_search algorithm/optimizer=adam algorithm.space.momentum=one_of(0.9)",
     ],
 )
 def test_the_overrides_at_the_end_of_a_refusal_mend_the_mistake(mistake):
