@@ -89,11 +89,11 @@ def shortened(wanted: Setup, samples: float = 0.0) -> Setup | None:
 def for_throughput(alone: Setup) -> Setup | None:
     """Return the first steps of a run with one worker, which suffice for its throughput; None if it must run whole.
 
-    An algorithm runs whole if its steps depend on the budget, or if it may alternate between kernels as SVRG does.
+    An algorithm runs whole if its steps depend on the budget. So does a native kernel, whose first steps are too short
+    for the wall clock, and which may alternate with another kernel, as in SVRG.
     """
-    algorithm = alone.algorithm
-    has_phases = algorithm.compared_with != "sgd" or (algorithm.releases_gil(alone.problem) and not algorithm.is_sgd)
-    if alone.settings.baseline == "full" or has_phases or why_length_matters(alone):
+    is_whole = alone.algorithm.compared_with != "sgd" or alone.algorithm.releases_gil(alone.problem)
+    if is_whole or alone.settings.baseline == "full" or why_length_matters(alone):
         return None
     samples = max(TIMED_STEPS * alone.stride, TIMED_FRACTION * alone.epochs * alone.problem.num_samples)
     if (short := shortened(alone, samples)) is None:

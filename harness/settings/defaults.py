@@ -23,17 +23,21 @@ class Defaults:
     def __init__(self, config: DictConfig, invocation: Invocation) -> None:
         self.config, self.choices, self._invocation = config, invocation.choices, invocation
         self.notes: dict[str, str] = {}
+        self._files: dict[str, list[Path]] = {}
 
     def has(self, key: str) -> bool:
-        """Return whether a setting is as one of our files has it, and neither typed nor in the experiment's file."""
+        """Return whether a setting is as one of our files has it, and the user has not chosen it."""
         value = written(self.config, key)
         return value is not ABSENT and not self.is_chosen(key) and value == self._in_our_file(key)
 
     def is_chosen(self, key: str) -> bool:
-        """Return whether the command line or the experiment's file names a setting."""
+        """Return whether the command line, the experiment's file or the user's file of an option names a setting."""
         if key.removesuffix("._target_") in self._typed:
             return True
-        return any(written(plain(file), key) is not ABSENT for file in self._experiment_files)
+        group, _, rest = key.partition(".")
+        places = [(file, key) for file in self._files_of("experiment")]
+        places += [(file, rest) for file in self._files_of(group) if not file.resolve().is_relative_to(CONF.resolve())]
+        return any(written(plain(file), name) is not ABSENT for file, name in places)
 
     def replace_(self, key: str, value: Any, reason: str) -> None:
         """Replace a setting in the configuration, and note the reason."""
@@ -47,11 +51,13 @@ class Defaults:
         keys = (each.partition("=")[0].lstrip("+~") for each in self._invocation.hydra.overrides.task)
         return {key.replace("/", ".") for key in keys}
 
-    @cached_property
-    def _experiment_files(self) -> list[Path]:
-        name = self.choices.get("experiment")
-        files = option_files(self._invocation.sources, "experiment") if name else ()
-        return [file for file in files if file.stem == name]
+    def _files_of(self, group: str) -> list[Path]:
+        """Return the file of a group's chosen option, or [] if there is none."""
+        if group not in self._files:
+            name = self.choices.get(group)
+            files = option_files(self._invocation.sources, group) if name else ()
+            self._files[group] = [file for file in files if file.stem == name]
+        return self._files[group]
 
     def _in_our_file(self, key: str) -> Any:
         """Return a setting as it is written in our file of the innermost option that holds it."""

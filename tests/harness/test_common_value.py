@@ -9,6 +9,8 @@ from rich.console import Console
 from harness.compare.baselines import shared
 from harness.compare.runs import read_runs
 from harness.records.metrics import compare_at_common_value
+from harness.runner.baseline_setups import alone
+from harness.runner.baseline_size import for_throughput
 from harness.runner.references import Reference
 from harness.runner.run import recorded
 from harness.runner.setup import run_info
@@ -68,3 +70,9 @@ def test_a_run_without_a_speedup_to_its_target_has_both_numbers_at_its_best_loss
     assert sorted(lengths) == [64, 90]
     (compared,), _ = shared(read_runs([tmp_path / "missed"])[0])
     assert compared.summary[SPEEDUP] == missed[SPEEDUP]
+
+
+def test_a_native_kernel_runs_whole_on_one_worker():
+    chosen = ["hardware=sim_numa2", "problem=least_squares", "budget.epochs=100"]
+    assert for_throughput(alone(setup("algorithm=hogwild", *chosen))) is None
+    assert for_throughput(alone(setup("algorithm=all_reduce", *chosen))).epochs == pytest.approx(10)

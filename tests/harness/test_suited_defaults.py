@@ -54,7 +54,7 @@ def test_only_a_default_learning_rate_and_budget_give_way(overrides, rate, epoch
 def test_values_in_a_users_files_keep_their_meaning(tmp_path):
     files = {
         "problem/inherits": "defaults: [digits_mlp, _self_]\nhidden_sizes: [8]",
-        "problem/chooses": "defaults: [digits_mlp, _self_]\nminibatch_learning_rate: 0.5",
+        "problem/chooses": "defaults: [digits_mlp, _self_]\nminibatch_learning_rate: 0.15",  # equal to the default
         "experiment/mine": "# @package _global_\nalgorithm: {learning_rate: 4.0e-3}",
     }
     for name, text in files.items():
@@ -62,7 +62,7 @@ def test_values_in_a_users_files_keep_their_meaning(tmp_path):
         path.write_text(text)
     chosen = [["problem=inherits"], ["problem=chooses"], ["algorithm=diloco", "experiment=mine"]]
     setups = [typed("algorithm=ddp", ADAMW, *each, config_dir=tmp_path)[0] for each in chosen]
-    assert [each.algorithm.learning_rate for each in setups] == [4e-3, 0.5, 4e-3]
+    assert [each.algorithm.learning_rate for each in setups] == [4e-3, 0.15, 4e-3]
 
 
 @pytest.mark.parametrize(
