@@ -92,7 +92,8 @@ def _follows_problem(defaults: Defaults) -> bool:
     if written(defaults.config, RATE) != f"${{{SGD_RATE}}}" or defaults.is_chosen(SGD_RATE):
         return False
     # A user's own problem may inherit the rate from any of our files for the same class.
-    rate, kind = written(defaults.config, SGD_RATE), written(defaults.config, "problem._target_")
+    rate = written(defaults.config, SGD_RATE)
+    kind = written(defaults.config, "problem._target_")
     ours = map(plain, (CONF / "problem").glob("*.yaml"))
     return defaults.has(SGD_RATE) or any(
         (each.get("_target_"), each.get("minibatch_learning_rate")) == (kind, rate) for each in ours

@@ -174,7 +174,8 @@ def _loss_limits(drawn: Sequence[Line], x: Axis, level: float | None) -> tuple[f
     """Return the limits of a logarithmic axis of losses, without a loss that explodes or falls far below the target."""
     end = x.limits[1] or math.inf
     values = [y for line in drawn for place, y in zip(line.x, line.y, strict=True) if place <= end]
-    low, high = min(values), min(max(values), BEYOND * max(line.y[0] for line in drawn))
+    low = min(values)
+    high = min(max(values), BEYOND * max(line.y[0] for line in drawn))
     if level is not None and level > 0:
         low = min(max(low, level / DEEPER), level)
         high = max(high, level)
