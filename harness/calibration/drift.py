@@ -32,8 +32,11 @@ CHECK_S = 1.2
 SAMPLE_S = 0.04  # the time of one probe on one core
 ROWS = 10_000  # the rows of the kernel's probe
 DISTURBED = 0.2  # the probes are disturbed if other programs take this fraction of their time
-# A virtual machine's speed changes by this fraction within seconds, so a check is not followed all the way.
-NOISE = 0.08
+NOISE = 0.08  # a smaller change is ignored
+# A virtual machine's speed swings within seconds, and most of what a check finds has passed when a run trains. So the
+# constants follow the checks as a moving average does, and a lasting change arrives over a few commands.
+WEIGHT = 1 / 3  # the weight of one check in that average
+SWING = 0.2  # the most by which the constants lag behind a check, as a logarithm
 FAR = 2.0  # a change by this factor is no change of speed alone, so the constants are measured again
 
 _UNSCALED = ("compute.memory_bytes_per_s", "compute.host_bytes_per_s", "protocol.slice_s")  # memory and the scheduler
@@ -131,14 +134,14 @@ def find_factors(then: Mapping[str, float], now: Mapping[str, float]) -> dict[st
 
 
 def damp_factors(factors: Mapping[str, float]) -> dict[str, float]:
-    """Return the factors to apply after a check: none within `NOISE`, else all but half the change or `NOISE`.
+    """Return the factors to apply after a check: none within `NOISE`, else `WEIGHT` of the change at least.
 
     >>> {name: round(each, 2) for name, each in damp_factors({"a": 1.05, "b": 1.12, "c": 1.5, "d": 0.5}).items()}
-    {'b': 1.06, 'c': 1.38, 'd': 0.54}
+    {'b': 1.04, 'c': 1.23, 'd': 0.61}
     """
     changes = {name: math.log(factor) for name, factor in factors.items()}
     return {
-        name: math.exp(change - math.copysign(min(abs(change) / 2, NOISE), change))
+        name: math.exp(change - math.copysign(min((1 - WEIGHT) * abs(change), SWING), change))
         for name, change in changes.items()
         if abs(change) > NOISE
     }

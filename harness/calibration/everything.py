@@ -67,6 +67,10 @@ class Calibration:
         known = drift.rescale_constants(earlier.constants, factors) if factors else earlier.constants
         with closing(self._deadlines):
             found = self.rounds.constants([*known, *self._sizes])
+        # The fits need all constants at the present speed. The usual speed is nearer to the mean of then and now.
+        halfway = {name: factor**-0.5 for name, factor in factors.items()}
+        found = drift.rescale_constants(found, halfway)
+        times = {name: seconds * halfway.get(name, 1.0) for name, seconds in times.items()}
         if parts.CACHES in self._chosen:
             times[drift.LINE] = next(each.value for each in found if each.name == "same_socket_s")
         was_disturbed = earlier.was_disturbed or self.probes.are_disturbed

@@ -6,6 +6,7 @@ import torch
 import torch.distributed as dist
 
 from algorithms.parts.federation.tasks import wait
+from algorithms.parts.mixing.matrices import begin_messages
 from harness.calibration.loops import Bench, Loop, Turn
 
 
@@ -42,7 +43,8 @@ class Exchanges:
     def ask(self, from_anyone: bool = False) -> None:
         """Let one worker compute and send a request, and the other one reply."""
         if self._is_first:
-            self.swap()
+            self._compute()
+            wait([dist.irecv(self._other, self._peer), dist.isend(self._own, self._peer)])
         else:
             dist.recv(self._other, None if from_anyone else self._peer)
             dist.send(self._own, self._peer)
@@ -89,7 +91,8 @@ class Exchanges:
         dist.barrier()
 
     def _begin_swap(self) -> list[dist.Work | None]:
-        return [dist.irecv(self._other, self._peer), dist.isend(self._own, self._peer)]
+        """Start a send and a receive as one batch, as gossip and pipelines do."""
+        return [*begin_messages({self._peer: self._own}, {self._peer: self._other})]
 
 
 def loop(kind: Callable[[Exchanges], None], size_bytes: int, num_steps: int, stepping: Loop, bench: Bench) -> Turn:

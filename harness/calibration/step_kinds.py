@@ -1,21 +1,26 @@
-"""Benchmark training steps, from whose times the overheads of passes, batches, FSDP, DDP and pipelines are fitted."""
+"""Benchmark training steps, from whose times the overheads of passes, batches, FSDP, DDP and pipelines are fitted.
+
+They are built from the same parts as the algorithms' steps, whose Python code adds a tenth to a small model's step.
+"""
 
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
+from typing import Any
 
 import torch
 from torch import nn
-from torch.distributed.device_mesh import init_device_mesh
-from torch.distributed.fsdp import fully_shard
-from torch.nn.parallel import DistributedDataParallel
 
-from algorithms.flat import flatten_
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Momentum, Optimizer, PlainSGD
 from algorithms.parts.pipeline.held_stages import hold_stages
 from algorithms.parts.pipeline.micro_batches import Passes
 from algorithms.parts.pipeline.schedules import PipelineSchedule
 from algorithms.parts.pipeline.stages import check_layered
-from harness.calibration.loops import Bench, Step, Turn
+from algorithms.parts.split_models.flat_parameters import FlatParameters
+from algorithms.parts.split_models.split_optimizer import Groups, world_group
+from algorithms.parts.split_models.worker_mesh import WorkerMesh
+from algorithms.parts.step.flat_model import FlatModel
+from harness.calibration import twins
+from harness.calibration.loops import BATCH, Bench, Step, Turn
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
@@ -42,14 +47,14 @@ def whole(
     optimizer: Optimizer = PlainSGD(0.0),  # noqa: B008 - it is immutable
 ) -> Step:
     """Build a model, and return a training step without sharding or stages."""
-    model = problem.build_model(worker.device, worker.seed)
-    weights, gradient = flatten_(model, guard=False)
-    wrapped, descent = wrap(model), FlatOptimizer(optimizer, weights, gradient, RATE)
+    with worker.clock.paused():  # the warm-up that `waking.py` measures includes the rest of this function
+        algorithm = _build_algorithm("all_reduce")
+    model = FlatModel(algorithm, problem, wrap(problem.build_model(worker.device, worker.seed)))
+    descent = FlatOptimizer(optimizer, model.weights, model.gradient, RATE)
 
     def take(batch: Samples) -> None:
-        problem.loss(wrapped, batch).backward()
-        descent.step()
-        gradient.zero_()
+        model.backward(batch)
+        model.step(descent, RATE * algorithm.schedule.at(worker))
 
     return take
 
@@ -71,21 +76,29 @@ class _Viewed(nn.Module):
 
 viewed = partial(whole, wrap=_Viewed)
 optimized = partial(whole, optimizer=Momentum(0.0, 0.5, nesterov=False))
-replicated = partial(whole, wrap=partial(DistributedDataParallel, init_sync=False, forward_sync_buffers=False))
+
+
+def replicated(worker: Worker, problem: Problem) -> Step:
+    """Build a model that DDP replicates among the workers, and return its step."""
+    algorithm = _build_algorithm("ddp")
+    model, descent = algorithm.model_and_optimizer(worker, problem)
+    average = algorithm.average_of(model, worker, problem)
+
+    def take(batch: Samples) -> None:
+        model.backward_by(average, batch)
+        model.step(descent, RATE * algorithm.schedule.at(worker))
+
+    return take
 
 
 def sharded(worker: Worker, problem: Problem) -> Step:
-    """Build a model that FSDP shards among the workers, and return a step that leaves its weights unchanged."""
-    model = problem.build_model(worker.device, worker.seed)
-    mesh = init_device_mesh("cpu", (worker.num_workers,))
-    for layer in model.children():
-        if isinstance(layer, nn.Linear):
-            fully_shard(layer, mesh=mesh).set_force_sum_reduction_for_comms(True)  # gloo has no `ReduceOp.AVG`
-    fully_shard(model, mesh=mesh)
+    """Build a model that FSDP shards among the workers, and return its step."""
+    algorithm = _build_algorithm("fsdp")
+    step = algorithm.step_in(WorkerMesh(algorithm.axes(worker.num_workers), worker.rank), worker, problem)
 
     def take(batch: Samples) -> None:
-        problem.loss(model, batch).backward()
-        model.zero_grad()
+        step.backward(batch)
+        step.local.step(RATE * algorithm.schedule.at(worker))
 
     return take
 
@@ -94,13 +107,18 @@ def piped(order: PipelineSchedule, micro_batches: int, worker: Worker, problem: 
     """Build a pipelined model with one stage on each worker, and return its step."""
     layered = check_layered(problem)
     held = hold_stages(layered, worker, "layers", 1, worker.num_workers, [worker.rank])
-    weights, gradient = flatten_(held.own, guard=False)
-    descent = FlatOptimizer(PlainSGD(0.0), weights, gradient, RATE)
+    algorithm = _build_algorithm("pipeline")
+    local = FlatParameters(algorithm, worker, Groups(pipeline=world_group(worker)), held.parameters)
     passes = Passes(layered, held, order, micro_batches, worker)
 
     def take(batch: Samples) -> None:
         passes.run(batch)
-        descent.step()
-        gradient.zero_()
+        local.step(RATE * algorithm.schedule.at(worker))
 
     return take
+
+
+@cache
+def _build_algorithm(name: str) -> Any:
+    """Return the algorithm of a file in conf/algorithm, with its default settings."""
+    return twins.option(f"algorithm/{name}", learning_rate=RATE, batch_size=BATCH)

@@ -93,7 +93,7 @@ def test_a_slower_machine_gets_rescaled_constants_once_for_a_command(machine, ca
     machine.times[drift.STEP] *= 1.5
     after, again = (unchecked(*ALL_REDUCE).hardware for _ in range(2))
     assert machine.checked == [[drift.STEP]] and len(machine.measured) == 1 and again == after
-    assert capsys.readouterr().out.count("rescaled: torch's steps +38%") == 1
+    assert capsys.readouterr().out.count("rescaled: torch's steps +23%") == 1
     longer = [
         after.compute.operator_overhead_s / before.compute.operator_overhead_s,
         after.compute.operator_launch_s["addmm"] / before.compute.operator_launch_s["addmm"],
@@ -101,7 +101,7 @@ def test_a_slower_machine_gets_rescaled_constants_once_for_a_command(machine, ca
         after.network.latency_s / before.network.latency_s,
         before.network.bandwidth_bytes_per_s / after.network.bandwidth_bytes_per_s,
     ]
-    assert longer == pytest.approx([1.385] * 5, rel=2e-3)  # the file has four digits
+    assert longer == pytest.approx([1.228] * 5, rel=2e-3)  # the file has four digits
     assert (after.memory, after.compute.nonzero_s) == (before.memory, before.compute.nonzero_s)
     assert after.compute.operator_efficiency == before.compute.operator_efficiency
     assert "# s from worker to worker; made up\n" in cache.read_text()
@@ -113,9 +113,18 @@ def test_kernels_and_cache_lines_are_rescaled_by_their_own_probes(machine, cache
     begin_later_command(cache)
     machine.times |= {drift.KERNEL: TIMES[drift.KERNEL] / 1.5, drift.LINE: 3 * TIMES[drift.LINE]}
     after = unchecked(*hogwild).hardware
-    assert before.compute.nonzero_s / after.compute.nonzero_s == pytest.approx(1.385, rel=2e-3)
-    assert after.memory.same_socket_s / before.memory.same_socket_s == pytest.approx(2.77, rel=2e-3)
+    assert before.compute.nonzero_s / after.compute.nonzero_s == pytest.approx(1.228, rel=2e-3)
+    assert after.memory.same_socket_s / before.memory.same_socket_s == pytest.approx(2.456, rel=2e-3)
     assert after.network == before.network and len(machine.measured) == 1
+
+
+def test_a_lasting_change_of_speed_arrives_over_a_few_commands(machine, cache):
+    before_s = unchecked(*ALL_REDUCE).hardware.network.latency_s
+    machine.times[drift.STEP] *= 1.5
+    for _ in range(4):
+        begin_later_command(cache)
+        after_s = unchecked(*ALL_REDUCE).hardware.network.latency_s
+    assert after_s / before_s == pytest.approx(1.5, rel=drift.NOISE)
 
 
 def test_a_change_within_the_noise_changes_nothing(machine, cache, capsys):
