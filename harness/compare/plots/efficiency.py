@@ -76,16 +76,21 @@ def _point(look: Look, name: str) -> _Point | None:
 def _across(found: Sequence[Look]) -> tuple[Axis, list[float], Callable[[Look], float]]:
     """Return the axis of workers, its ends, and a function that gives a cell's place on it.
 
-    With one number of workers all points would lie on top of each other, so the pairs stand side by side.
+    If no pair has several numbers of workers, the points would lie on top of each other, so they stand side by side.
     """
     counts = sorted({look.cell.num_workers for look in found})
-    if len(counts) > 1:
+    workers = {look.pair: look.cell.num_workers for look in found}
+    pairs = [*workers]
+    has_lines = any(look.cell.num_workers != workers[look.pair] for look in found)
+    has_room = len(pairs) <= NAMED and max(map(len, pairs)) <= NAME
+    if has_lines or (len(counts) > 1 and not has_room):
         return workers_axis(found), [counts[0], counts[-1]], lambda look: look.cell.num_workers
-    pairs = list(dict.fromkeys(look.pair for look in found))
     ends = [-0.5, len(pairs) - 0.5]
     limits = ends[0], ends[1]
-    if len(pairs) <= NAMED and max(map(len, pairs)) <= NAME:
-        x = Axis(counted(counts[0]), ticks=dict(enumerate(pairs)), limits=limits, slanted=len(pairs) > 3)
+    if has_room:
+        names = pairs if len(counts) == 1 else [f"{pair}, {count}" for pair, count in workers.items()]
+        title = counted(counts[0]) if len(counts) == 1 else "algorithm, workers"
+        x = Axis(title, ticks=dict(enumerate(names)), limits=limits, slanted=len(pairs) > 3)
     else:
         x = Axis("workers", ticks={sum(ends) / 2: f"{counts[0]}"}, limits=limits)
 

@@ -62,6 +62,15 @@ def test_runs_with_one_number_of_workers_stand_side_by_side_and_a_miss_is_marked
     assert {name for name, line in lines.items() if line.text == ("*",)} == {"missed, real", "missed, simulated"}
 
 
+def test_algorithms_stand_side_by_side_also_if_a_server_takes_a_workers_core(tmp_path):
+    baseline = write_baseline(tmp_path, "sgd", curve(2))
+    for name, workers in {"a": 2, "b": 2, "served": 1}.items():
+        write_trained(tmp_path / name, name, curve(2), baseline, workers=workers)
+    figure = twinclock.compare(tmp_path).figures["statistical_efficiency_over_workers"]
+    assert sorted(figure.layout.xaxis.ticktext) == ["a, 2", "b, 2", "served, 1"]
+    assert len({line.x for name, line in with_points(figure).items() if name != "baseline"}) == 3
+
+
 def test_the_table_marks_the_speedup_at_the_common_value_and_shows_that_value(comparison):
     assert len(re.findall(r"\*0\.20 = 2\.00 x 0\.10 +0\.667", repr(comparison))) == 2
     assert "a speedup with * is taken at the best train/loss" in repr(comparison)
