@@ -16,6 +16,7 @@ from harness.errors import UserError, unwritable
 from harness.records.canonical import digest
 from harness.records.record import Record
 from harness.records.tracking import WandB
+from harness.records.wandb_offline import folders as wandb_folders
 from harness.records.wandb_offline import unsent
 from harness.records.wandb_revisions import Revision, revise
 from harness.settings.folders import shown
@@ -74,15 +75,24 @@ def update_runs(folders: Iterable[Path]) -> Iterator[str]:
     try:
         revisions = []
         for record in map(Record, folders):
-            if settings := _settings(record.manifest()["config"]):
+            if settings := _find_settings(record.directory, record.manifest()):
                 revisions.append(Revision.of_record(settings, record))
         yield from (f"W&B: {line}" for line in revise(revisions))
     except UserError as error:
         yield scrubbed(f"note: W&B does not have the new summaries: {error}")
 
 
-def _settings(config: Mapping[str, Any]) -> WandB | None:
-    return WandB.recorded_in(with_tracking(config))
+def _find_settings(directory: Path, manifest: Mapping[str, Any]) -> WandB | None:
+    """Return the settings with which the run in a folder is on W&B; None if it is not.
+
+    The recorded `tracking.directory` may be relative to another working directory, or may have moved with the run.
+    """
+    settings = WandB.recorded_in(with_tracking(manifest["config"]))
+    if settings is None:
+        return None
+    above = (replace(settings, directory=str(each)) for each in directory.absolute().parents)
+    run_id = settings.run_id(manifest["id"])
+    return next((each for each in (settings, *above) if wandb_folders(each, run_id)), settings)
 
 
 def _runs_in(paths: Sequence[str]) -> tuple[list[Run], list[Skipped]]:
@@ -99,7 +109,7 @@ def _by_project(runs: Sequence[Run]) -> list[list[_Tracked]]:
     """Return the runs that are on W&B, grouped by their project, since a workspace belongs to one."""
     projects: dict[tuple[str | None, str], list[_Tracked]] = {}
     for run in runs:
-        if settings := _settings(run.manifest["config"]):
+        if settings := _find_settings(run.directory, run.manifest):
             projects.setdefault((settings.entity, settings.project), []).append(_Tracked(run, settings))
     return list(projects.values())
 
@@ -123,6 +133,8 @@ def _upload(tracked: Sequence[_Tracked]) -> Iterator[str]:
     from harness.records import wandb_runs  # noqa: PLC0415 - wandb takes a second to import
 
     settings = replace(tracked[0].settings, mode="online")
+    lost = (each for each in tracked if each.settings.mode == "offline" and not wandb_folders(each.settings, each.id))
+    yield from revise([Revision.of_record(each.settings, Record(each.run.directory)) for each in lost])
     folders = _unsent_folders(tracked)
     with wandb_runs.uploading(settings, "the dashboard"):
         usual_entity = wandb_runs.default_entity()  # unlike `wandb sync`, this soon fails if the server is down

@@ -2,13 +2,17 @@
 
 import base64
 import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from commands import command
 from run_folders import write_twins
 from wandb_server import ENTITY, environment, serving, streamed
+
+from harness.records.record import Record
 
 ROOT = Path(__file__).parents[2]
 RUN_AND_COMPARISON = """
@@ -106,6 +110,21 @@ def test_a_dashboard_is_uploaded_with_the_real_twin_as_its_baseline(tmp_path):
     (run_set,) = json.loads(view["spec"])["section"]["runSets"]
     assert base64.b64decode(run_set["baselineRunId"]).decode() == f"Run:v1:{twin['id']}:project:{ENTITY}"
     assert f"/{ENTITY}/project?nw=" in printed
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_dashboard_uploads_offline_runs_from_another_folder_and_without_their_wandb_files(is_lost, tmp_path):
+    (tmp_path / "project").mkdir()
+    chosen = ["algorithm=sgd", "problem=digits_mlp", "hardware=sim_cpu", "budget.steps=4", "baseline=none"]
+    done = command(*chosen, "hydra.run.dir=runs/one", cwd=tmp_path / "project")
+    assert done.returncode == 0, done.stderr
+    if is_lost:
+        shutil.rmtree(tmp_path / "project/runs/wandb")
+    _, calls = talk(tmp_path, "-m", "harness.commands.dashboard", "project/runs/one")
+    record = Record(tmp_path / "project/runs/one")
+    assert len(streamed(calls, record.manifest()["id"], "wandb-history.jsonl")) == len(record.rows())
+    assert is_lost or any(tmp_path.glob("project/runs/wandb/*/*.synced"))
 
 
 @pytest.mark.ci
