@@ -24,6 +24,11 @@ def setup(*overrides):
     return checked(*overrides)[0]
 
 
+def typed_setup(*overrides):
+    """The same, composed slowly by Hydra itself, so that a typed value which equals a default does not give way."""
+    return harness_check.check(harness_setup.compose(composing.composed(overrides, as_hydra=True)))[0]
+
+
 def checked(*overrides):
     """The same, and what it would notice."""
     return harness_check.check(unchecked(*overrides))

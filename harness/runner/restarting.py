@@ -99,6 +99,8 @@ class Earlier(Record):
         """Return whether the stored and current settings are equal, ignoring `tracking` and fields added since."""
         manifest, others = self._compared()
         derived = derived_settings(self.setup, manifest)
+        if sorted(manifest.get("arguments", ())) == sorted(_without_resume(self.setup.invocation.arguments)):
+            derived += self.setup.suited  # the same command may have had other defaults in an earlier version
         if self.setup.settings.checkpoint.resume_from is None:
             derived.append("checkpoint.resume_from")
         found = (key for key, _, _ in differences(manifest["config"], plain(self.config)) if key not in derived)

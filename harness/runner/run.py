@@ -39,7 +39,7 @@ from harness.runner.restarting import (
 )
 from harness.runner.resuming import identity_entries, resumed
 from harness.runner.run_folder import leave_nothing
-from harness.runner.setup import Setup, compose, run_info
+from harness.runner.setup import Setup, compose, compose_again, run_info
 from harness.runner.slowdown import explained
 from harness.runner.stored_settings import as_it_was, first_weights_entry, keep_earlier_values_, split_as_saved
 from harness.runner.timed_as import why_untimed
@@ -79,7 +79,7 @@ def run(config: DictConfig, screen: Console | None = None, resumes: bool = False
             command = command_of(config, setup)
         is_restart = go_back(command)
         if is_restart and restore_calibration_(config):
-            setup = compose(config)
+            setup = compose_again(config, setup)
         directory = setup.invocation.directory
         if setup.tracking.writes_files and (is_asked or setup.invocation.is_job or setup.settings.checkpoint.is_on):
             directory.mkdir(parents=True, exist_ok=True)
@@ -130,7 +130,7 @@ def _run(config: DictConfig, composed: Setup, screen: Console | None, resumes: b
             raise UserError(f"checkpoint.resume_from={number} names a checkpoint of a run: add resume=RUN_FOLDER")
         setup, notices = check(composed)
         if resumes and keep_earlier_values_(config, setup, Record(directory)):
-            setup, notices = check(split_as_saved(compose(config), Record(directory)))
+            setup, notices = check(split_as_saved(compose_again(config, composed), Record(directory)))
     settings = _plain(config)
     info = run_info(setup, settings, directory.parent.name if invocation.is_job else None)
     if resumes:

@@ -2,7 +2,7 @@
 
 import math
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -335,21 +335,26 @@ SECTIONS = {"budget": Budget, "target": Target, "weights": Weights, "checkpoint"
 SECTIONS |= {"loader": Loader}
 
 
-def compose(config: DictConfig) -> Setup:
+def compose(config: DictConfig, kept: Collection[str] = ()) -> Setup:
     """Build every component of the composed configuration. Their modules may lie in the folder given by --config-dir.
 
-    Defaults that do not suit the chosen options are replaced in `config`.
+    Defaults that do not suit the chosen options are replaced in `config`, except the settings in `kept`.
 
     Raises:
         UserError: naming the field that cannot be built.
     """
     try:
-        defaults = Defaults(config, Invocation.current())
+        defaults = Defaults(config, Invocation.current(), kept)
         suit_options_(defaults)
         return _with_suited_training(_composed(config), defaults)
     except Exception:
         with_types(settings_from_environment(config), {})  # the error may quote a value from the environment
         raise
+
+
+def compose_again(config: DictConfig, earlier: Setup) -> Setup:
+    """Build the components after `config` has got the stored values of a resumed run. No value gives way."""
+    return replace(_composed(config), suited=earlier.suited, has_default_workers=earlier.has_default_workers)
 
 
 def _with_suited_training(setup: Setup, defaults: Defaults) -> Setup:

@@ -16,7 +16,8 @@ from harness.errors import UserError
 from harness.records.canonical import differences, plain
 from harness.records.record import Record
 from harness.runner.checkpoint_weights import COPIES
-from harness.runner.setup import Setup, compose, run_info
+from harness.runner.layers_check import with_workers_for_layers
+from harness.runner.setup import Setup, compose_again, run_info
 from harness.settings.arguments import is_override
 from harness.settings.build import setting_names
 from harness.settings.folders import shown
@@ -65,17 +66,18 @@ def as_it_was(config: DictConfig, setup: Setup, record: Record) -> tuple[Setup, 
     """
     manifest, notes = record.manifest(), []
     typed, stored = Typed(setup, manifest), manifest["config"]
+    setup = replace(setup, suited=dict.fromkeys(manifest.get("suited", ()), ""))
     for group in (each for each in KEPT if each in stored and each in config):
         component = getattr(setup.settings if group in ("seed", "budget") else setup, group)
         for key, old, new in [*_untyped(stored[group], config, group, component, typed)]:
             with open_dict(config):
                 OmegaConf.update(config, key, old, merge=False)
-            setup = compose(config)
+            setup = compose_again(config, setup)
             if key not in derived_settings(setup, manifest) and "algorithm" not in typed.keys:
                 notes.append(f"{key} stays {old!r} as in the run so far, though the files now say {new!r}")
-    if derived := _same_steps(setup, record, typed):
+    if derived := _same_steps(with_workers_for_layers(setup)[0], record, typed):
         config.algorithm.update({key: value for key, (value, _) in derived.items()})
-        setup = compose(config)
+        setup = compose_again(config, setup)
     setup = split_as_saved(_with_first_weights(setup, record), record)
     return setup, [*notes, *(note for _, note in derived.values())]
 

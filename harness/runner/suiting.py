@@ -118,6 +118,8 @@ def _measured(defaults: Defaults) -> dict[str, Any]:
 def _replace_measured_(defaults: Defaults, section: str, reason: str) -> None:
     values = _entry(defaults).get(section, {}).get(defaults.choices.get("algorithm"))
     if values and _measured(defaults):
+        if not defaults.has_usual_optimizer():  # the rates were measured with the usual one
+            values = {key: value for key, value in values.items() if not key.endswith(".learning_rate")}
         _replace_all_(defaults, values, reason)
 
 

@@ -1,5 +1,8 @@
 """Tells the defaults of conf/ from the values that a user has chosen, and replaces defaults."""
 
+import json
+import re
+from collections.abc import Collection
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -8,7 +11,9 @@ from omegaconf import DictConfig, OmegaConf
 
 from harness.settings.folders import CONF
 from harness.settings.invocation import Invocation
-from harness.settings.options import option_files, plain, with_parts
+from harness.settings.options import plain, with_parts
+from harness.settings.suited import SWEEP_FILE, SWEEP_MARK
+from harness.settings.users_files import find_written_settings
 
 ABSENT = object()
 
@@ -16,28 +21,34 @@ ABSENT = object()
 class Defaults:
     """The defaults in one composed configuration.
 
+    Args:
+        kept: further settings that count as chosen.
+
     Attributes:
         notes: a sentence for each setting that was replaced; "" if it has kept its value.
     """
 
-    def __init__(self, config: DictConfig, invocation: Invocation) -> None:
-        self.config, self.choices, self._invocation = config, invocation.choices, invocation
+    def __init__(self, config: DictConfig, invocation: Invocation, kept: Collection[str] = ()) -> None:
+        self.config = config
+        self.choices = invocation.choices
         self.notes: dict[str, str] = {}
-        self._files: dict[str, list[Path]] = {}
+        self._invocation = invocation
+        self._kept = kept
 
     def has(self, key: str) -> bool:
         """Return whether a setting is as one of our files has it, and the user has not chosen it."""
         value = written(self.config, key)
-        return value is not ABSENT and not self.is_chosen(key) and value == self._in_our_file(key)
+        return self._may_change and value is not ABSENT and not self.is_chosen(key) and value == self._in_our_file(key)
 
     def is_chosen(self, key: str) -> bool:
-        """Return whether the command line, the experiment's file or the user's file of an option names a setting."""
-        if key.removesuffix("._target_") in self._typed:
-            return True
-        group, _, rest = key.partition(".")
-        places = [(file, key) for file in self._files_of("experiment")]
-        places += [(file, rest) for file in self._files_of(group) if not file.resolve().is_relative_to(CONF.resolve())]
-        return any(written(plain(file), name) is not ABSENT for file, name in places)
+        """Return whether the command line or a user's file names a setting, or one that the setting refers to."""
+        referred = re.findall(r"\$\{([\w.]+)\}", str(written(self.config, key)))
+        return not self._chosen.isdisjoint([key, key.removesuffix("._target_"), *referred])
+
+    def has_usual_optimizer(self) -> bool:
+        """Return whether a built-in algorithm has the kind of optimizer that its file chooses, or takes none."""
+        usual = with_parts(CONF / "algorithm" / f"{self.choices['algorithm']}.yaml", "algorithm")
+        return written(self.config, "algorithm.optimizer._target_") == written(usual, "optimizer._target_")
 
     def replace_(self, key: str, value: Any, reason: str) -> None:
         """Replace a setting in the configuration, and note the reason."""
@@ -47,17 +58,18 @@ class Defaults:
         self.notes[key] = f"{key}={shown} replaces the default, since {reason}" if is_new else ""
 
     @cached_property
-    def _typed(self) -> set[str]:
-        keys = (each.partition("=")[0].lstrip("+~") for each in self._invocation.hydra.overrides.task)
-        return {key.replace("/", ".") for key in keys}
+    def _chosen(self) -> set[str]:
+        typed = (each.partition("=")[0].lstrip("+~").replace("/", ".") for each in self._invocation.overrides)
+        return {*typed, *self._kept, *(find_written_settings(self._invocation) if self._may_change else ())}
 
-    def _files_of(self, group: str) -> list[Path]:
-        """Return the file of a group's chosen option, or [] if there is none."""
-        if group not in self._files:
-            name = self.choices.get(group)
-            files = option_files(self._invocation.sources, group) if name else ()
-            self._files[group] = [file for file in files if file.stem == name]
-        return self._files[group]
+    @cached_property
+    def _may_change(self) -> bool:
+        """Whether the user's choices are known, and the run is no job of a sweep that an earlier version began."""
+        hydra = self._invocation.hydra
+        if self._invocation.is_job and hydra.sweeper.get("resume"):
+            file = Path(hydra.runtime.cwd, hydra.sweep.dir, SWEEP_FILE)
+            return not file.is_file() or SWEEP_MARK in json.loads(file.read_text(encoding="utf-8"))
+        return hydra.job.config_name is not None
 
     def _in_our_file(self, key: str) -> Any:
         """Return a setting as it is written in our file of the innermost option that holds it."""

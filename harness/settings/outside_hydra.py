@@ -42,6 +42,7 @@ def as_hydra_run(config: DictConfig) -> Iterator[None]:
         own.runs_dir = config.runs_dir
         with read_write(own.hydra), open_dict(own.hydra):
             own.hydra.runtime.choices = {group: own.hydra.runtime.choices[group] for group in GROUPS}
+            own.hydra.job.config_name = None  # the files and overrides are unknown, so no default gives way
             own.hydra.mode, own.hydra.runtime.output_dir = RunMode.RUN, str(Path(own.hydra.run.dir).absolute())
         make_current(own)
         yield

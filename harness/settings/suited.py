@@ -7,6 +7,9 @@ from omegaconf import OmegaConf
 
 from harness.settings.folders import CONF
 
+SWEEP_FILE = "sweep.json"  # the file with the arguments that started a sweep
+SWEEP_MARK = "defaults_give_way"  # a key of that file, which the sweeps of earlier versions lack
+
 
 @functools.cache
 def table() -> dict[str, Any]:

@@ -5,7 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
-from composed import execution, setup
+from composed import execution, setup, typed_setup
 
 from algorithms import fedbuff
 from harness.errors import UserError, WorkerFailed
@@ -139,13 +139,18 @@ def test_what_clients_send_is_compressed_and_measured():
 @pytest.mark.parametrize(
     ("compression", "words"),
     [
-        ("top_k", "algorithm.compression.error_feedback.*false.*algorithm=fedbuff"),
+        (
+            "top_k algorithm.compression.error_feedback=true",
+            "algorithm.compression.error_feedback.*false.*algorithm=fedbuff",
+        ),
         ("power_sgd", "algorithm/compression.*algorithm=fedbuff"),
     ],
 )
 def test_unsupported_compression_is_refused(compression, words):
     with pytest.raises(UserError, match=words):
-        setup("algorithm=fedbuff", *SQUARES, "hardware=sim_ethernet", f"algorithm/compression={compression}")
+        typed_setup(
+            "algorithm=fedbuff", *SQUARES, "hardware=sim_ethernet", *f"algorithm/compression={compression}".split()
+        )
 
 
 def test_a_server_that_dies_ends_the_run():

@@ -6,7 +6,7 @@ from itertools import product
 import pytest
 import torch
 from cases import only
-from composed import checked, execution, setup
+from composed import checked, execution, setup, typed_setup
 from simulated_ranks import results
 
 from algorithms.parts.mixing.graphs import Exponential, Star
@@ -109,8 +109,8 @@ def test_a_single_compressing_worker_sends_nothing():
 def test_compressed_push_sum_refuses_a_changing_graph():
     changing = [*COMPRESSED[:2], "algorithm/mixing=one_peer_exponential", "hardware=sim_ethernet"]
     with pytest.raises(UserError, match="algorithm/mixing"):
-        setup(*changing, "hardware.num_workers=4", *SMALL)
-    setup(*changing, "hardware.num_workers=2", *SMALL)  # who have but one neighbour
+        typed_setup(*changing, "hardware.num_workers=4", *SMALL)
+    typed_setup(*changing, "hardware.num_workers=2", *SMALL)  # who have but one neighbour
 
 
 def test_consensus_step_without_compression_gets_a_note():

@@ -189,7 +189,14 @@ import torch
 
 from {module} import {name} as Base
 
-sys.addaudithook(lambda event, named: event == "pickle.find_class" and open({log!r}, "a").write(f"{{named}}\\n"))
+
+def log_unpickling(event, named):
+    # The tests' own cache of YAML files keeps them as pickles.
+    if event == "pickle.find_class" and sys._getframe(1).f_globals["__name__"] != "caches":
+        open({log!r}, "a").write(f"{{named}}\\n")
+
+
+sys.addaudithook(log_unpickling)
 
 
 class Mine(Base):

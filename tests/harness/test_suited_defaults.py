@@ -1,16 +1,28 @@
 """Defaults that give way to the chosen options, and values of users that do not."""
 
+import json
+
 import pytest
+from commands import command
+from hydra.core.hydra_config import HydraConfig
 from omegaconf import OmegaConf
 
+from harness.commands.sweeps.resume import begin
+from harness.commands.tune.cases import rows_of
 from harness.compare.labels import settings
 from harness.errors import UserError
 from harness.records.manifest import manifest
+from harness.records.record import Record
 from harness.runner.check import check
+from harness.runner.run import run
 from harness.runner.setup import compose, run_info
+from harness.runner.tuned import MOST_EPOCHS, until_target
 from harness.settings.composing import composed
+from harness.settings.defaults import Defaults
 from harness.settings.folders import CONF
-from harness.settings.suited import table
+from harness.settings.invocation import Invocation, restored
+from harness.settings.outside_hydra import as_hydra_run
+from harness.settings.suited import SWEEP_FILE, SWEEP_MARK, table
 
 SIMULATED, FEW = "hardware=sim_ethernet", "problem.synthetic_samples=2000"
 ADAMW, DIGITS = "algorithm/optimizer=adamw", "problem=digits_mlp"
@@ -42,6 +54,11 @@ def typed(*overrides, config_dir=None):
         (["algorithm=ddp", ADAMW, "problem.minibatch_learning_rate=128"], 128, 10),
         (["algorithm=hogwild", DIGITS], 0.15, 10),
         (["algorithm=hogwild", DIGITS, "algorithm.batch_size=1"], 0.1, 10),
+        (["algorithm=hogwild", DIGITS, "problem.learning_rate=0.01"], 0.01, 10),
+        (["algorithm=ddp", "hardware.num_workers=1", "problem.minibatch_size=512"], 128, 10),
+        (["algorithm=pipeline", "problem.target_loss=0.05"], 0.15, 10),
+        (["algorithm=federated", ADAMW], 0.3, 10),
+        (["algorithm=ensemble", ADAMW], 0.3, 10),
     ],
 )
 def test_only_a_default_learning_rate_and_budget_give_way(overrides, rate, epochs):
@@ -98,6 +115,96 @@ def test_defaults_that_follow_the_workers_leave_an_algorithm_one_name_and_one_li
     assert [each["config"]["algorithm"]["learning_rate"] for each in manifests] == [512, 1024, 1024]
     assert all(each["name"].startswith("sim-gossip-") for each in manifests)
     assert len({frozenset(settings(each, "algorithm").items()) for each in manifests}) == 1
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"mine": "# @package _global_\nseed: 1", "by_algorithm/mine_diloco": "learning_rate: 4.0e-3"},
+        {
+            "mine": "# @package _global_\ndefaults: [base]",
+            "base": "# @package _global_\nalgorithm: {learning_rate: 4.0e-3}",
+        },
+    ],
+    ids=["by_algorithm", "inherited"],
+)
+def test_a_value_is_kept_in_every_file_that_an_experiment_brings_in(files, tmp_path):
+    (tmp_path / "experiment/by_algorithm").mkdir(parents=True)
+    for name, text in files.items():
+        (tmp_path / f"experiment/{name}.yaml").write_text(text)
+    assert typed("algorithm=diloco", config_dir=tmp_path)[0].algorithm.learning_rate == 0.3
+    assert typed("algorithm=diloco", "experiment=mine", config_dir=tmp_path)[0].algorithm.learning_rate == 4e-3
+
+
+def test_an_option_that_an_experiment_chooses_is_kept(tmp_path):
+    (tmp_path / "experiment").mkdir()
+    text = "# @package _global_\ndefaults:\n  - override /algorithm/mixing: one_peer_exponential"
+    (tmp_path / "experiment/mine.yaml").write_text(text)
+    chosen = ["algorithm=stochastic_gradient_push", "algorithm/compression=top_k", "experiment=mine", FEW]
+    with pytest.raises(UserError, match="algorithm/mixing"):
+        check(typed(*chosen, config_dir=tmp_path)[0])
+
+
+def test_a_configuration_of_hydra_compose_keeps_its_values(monkeypatch):
+    monkeypatch.setattr(HydraConfig.instance(), "cfg", None)
+    config = composed([SIMULATED, "algorithm=diloco", "algorithm.learning_rate=0.004"])
+    with as_hydra_run(config):
+        assert compose(config).algorithm.learning_rate == 4e-3
+
+
+def test_the_rows_of_a_tuning_have_the_batch_size_of_their_trials():
+    (row,), _ = rows_of(["algorithm=hogwild", DIGITS, "hardware=sim_cpu"], [], None)
+    trial = compose(row.case.config("algorithm.learning_rate=0.5"))
+    assert row.setup.algorithm.batch_size == trial.algorithm.batch_size
+
+
+def test_a_budget_that_has_given_way_does_not_limit_the_trials_of_a_tuned_baseline():
+    setup, _ = typed("algorithm=all_reduce", DIGITS)
+    assert setup.epochs == 20 and until_target(setup, 0, 1000).settings.budget.epochs == MOST_EPOCHS
+
+
+def run_in(directory, *overrides, resumes=False):
+    """Return the manifest after a run with checkpoints."""
+    quick = ["baseline=none", "tracking=files", "budget.observations=1", "target.resolution=null"]
+    saved = ["checkpoint.every_s=1000", "checkpoint.keep=1", f"runs_dir={directory.parent}"]
+    with restored():
+        config = composed([SIMULATED, *quick, *saved, *overrides], as_hydra=True)
+        Invocation.current().move_to(directory)
+        run(OmegaConf.masked_copy(config, [key for key in config if key != "hydra"]), resumes=resumes)
+    return Record(directory).manifest()
+
+
+def test_a_run_whose_workers_have_given_way_resumes(tmp_path):
+    run_in(tmp_path / "run", "algorithm=pipeline", "budget.steps=1")
+    assert run_in(tmp_path / "run", "algorithm=pipeline", "budget.steps=2", resumes=True)["num_workers"] == 2
+    assert Record(tmp_path / "run").summary()["progress/update"] == 2
+
+
+@pytest.mark.ci
+def test_a_run_from_before_defaults_gave_way_is_recognised_and_resumes_at_its_rate(tmp_path, monkeypatch):
+    chosen = ["algorithm=diloco", "hardware.num_workers=2"]
+    with monkeypatch.context() as earlier:
+        earlier.setattr(Defaults, "has", lambda defaults, key: False)
+        first = run_in(tmp_path / "run", *chosen, "budget.steps=1")
+    assert run_in(tmp_path / "run", *chosen, "budget.steps=1") == first
+    resumed = run_in(tmp_path / "run", *chosen, "budget.steps=2", resumes=True)
+    assert resumed["config"]["algorithm"] == first["config"]["algorithm"]
+    assert resumed["config"]["algorithm"]["learning_rate"] == 4e-3
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(("is_earlier", "rate"), [(False, 4e-3), (True, 0.15)])
+def test_the_remaining_jobs_of_a_sweep_have_the_defaults_that_it_began_with(is_earlier, rate, tmp_path):
+    chosen = ["algorithm=all_reduce", ADAMW, DIGITS, SIMULATED, "budget.steps=1", "baseline=none", "tracking=files"]
+    begin(tmp_path / "sweep", ["-m", *chosen, f"runs_dir={tmp_path}"], continues=False)
+    if is_earlier:
+        saved = json.loads((tmp_path / "sweep" / SWEEP_FILE).read_text())
+        del saved[SWEEP_MARK]
+        (tmp_path / "sweep" / SWEEP_FILE).write_text(json.dumps(saved))
+    done = command("-m", f"resume={tmp_path / 'sweep'}")
+    assert done.returncode == 0, done.stderr
+    (job,) = tmp_path.glob("sweep/0-*")
+    assert Record(job).manifest()["config"]["algorithm"]["learning_rate"] == rate
 
 
 def test_the_table_names_only_options_that_exist():

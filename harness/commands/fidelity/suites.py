@@ -106,7 +106,7 @@ EVERY_ALGORITHM = [
 ]
 OTHER_SIZES = [
     Case("all_reduce", 5, settings=("hardware.num_workers=1",)),
-    Case("hogwild", 1),
+    Case("hogwild", 1, settings=("algorithm.batch_size=1",)),
     *(Case(name, 3, settings=(WIDE,)) for name in ("all_reduce", "local_sgd", "gossip")),
     *(Case(name, 1, settings=(WIDE,)) for name in ("fsdp", "parameter_server")),
     Case("all_reduce", 5, "cnn"),

@@ -17,9 +17,10 @@ from harness.records.places import places_entry
 from harness.settings.arguments import FLAGS, is_override, of_hydra
 from harness.settings.folders import CONF, CONFIG_DIR, folders, shown
 from harness.settings.saved_command import SavedCommand
+from harness.settings.suited import SWEEP_FILE, SWEEP_MARK
 from harness.terminal.commands import typed
 
-FILE = "sweep.json"  # the file with the arguments that started the sweep
+FILE = SWEEP_FILE
 KEY = "resume="
 
 
@@ -38,7 +39,7 @@ def begin(directory: Path, arguments: Sequence[str], continues: bool) -> None:
     try:
         directory.mkdir(parents=True, exist_ok=True)
         values = (value.strip("'\"") for each in arguments for value in re.split("[=,]", each)[1:])
-        content = {"arguments": list(arguments), "command": _identity(arguments)}
+        content = {"arguments": list(arguments), "command": _identity(arguments), SWEEP_MARK: True}
         content |= places_entry(directory, folders(arguments)[1:], values)
         path.write_text(to_json(content, indent=2) + "\n", encoding="utf-8")
     except OSError as error:

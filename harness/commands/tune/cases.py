@@ -99,6 +99,11 @@ class Row:
         return f"{' '.join([name, *varied])} on {workers} of {hardware}"
 
 
+def set_up_trial(config: DictConfig) -> tuple[Setup, list[str]]:
+    """Return a checked setup and its notes. The other defaults are those of a run with a typed learning rate."""
+    return check(compose(config, kept=[RATE]))
+
+
 def rows_of(
     settings: Sequence[str], keys: Sequence[str], config_dir: Path | None, hidden: Sequence[str] = ()
 ) -> tuple[list[Row], list[str]]:
@@ -167,7 +172,7 @@ def _combinations(settings: Sequence[str]) -> list[list[str]]:
 
 
 def _row(case: Case, own: Sequence[str], keys: Sequence[str]) -> Row:
-    setup, _ = check(compose(case.config()))
+    setup, _ = set_up_trial(case.config())
     if reason := why_not_tunable(setup):
         raise UserError(f"nothing can be tuned, since {reason}")
     case = replace(case, is_real=setup.hardware.kind == "real")
@@ -191,7 +196,7 @@ def _cheapest(case: Case, setup: Setup) -> Case:
     for machine in (CHEAPEST, CHEAPEST[:1]):  # model parallelism needs per-operator costs, not fixed ones
         cheap = replace(case, overrides=(*rest, *machine), is_real=False).with_workers(setup.num_workers)
         try:
-            other, _ = check(compose(cheap.config()))
+            other, _ = set_up_trial(cheap.config())
         except UserError:
             continue
         if run_info(other, {}, None).pair_id == run_info(setup, {}, None).pair_id:

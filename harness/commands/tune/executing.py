@@ -8,15 +8,14 @@ from typing import Any, cast
 from omegaconf import OmegaConf
 from rich.console import Console
 
-from harness.commands.tune.cases import Case
+from harness.commands.tune.cases import Case, set_up_trial
 from harness.environment.hidden import scrubbed
 from harness.errors import UserError
 from harness.records.index import RunIndex
 from harness.records.tracking import Files
 from harness.runner.baseline import measured
-from harness.runner.check import check
 from harness.runner.run import recorded
-from harness.runner.setup import Setup, compose, run_info
+from harness.runner.setup import Setup, run_info
 from harness.runner.trial import execute
 from harness.runner.tuned import final_baseline, result_of, sequential_with, tried, until_target
 from harness.terminal.progress import Progress
@@ -45,7 +44,7 @@ def run_trial(trial: Trial) -> Result:
     own += [f"budget.steps={case.steps}", "budget.epochs=null", "target.resolution=null"] if case.steps else []
     try:
         config = case.config(*own)
-        setup, notices = check(compose(config))
+        setup, notices = set_up_trial(config)
         baseline = sequential_with(setup, trial.settings) if case.is_sequential else None
     except UserError as error:
         return Result(error=scrubbed(str(error)), is_refused=True)
