@@ -6,6 +6,7 @@ side by side in one cache line, and each nonzero is one vector operation for all
 """
 
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import numpy as np
@@ -14,10 +15,12 @@ from llvmlite import ir
 from numba import njit, types
 from numba.extending import intrinsic
 
+from harness.environment.system import allowed_cpus
 from harness.kernels.native import LINE_BYTES, prefetch
 from harness.kernels.sparse_rows import SparseRows
 
 _AHEAD = 32  # nonzeros from the prefetch of a feature's weights to their use
+_MOST_THREADS = 4
 _SUMS = 4  # independent sums of a row, as in `dot` of harness/kernels/sparse_rows.py
 
 
@@ -35,10 +38,17 @@ def compute_margins(sets: Sequence[SparseRows], models: Sequence[torch.Tensor]) 
     dtype = sets[0].values.dtype
     table = torch.zeros(sets[0].num_features, count_lanes(dtype), dtype=dtype)
     table[:, : len(models)] = torch.stack([*models]).T
-    sums = table.new_empty(_SUMS, count_lanes(dtype))
     margins = [table.new_empty(len(models), len(rows)) for rows in sets]
-    for rows, out in zip(sets, margins, strict=True):
-        _fill_margins(*(each.numpy() for each in (rows.indptr, rows.indices, rows.values, table, sums, out)))
+    threads = min(_MOST_THREADS, len(allowed_cpus()))
+
+    def fill_share(thread: int) -> None:
+        sums = table.new_empty(_SUMS, count_lanes(dtype))
+        for rows, out in zip(sets, margins, strict=True):
+            arrays = (each.numpy() for each in (rows.indptr, rows.indices, rows.values, table, sums, out))
+            _fill_margins(len(rows) * thread // threads, len(rows) * (thread + 1) // threads, *arrays)
+
+    with ThreadPoolExecutor(threads) as pool:  # the workers pause during an evaluation, so their cores are free
+        list(pool.map(fill_share, range(threads)))
     return margins
 
 
@@ -66,8 +76,10 @@ def _add_line(typing_context: Any, sums: Any, number: Any, table: Any, feature: 
 
 
 @njit(nogil=True, cache=True)
-def _fill_margins(indptr: Any, indices: Any, values: Any, table: Any, sums: Any, out: Any) -> None:
-    for row in range(out.shape[1]):
+def _fill_margins(
+    begin: int, end: int, indptr: Any, indices: Any, values: Any, table: Any, sums: Any, out: Any
+) -> None:
+    for row in range(begin, end):
         for number in range(_SUMS):
             for lane in range(sums.shape[1]):
                 sums[number, lane] = 0

@@ -208,6 +208,8 @@ class SparseLinear(NativeLoss):
         return metrics
 
     def _margins(self, rows: SparseRows, each: Sequence[torch.Tensor]) -> torch.Tensor:
+        if 1 < len(each) <= self.models_per_pass:
+            return self.together(compute_margins([rows], each)[0].double())
         margins = [rows.margins(weights) for weights in each]
         return margins[0] if len(margins) == 1 else self.together(torch.stack(margins).double())
 

@@ -14,7 +14,7 @@ from harness.environment.system import return_freed_memory
 from harness.inspection.eager import eager
 from harness.problems.base import Problem
 from harness.state.buffers import Buffers, joined_buffers, load_buffers_, mean_buffers
-from harness.state.parameters import load_parameters_, trainable
+from harness.state.parameters import flat_parameters, load_parameters_, trainable
 from harness.state.random_streams import forked_generators
 
 CPU = torch.device("cpu")
@@ -145,7 +145,11 @@ def _one_thread() -> Iterator[None]:
 
 def _together(problem: Problem, models: Sequence[nn.Module]) -> dict[str, float]:
     """Return the metrics of the mean prediction, and the means of the members' own metrics."""
-    alone = [problem.evaluate(model) for model in models]
+    if len(models) <= problem.models_per_pass:
+        begun = problem.begin_evaluations([flat_parameters(model).cpu() for model in models])
+        alone = [finish() for finish in begun]
+    else:
+        alone = [problem.evaluate(model) for model in models]
     own = {f"ensemble/member_{key.replace('/', '_')}": fmean(each[key] for each in alone) for key in alone[0]}
     return problem.evaluate_ensemble(models) | own
 

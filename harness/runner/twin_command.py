@@ -15,7 +15,6 @@ from hardware.real.linked_hosts import LinkedHosts
 from hardware.real.machine import RealMachine
 from hardware.real.torchrun import Torchrun
 from hardware.real.world.world import find_world
-from hardware.simulated.machine import Simulated
 from harness.records.accuracy import TWIN
 from harness.records.metrics import Summary
 from harness.runner.baseline import FOUND
@@ -101,6 +100,8 @@ def _undo_files(setup: Setup, arguments: list[str]) -> list[str]:
     config = composed_as_typed(arguments) if has_files else None
     if config is None:
         return []
+    from hardware.simulated.machine import Simulated  # noqa: PLC0415 - most real runs need no simulator
+
     known = {"_target_", *(each.name for each in fields(Simulated))}
     deleted = [f"~hardware.{name}" for name in config.hardware if name not in known]
     return [*deleted, "hydra.mode=RUN"] if config.hydra.mode == RunMode.MULTIRUN else deleted

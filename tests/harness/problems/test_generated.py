@@ -86,3 +86,12 @@ def test_models_evaluated_in_one_pass_get_the_same_metrics_to_the_last_bit(dtype
     for number, point in enumerate(points):
         evaluator.look_ahead(points[number:])
         assert evaluator.metrics(joined(point)[0]) == expected[number]
+
+
+def test_an_ensemble_evaluated_in_one_pass_gets_the_same_metrics_to_the_last_bit(monkeypatch):
+    problem = unchecked(*PROBLEMS["rows"], "problem.l2=0.01").problem
+    ensemble = Observation(0.0, 0.0, 1, 1, torch.randn(4, 40, generator=torch.Generator().manual_seed(0)))
+    expected = Evaluator(problem, 0).metrics(ensemble)
+    monkeypatch.setattr(sparse_linear, "_MANY_NONZEROS", 0)
+    monkeypatch.delattr(sparse_linear.SparseRows, "margins")
+    assert Evaluator(problem, 0).metrics(ensemble) == expected
