@@ -65,6 +65,8 @@ def save_adapter(model: nn.Module, name: str, base: Any, folder: Path, home: Pat
             config.base_model_name_or_path = str(Path(config.base_model_name_or_path).absolute())
         if config.task_type is None:
             mapping = {"base_model_class": type(base).__name__, "parent_library": type(base).__module__}
+    # The order of a set differs between processes and copies, and equal adapters should give equal files.
+    vars(config).update({key: sorted(value) for key, value in vars(config).items() if isinstance(value, set)})
     config.save_pretrained(folder, auto_mapping_dict=mapping)
 
 
