@@ -1,9 +1,8 @@
 """Leaves out the workers among which a model cannot be split, unless the user has chosen their number."""
 
 from harness.errors import UserError
+from harness.runner.default_workers import WORKERS
 from harness.runner.setup import Setup
-
-WORKERS = "hardware.num_workers"
 
 
 def with_workers_for_layers(setup: Setup) -> tuple[Setup, list[str]]:

@@ -19,7 +19,6 @@ from harness.core.checkpoints.attempt import Checkpointing
 from harness.core.contract.interleaving import FILE, Interleaving, read
 from harness.core.contract.loading import Loader
 from harness.core.worker.program import Ending, Program
-from harness.data_files.stamps import stamp
 from harness.errors import UserError, require
 from harness.problems.base import Problem
 from harness.problems.experts.modules import experts_in
@@ -27,14 +26,16 @@ from harness.problems.outline import model_to_look_at
 from harness.records.canonical import digest
 from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
 from harness.records.tracking import Tracking
-from harness.rules import Component, Natural, given_settings
+from harness.rules import given_settings
 from harness.runner.budget import USUAL_EPOCHS, Budget
 from harness.runner.calibrating import describe_calibration, is_calibrated, open_calibration, prepare_calibration
 from harness.runner.checkpoint_weights import copied_weights
-from harness.runner.evaluation_place import EvaluateOn, is_on_workers
+from harness.runner.default_workers import suit_workers_
+from harness.runner.evaluation_place import is_on_workers
 from harness.runner.faults import Faults
 from harness.runner.prediction import first_samples, most_samples
 from harness.runner.probing import usual_chunk, with_kernel_probes, with_probes
+from harness.runner.settings import Settings, Weights
 from harness.runner.suiting import BATCH, EPOCHS, RATE, suit_options_, suit_training_
 from harness.sampling.policies import DataPolicy, Partitioned
 from harness.settings.build import build, instantiate
@@ -44,55 +45,9 @@ from harness.settings.fake_problem import built_large_problem, built_problem
 from harness.settings.from_environment import FromEnvironment, recorded_config, settings_from_environment, with_types
 from harness.settings.invocation import Invocation
 from harness.settings.varied import for_name
-from harness.state.weights import file_in, files_of
 from harness.target import Target
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
-
-
-@dataclass(frozen=True)
-class Weights(Component):
-    """The settings for loading a run's initial weights and saving its final ones.
-
-    Args:
-        save: whether the final model is written to the run's folder.
-        load: a safetensors file to start from, a folder with model.safetensors or its shards, or a checkpoint or its
-            run; None for a new model.
-        large_bytes: the parameter bytes from which a model counts as large; None for `LARGE_MODEL_BYTES`.
-        check_memory: whether a run is refused if its models seem not to fit into this host's free memory.
-    """
-
-    save: bool = True
-    load: str | None = None
-    large_bytes: Natural | None = None
-    check_memory: bool = True
-
-    @property
-    def file(self) -> Path | None:
-        """The file to start from, or None."""
-        path = None if self.load is None else Path(self.load).expanduser().absolute()
-        return file_in(path) if path is not None and path.is_dir() else path
-
-    def version(self) -> list[str]:
-        """Return the stamps of the initial weight files; [] for a new model, which the seed identifies."""
-        return [] if self.file is None else [stamp(each) for each in files_of(self.file)]
-
-
-@dataclass(frozen=True)
-class Settings(Component):
-    """The settings of a run that belong to no component."""
-
-    seed: Natural
-    budget: Budget
-    target: Target
-    baseline: str
-    replay: str | None
-    runs_dir: str
-    weights: Weights = field(default_factory=Weights)
-    checkpoint: Checkpointing = field(default_factory=Checkpointing)
-    faults: Faults = field(default_factory=Faults)
-    evaluate_on: EvaluateOn = "auto"
-    loader: Loader = field(default_factory=Loader)
 
 
 @dataclass(frozen=True)
@@ -346,7 +301,9 @@ def compose(config: DictConfig, kept: Collection[str] = ()) -> Setup:
     try:
         defaults = Defaults(config, Invocation.current(), kept)
         suit_options_(defaults)
-        return _with_suited_training(_composed(config), defaults)
+        setup = _composed(config)
+        hardware = suit_workers_(defaults, setup.algorithm, setup.hardware, setup.num_servers)
+        return _with_suited_training(replace(setup, hardware=hardware), defaults)
     except Exception:
         with_types(settings_from_environment(config), {})  # the error may quote a value from the environment
         raise

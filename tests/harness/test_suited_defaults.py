@@ -101,6 +101,19 @@ def test_a_default_that_another_option_refuses_gives_way_unless_it_is_typed(chos
         check(typed(*overrides, default)[0])
 
 
+@pytest.mark.parametrize(
+    ("algorithm", "hardware", "offered", "used"),
+    [("parameter_server", "sim_edges", 4, 3), ("parameter_server", "sim_torus", 16, 15), ("hogwild", "sim_dgx", 16, 8)],
+)
+def test_workers_that_the_hardware_would_refuse_give_way_unless_they_are_typed(algorithm, hardware, offered, used):
+    chosen = [f"algorithm={algorithm}", f"hardware={hardware}", DIGITS]
+    setup, notes = check(typed(*chosen))
+    assert setup.num_workers == used
+    assert any(note.startswith(f"hardware.num_workers={used} replaces") for note in notes)
+    with pytest.raises(UserError):
+        check(typed(*chosen, f"hardware.num_workers={offered}"))
+
+
 def test_a_typed_problem_is_kept_where_the_default_one_gives_way():
     assert typed("algorithm=pipeline")[0].choices["problem"] == "digits_mlp"
     assert typed("algorithm=pipeline", "problem=svm")[0].choices["problem"] == "svm"
