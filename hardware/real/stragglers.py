@@ -36,5 +36,9 @@ class Straggler:
             self._spend((self._factor - 1) * (self._computed_s() - self._paid_s))
             self._paid_s = self._computed_s()
 
+    def forget_work(self) -> None:
+        """Do not sleep for the CPU time so far."""
+        self._paid_s = self._computed_s()
+
     def _computed_s(self) -> float:
         return time.thread_time() - self._clock.paused_cpu_s

@@ -20,7 +20,8 @@ class HostClock(Clock):
 
     Attributes:
         pauses: host times (begin, end) of every pause.
-        paused_cpu_s: CPU seconds that this thread spent in pauses.
+        paused_cpu_s: CPU seconds that this thread spent in pauses and in its set-up.
+        is_held: whether the worker is in its set-up, during which no fault is due.
     """
 
     kind = "wall"
@@ -30,11 +31,32 @@ class HostClock(Clock):
         self.pauses: list[tuple[float, float]] = []
         self.paused_cpu_s = 0.0
         self._paused_s = 0.0
-        self._pausing: set[int] = set()  # the threads that are inside a pause
+        self.is_held = False
+        self._setup_s = 0.0
+        self._start_cpu_s = time.thread_time()
+        self._pausing: dict[int, float] = {}  # the threads that are inside a pause, and its beginning
 
     @override
     def now(self) -> float:
-        return time.perf_counter() - self.start_s - self._paused_s - self._stopped_s()
+        return time.perf_counter() - self.start_s - self._setup_s - self._paused_s - self._stopped_s()
+
+    @property
+    @override
+    def setup_s(self) -> float:
+        return self._setup_s
+
+    def leave_out_setup(self, seconds: float) -> None:
+        """Take the first `seconds` of host time off this clock. The pauses among them are off already."""
+        until_s = self.start_s + seconds
+        paused_s = sum(min(end_s, until_s) - begin_s for begin_s, end_s in self.pauses if begin_s < until_s)
+        paused_s += sum(max(0.0, until_s - begin_s) for begin_s in [*self._pausing.values()])
+        self._setup_s = seconds - paused_s
+        self.is_held = False
+
+    def forget_cpu_time(self) -> None:
+        """Count all CPU time of this thread so far as paused."""
+        if get_ident() not in self._pausing:  # the end of the pause would count its time again
+            self.paused_cpu_s = time.thread_time() - self._start_cpu_s
 
     @property
     def is_paused(self) -> bool:
@@ -55,13 +77,13 @@ class HostClock(Clock):
         if get_ident() in self._pausing:  # a pause inside another one must not count twice
             yield
             return
-        self._pausing.add(get_ident())
-        begin_s, begin_cpu_s = time.perf_counter(), time.thread_time()
+        begin_s = self._pausing[get_ident()] = time.perf_counter()
+        begin_cpu_s = time.thread_time()
         try:
             yield
         finally:
             end_s = time.perf_counter()
-            self._pausing.remove(get_ident())
+            del self._pausing[get_ident()]
             self.pauses.append((begin_s, end_s))
             self.paused_cpu_s += time.thread_time() - begin_cpu_s
             self._paused_s += end_s - begin_s

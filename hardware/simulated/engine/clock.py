@@ -2,6 +2,8 @@
 
 from contextlib import AbstractContextManager
 
+from typing_extensions import override
+
 from hardware.simulated.engine.engine import Engine
 from harness.core.contract.clock import Clock
 
@@ -16,7 +18,12 @@ class VirtualClock(Clock):
 
     def now(self) -> float:
         """Return the virtual time of the calling activity, including all its computation so far."""
-        return self._engine.current.now()
+        return self._engine.current.now() - self._engine.origin_s
+
+    @property
+    @override
+    def setup_s(self) -> float:
+        return self._engine.origin_s
 
     def paused(self) -> AbstractContextManager[None]:
         """Let computation in this block cost no virtual time."""

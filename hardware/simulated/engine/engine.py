@@ -27,6 +27,7 @@ import simpy
 
 from hardware.simulated.engine.activity import Aborted, Activity, Died, Reason, Signal, TimedOut, abort_thread
 from hardware.simulated.engine.code_place import code_place, describe_failure, describe_waits, find_places
+from hardware.simulated.engine.environment import Environment
 from hardware.simulated.engine.own_process import (
     core_of_this_thread,
     old_objects_at_rest,
@@ -44,15 +45,6 @@ INTERRUPT_S = 0.5  # host seconds that activities get to end after Ctrl-C, befor
 END_S = 5.0  # host seconds to wait for the next activity to end after the run; then the rest are abandoned
 
 
-class _Environment(simpy.Environment):
-    """SimPy's environment with the time as a plain attribute, which is faster to read in every wait."""
-
-    __slots__ = ("_now",)  # SimPy keeps the time in this attribute
-
-
-_Environment.now = vars(_Environment)["_now"]  # type: ignore[method-assign]
-
-
 class Engine:
     """Runs activities in virtual time.
 
@@ -67,6 +59,8 @@ class Engine:
         env: SimPy's environment, in which the running activity may schedule events.
         current: the activity that holds the baton.
         deaths: virtual time at which each rank in it dies.
+        origin_s: the virtual time from which the run's clock counts.
+        held_until: happens when the times of deaths become known; None if they are known.
         died: virtual time at which ranks have died before they had finished.
         events: number of SimPy's events, actions and turns of activities so far.
         before_turn: is called with the rank of each activity that gets the baton.
@@ -82,11 +76,13 @@ class Engine:
         mortal: bool = False,
         named: Callable[[int], str] = "rank {}".format,
     ) -> None:
-        self.env = _Environment(0.0)  # a float, since an integer time would make numba compile its functions again
+        self.env = Environment(0.0)  # a float, since an integer time would make numba compile its functions again
         self.current: Activity
         self.deaths, self._mortal, self.named = deaths or {}, mortal or bool(deaths), named
         self.died: dict[int, float] = {}
         self.events = 0
+        self.origin_s = 0.0
+        self.held_until: Signal | None = None
         self.before_turn: Callable[[int], None] | None = None
         self.after_turn: Callable[[], None] | None = None
         self.activities: list[Activity] = []
@@ -116,9 +112,14 @@ class Engine:
         self.activities.append(activity)
         self._alive += 1
         self._put(start_s, rank, activity)
-        if rank in self.deaths:
-            activity.dies_s = self._put(self.deaths[rank], rank, activity)  # rounded as SimPy's clock rounds it
+        self.schedule_death(activity)
         return activity
+
+    def schedule_death(self, activity: Activity) -> None:
+        """Let an activity die at the time that `deaths` has for its rank."""
+        activity.dies_s = self.deaths.get(activity.rank, float("inf"))
+        if activity.dies_s < float("inf"):
+            activity.dies_s = self._put(activity.dies_s, activity.rank, activity)  # rounded as SimPy's clock rounds it
 
     def run(self, look: Callable[[], None], stop: Callable[[], None] = lambda: None) -> None:
         """Run all activities to their end.
@@ -325,7 +326,7 @@ class Engine:
                     env.step()
             except simpy.core.EmptySchedule:
                 waits = describe_waits(self.activities)
-                self._fail(WorkerFailed(f"deadlock at {env.now:.6g} s of virtual time: {waits}"))
+                self._fail(WorkerFailed(f"deadlock at {env.now - self.origin_s:.6g} s of virtual time: {waits}"))
             except Exception as error:  # raised by an event, not by the activity that happens to run it
                 self._fail(describe_failure(error, "the simulation failed"))
         unfinished = (each for each in self.activities if each.thread is not None and not each.finished)
@@ -355,7 +356,7 @@ class Engine:
         except Aborted:
             assert self._stopping
         except Died:
-            activity.waits_for = f"nothing: it died at {activity.dies_s:.6g} s"
+            activity.waits_for = f"nothing: it died at {activity.dies_s - self.origin_s:.6g} s"
             self.died[activity.rank] = activity.dies_s
         except BaseException as error:
             self._fail(describe_failure(error, f"{activity.name} failed"))

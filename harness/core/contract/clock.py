@@ -8,11 +8,18 @@ from abc import ABC, abstractmethod
 from contextlib import AbstractContextManager
 from typing import ClassVar
 
+SETUP_S = "time/setup_s"  # rank 0 reports the set-up under this key
+
 
 class Clock(ABC):
     """Measures the seconds since training began."""
 
     kind: ClassVar[str]  # "wall" or "virtual"
+
+    @property
+    def setup_s(self) -> float:
+        """The seconds of set-up that `now` leaves out."""
+        return 0.0
 
     @abstractmethod
     def now(self) -> float:
