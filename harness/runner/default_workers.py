@@ -28,7 +28,7 @@ def suit_workers_(defaults: Defaults, algorithm: Algorithm, hardware: Hardware, 
 
 def _can_connect(hardware: Hardware, num_ranks: int) -> bool:
     try:
-        hardware.known_settings.network.wires(num_ranks)
+        hardware.known_settings.network.check(num_ranks)
     except UserError:
         return False
     return True

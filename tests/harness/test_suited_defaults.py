@@ -3,6 +3,7 @@
 import json
 
 import pytest
+import torch
 from commands import command
 from hydra.core.hydra_config import HydraConfig
 from omegaconf import OmegaConf
@@ -107,11 +108,22 @@ def test_a_default_that_another_option_refuses_gives_way_unless_it_is_typed(chos
 )
 def test_workers_that_the_hardware_would_refuse_give_way_unless_they_are_typed(algorithm, hardware, offered, used):
     chosen = [f"algorithm={algorithm}", f"hardware={hardware}", DIGITS]
-    setup, notes = check(typed(*chosen))
+    setup, notes = check(typed(*chosen)[0])
     assert setup.num_workers == used
     assert any(note.startswith(f"hardware.num_workers={used} replaces") for note in notes)
     with pytest.raises(UserError):
-        check(typed(*chosen, f"hardware.num_workers={offered}"))
+        check(typed(*chosen, f"hardware.num_workers={offered}")[0])
+
+
+def test_the_default_rate_of_logistic_regression_gives_way_to_the_curvature_of_other_data():
+    chosen = ["algorithm=all_reduce", "problem.synthetic_samples=600", "problem.synthetic_features=200"]
+    setup = typed(*chosen)[0]
+    rows = setup.problem.rows
+    dense = torch.zeros(len(rows), 200)
+    dense[torch.repeat_interleave(rows.indptr.diff()), rows.indices.long()] = rows.values
+    curvature = float(torch.linalg.eigvalsh(dense.T @ dense / len(rows) / 4)[-1])
+    assert 1 / curvature < setup.algorithm.learning_rate <= 2 / curvature < 128
+    assert typed(*chosen, "algorithm.learning_rate=128")[0].algorithm.learning_rate == 128
 
 
 def test_a_typed_problem_is_kept_where_the_default_one_gives_way():
