@@ -16,8 +16,10 @@ from tempfile import TemporaryDirectory
 
 import plotly.graph_objects as go
 
+import twinclock
 from experiments.manual.examples import Example, examples, write_files
 from experiments.pictures import save
+from harness.compare.plots.catalogue import overview
 from harness.compare.plots.style import titled
 from harness.errors import UserError, require
 from harness.terminal.console import status_of
@@ -61,6 +63,13 @@ def figure_of(report: Path, heading: str) -> go.Figure:
     return go.Figure(figures[int(number)]).update_layout(titled(title))
 
 
+def draw_picture(name: str, report: Path) -> go.Figure:
+    """Return the figure of a report for a picture of the manual. `both_clocks` has the report's four first panels."""
+    if name == "both_clocks":
+        return overview(twinclock.compare(report.parent).figures)
+    return figure_of(report, HEADINGS[name])
+
+
 def refresh(page: Path, kinds: list[str]) -> None:
     """Run the examples of these kinds in a new folder, and write their output and pictures."""
     with TemporaryDirectory() as name:
@@ -76,7 +85,7 @@ def refresh(page: Path, kinds: list[str]) -> None:
             page.write_text(text, encoding="utf-8")
             for picture in map(page.parent.joinpath, example.pictures):
                 report = max(folder.rglob("report.html"), key=lambda path: path.stat().st_mtime)
-                save(figure_of(report, HEADINGS[picture.stem]), picture)
+                save(draw_picture(picture.stem, report), picture)
 
 
 def main(kinds: list[str]) -> int:

@@ -7,7 +7,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-EXAMPLE = re.compile(r"^```sh\n(twinclock [^`]*)\n```\n```text\n([^`]*)```\n((?:!\[.*\)\n|\n)*)", re.M)
+EXAMPLE = re.compile(
+    r"^```sh\n((?:twinclock|python run.py) [^`]*)\n```\n```text\n([^`]*)```\n((?:!\[.*\)\n|\n)*)", re.M
+)
 FILE = re.compile(r"^`(my_study/\S+)`\n```\w+\n(.*?)```", re.M | re.S)
 LABEL = re.compile(r"  (\S+(?: \S+)*?)  ")  # of a line of a summary
 
@@ -35,7 +37,7 @@ class Example(NamedTuple):
     def arguments(self, folder: Path) -> Iterator[list[str]]:
         """Yield the arguments that a shell in this folder would pass to `twinclock`, for each command in turn."""
         for line in self.commands.replace("\\\n", "").splitlines():
-            words = shlex.split(line, comments=True)[1:]
+            words = shlex.split(line.replace("python run.py", "twinclock run"), comments=True)[1:]
             yield [each for word in words for each in sorted(glob.glob(word, root_dir=folder)) or [word]]
 
     def excerpt(self, output: str) -> str:
