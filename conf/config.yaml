@@ -27,6 +27,7 @@ target:
   mode: auto  # min if the metric is to fall, max if it is to rise; auto goes by its name
   resolution: 0.02  # the crossing is located to this fraction of its samples, by extra evaluations; null for none
 evaluate_on: auto  # who evaluates and saves the model: workers, on their devices and shards, or main, from snapshots; auto: workers if it is large
+evaluate_replicas: false  # in a decentralised run, also evaluate each replica's own model, and report the mean and the worst
 loader:  # how real workers read their batches, in the words of torch's DataLoader (docs/guides/data.md)
   num_workers: 0  # loader processes of each worker; 0: it reads its batches itself
   prefetch_factor: 2  # batches that each of them reads ahead

@@ -3,7 +3,7 @@
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, ClassVar, Literal
 
@@ -14,6 +14,7 @@ from harness.core.contract.preflight import Axis
 from harness.core.worker.program import Program
 from harness.errors import UserError, require
 from harness.rules import Component, Count, shared_settings
+from harness.target import EXCHANGE
 
 MEMORY_POLICIES = r"first_touch|interleave|bind:(\d+)"  # see hardware/real/cores/placement.py
 PinPolicy = Literal["spread", "fill", "siblings"]  # see `hardware.real.cores.topology.Topology.seats`
@@ -247,6 +248,16 @@ class Hardware(Component, ABC):
     def even(self) -> "Hardware":
         """Return this hardware without stragglers, jitter, deaths and background traffic, as predictions assume."""
         return self
+
+    def without_stragglers(self) -> "Hardware":
+        """Return this hardware without the stragglers, slowdowns and deaths that its settings inject."""
+        injected = {each.name for each in fields(self)} & {"stragglers", "slowdowns", "deaths"}
+        healthy: dict[str, Any] = {name: {} for name in injected if getattr(self, name)}
+        return replace(self, **healthy) if healthy else self
+
+    def time_averaging(self, program: Program, execution: Execution, start_s: float) -> float | None:
+        """Return the seconds of averaging the replicas at a time of an execution (`averaging.py`); None if unknown."""
+        return execution.metrics.get(EXCHANGE)
 
     def check_timed(self, large: Program) -> None:
         """Predict `large`, a program with fake tensors, and refuse it if its times cannot serve another program.

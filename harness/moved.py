@@ -393,6 +393,7 @@ MOVED = {
     "harness.terminal.commands:COMMANDS": "harness.commands.dispatch:COMMANDS",
     "harness.terminal.commands:END": "harness.commands.dispatch:END",
     "harness.terminal.commands:main": "harness.commands.dispatch:main",
+    "harness.terminal.summary:KEY": "harness.terminal.primitives:KEY",
     "harness.tracking": "harness.records.tracking",
     "harness.tracking:FINISH_TIMEOUT_S": "harness.records.wandb_runs:FINISH_TIMEOUT_S",
     "harness.tracking:INIT_TIMEOUT_S": "harness.records.wandb_runs:INIT_TIMEOUT_S",

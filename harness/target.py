@@ -12,16 +12,22 @@ import math
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from statistics import median_low
 from typing import Any, Literal, TypeVar
 
 from harness.errors import require
 from harness.rules import Component
 
 LOSS = "train/loss"
+EXCHANGE = "time/exchange_s"  # a row has this key if its model is an average that the workers would still have to form
 # A crossing is rough if the evaluations around it are further apart than this fraction of the samples so far.
 ROUGH = 0.05
+# A run has lost its target if most evaluations from the crossing on, or the last one, miss it by more than these
+# fractions of the initial gap. Smaller misses are the usual noise of SGD.
+LOST_MOSTLY = 0.025
+LOST_AT_END = 0.1
 KEYS: tuple[str, ...] = ("target/value", "target/metric", "target/mode", "target/reached", "target/time_s")
-KEYS += ("target/samples_per_s",)
+KEYS += ("target/samples_per_s", "target/exchange_s", "target/lost")
 KEYS += ("target/advice", "target/uncertainty_frac", "stat/epochs_to_target", "stat/steps_to_target")
 
 _RISING = re.compile(
@@ -92,8 +98,8 @@ class Target(Component):
     def summary(self, rows: Sequence[_Row], probes: Sequence[_Row] = ()) -> dict[str, Any]:
         """Return when the target was first reached (docs/reference/metrics.md); nothing if there is no target.
 
-        Time, samples and steps are interpolated by the same fraction. A target met by the initial model has time 0 and
-        no rate.
+        Time, samples and steps are interpolated by the same fraction, but not inside the first update that changes the
+        model, before whose end nobody has a better one. A target met by the initial model has time 0 and no rate.
 
         Args:
             rows: the history. It is used only if no probe meets the target.
@@ -110,16 +116,32 @@ class Target(Component):
         if pair is None:
             return found | {"target/reached": False}
         before, after = pair
-        fraction = 1.0 if before is after else self.gap(before) / (self.gap(before) - self.gap(after))
+        is_exact = after.get("progress/update", math.inf) - before.get("progress/update", 0) <= 1
+        # The first probe of minibatches follows one step, whatever updates a server has counted since.
+        is_exact |= bool(probes) and after is probes[0] and after["progress/update"] < after["progress/sample"]
+        is_first_change = before is after or (is_exact and self.gap(before) == self.gap(rows[0]))
+        fraction = 1.0 if is_first_change else self.gap(before) / (self.gap(before) - self.gap(after))
         at = {axis: before.get(axis, 0) + fraction * (after.get(axis, 0) - before.get(axis, 0)) for axis in _AXES}
+        # If the replicas are equal after the crossing, the interpolated time has a fraction of their exchange already.
+        if exchange_s := after.get(EXCHANGE, (1 - fraction) * before.get(EXCHANGE, 0.0)):
+            found["target/exchange_s"] = exchange_s
+            at["time/run_s"] += exchange_s
         found |= {"target/reached": True, "target/time_s": at["time/run_s"]}
         found |= {"stat/epochs_to_target": at["progress/epoch"], "stat/steps_to_target": at["progress/update"]}
         if at["time/run_s"] > 0 and at["progress/sample"] > 0:
             found["target/samples_per_s"] = at["progress/sample"] / at["time/run_s"]
-            is_exact = after.get("progress/update", math.inf) - before.get("progress/update", 0) <= 1
             width = 0 if is_exact else after["progress/sample"] - before["progress/sample"]
             found["target/uncertainty_frac"] = width / at["progress/sample"]
+            later = {row["progress/sample"]: row for row in in_order(rows, probes)}
+            if self.is_lost(rows[0], [row for samples, row in later.items() if samples >= after["progress/sample"]]):
+                found["target/lost"] = True
         return found
+
+    def is_lost(self, initial: _Row, later: Sequence[_Row]) -> bool:
+        """Return whether a run only touched the target, given its evaluations from the crossing on."""
+        whole = self.gap(initial)
+        gaps = [math.inf if math.isnan(self.gap(row)) else self.gap(row) for row in later if self.metric in row]
+        return whole > 0 and bool(gaps) and (median_low(gaps) > LOST_MOSTLY * whole or gaps[-1] > LOST_AT_END * whole)
 
     def _around(self, rows: Sequence[_Row]) -> tuple[_Row, _Row] | None:
         """Return the first row that meets the target and the row before it, or None."""

@@ -19,6 +19,7 @@ from hardware.simulated.devices.mixed import check_kinds, device_of, keeps_kinds
 from hardware.simulated.devices.pace import Pace
 from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.engine.engine import Engine
+from hardware.simulated.execution.averaging import simulate_averaging_s
 from hardware.simulated.execution.deaths import death_metrics, look_at_the_end
 from hardware.simulated.execution.real_values import RealValues, release_threads
 from hardware.simulated.execution.restarts import kill_at, since
@@ -187,6 +188,10 @@ class Simulated(Hardware):
         steady = replace(self, compute=replace(self.compute, jitter="none"), compute_from_rank=others)
         network = replace(self.network, background={}, changes={})
         return replace(steady, network=network, stragglers={}, slowdowns={}, deaths={})
+
+    @override
+    def time_averaging(self, program: Program, execution: Execution, start_s: float) -> float:
+        return simulate_averaging_s(self, program, start_s)
 
     @override
     def check_timed(self, large: Program) -> None:

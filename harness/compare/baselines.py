@@ -134,7 +134,7 @@ def _cell(runs: Sequence[Run]) -> Cell:
 
 def _order(cell: Cell) -> tuple[int, float, float]:
     """Return the sort key of a setting. Settings that never reach the target are ordered by throughput."""
-    seeds = {run.seed for run in cell.runs if _TIME in run.summary}
+    seeds = {run.seed for run in cell.runs if _TIME in run.summary and not run.has_lost_target}
     time, rate = (quantity(cell, partial(value, key=key)) for key in (_TIME, "perf/samples_per_s"))
     return -len(seeds), time.value if time else math.inf, -rate.value if rate else 0.0
 

@@ -27,6 +27,7 @@ Row = dict[str, Any]
 Summary = dict[str, Any]
 
 TARGET_KEYS = KEYS
+TIMING_FACTOR = "speedup/timing_factor"  # the median speedup of repeated timings, divided by that of the recorded times
 COMMON_KEYS: tuple[str, ...] = ("speedup/time_to_common_value", "stat/efficiency_at_common_value")
 COMMON_KEYS += ("target/common_value", "target/common_uncertainty_frac")
 
@@ -161,7 +162,8 @@ def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None =
 
     If both reached the target, throughput is samples to the target per second to the target, so that the identity in
     this module's docstring holds exactly; otherwise it is measured over the whole runs, and the keys of the target are
-    absent. `speedup/throughput_over` says which: "target" or "run".
+    absent. `speedup/throughput_over` says which: "target" or "run". If the run was timed again beside this baseline,
+    the speedups are the medians of these timings.
 
     Args:
         baseline: summary of the sequential run, as recorded (with `run/id`, `run/name` and `run/kind`).
@@ -172,7 +174,9 @@ def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None =
     """
     found = baseline_entries(baseline)
     over, ratio = _throughput(summary, baseline)
+    factor = summary.get(TIMING_FACTOR, 1.0) if summary.get("speedup/baseline_id") == baseline["run/id"] else 1.0
     if ratio is not None:
+        ratio *= factor
         found |= {
             "speedup/throughput": ratio,
             "speedup/throughput_over": over,
@@ -180,7 +184,7 @@ def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None =
             "speedup/baseline_s": baseline["target/time_s" if over == "target" else "time/run_s"],
         }
     if over == "target":
-        found["speedup/time_to_target"] = baseline["target/time_s"] / summary["target/time_s"]
+        found["speedup/time_to_target"] = factor * baseline["target/time_s"] / summary["target/time_s"]
         found["stat/efficiency_ratio"] = baseline["stat/epochs_to_target"] / summary["stat/epochs_to_target"]
         product = found["speedup/throughput"] * found["stat/efficiency_ratio"]
         assert math.isclose(found["speedup/time_to_target"], product, rel_tol=1e-9), (found, product)

@@ -44,13 +44,14 @@ def _passes(setup: Setup) -> int:
 
 def in_sequence(setup: Setup) -> Setup:
     """Return the setup of the same algorithm on one worker, without parallelism or data servers."""
-    return replace(alone(setup), hardware=setup.hardware.sequential(), data=setup.data.at_hand())
+    return replace(alone(setup), hardware=setup.hardware.without_stragglers().sequential(), data=setup.data.at_hand())
 
 
 def alone(setup: Setup) -> Setup:
-    """Return the setup of the same algorithm with one worker, without checkpoints and faults."""
+    """Return the setup of the same algorithm with one healthy worker, without checkpoints and faults."""
     # The baseline gets the same number of samples as the run.
     budget = replace(setup.settings.budget, epochs=setup.epochs, steps=None, tokens=None)
     settings = replace(setup.settings, budget=budget, replay=None, weights=replace(setup.settings.weights, save=False))
-    settings = replace(settings, checkpoint=Checkpointing(), faults=Faults())
-    return replace(setup.with_workers(1), algorithm=scheduled_by_samples(setup), settings=settings)
+    settings = replace(settings, checkpoint=Checkpointing(), faults=Faults(), evaluate_replicas=False)
+    healthy = replace(setup, hardware=setup.hardware.without_stragglers())
+    return replace(healthy.with_workers(1), algorithm=scheduled_by_samples(setup), settings=settings)

@@ -1,5 +1,6 @@
 """Joins the snapshots of workers into models, and evaluates these off the clock."""
 
+import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
@@ -19,6 +20,7 @@ from harness.state.random_streams import forked_generators
 
 CPU = torch.device("cpu")
 CHUNK = 2**17  # how many elements of the snapshots are in memory at a time while they are joined
+ROUNDINGS = 2  # models count as equal if their relative distance is at most this many times the machine epsilon
 FEWEST_AHEAD = 3  # a pass for several models takes as long as two or three passes for one
 
 Point = list[Observation]  # the snapshots of one evaluation point: the run's model, or one from each worker
@@ -239,7 +241,9 @@ def _of_all(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]
         models = torch.stack([_read(seen.parameters[start : start + step]) for seen in own])
         mean = average[start : start + step] = models.mean(dim=0)
         distances += (models - mean).double().square().sum(dim=1)
-    return average, {"stat/consensus_distance": float(distances.mean())}
+    rounding = ROUNDINGS * min(torch.finfo(average.dtype).eps, torch.finfo(torch.float32).eps) * float(average.norm())
+    distance = float(distances.mean())
+    return average, {"stat/consensus_distance": 0.0 if distance**0.5 <= rounding < math.inf else distance}
 
 
 def _buffers_of_all(own: Sequence[Observation]) -> dict[int, Buffers]:

@@ -39,6 +39,15 @@ def is_on_workers(
     return not reason
 
 
+def check_own_models(wanted: EvaluateOn, algorithm: Algorithm) -> None:
+    """Refuse `evaluate_replicas=true` if the main process would get no snapshots of the replicas' own models."""
+    needs = "evaluate_replicas=true needs a snapshot of each replica's own model"
+    if wanted == "workers":
+        raise UserError(f"{needs}, and evaluate_on=workers takes none: set evaluate_on=main")
+    if algorithm.known_settings.evaluate == "outer":
+        raise UserError(f"{needs}, and algorithm.evaluate=outer takes none: set algorithm.evaluate=mean")
+
+
 def _why_not(algorithm: Algorithm, problem: Problem, data: DataPolicy, choices: Mapping[str, str]) -> str:
     if not algorithm.observes_together:
         return f"the workers of algorithm={choices['algorithm']} do not stop after the same step"

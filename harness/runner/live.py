@@ -21,6 +21,7 @@ from harness.runner.cancelling import Cancelled, Cancelling
 from harness.runner.curves import Curves
 from harness.runner.evaluation import CPU, Evaluator, Point, joined, points, stamp_of
 from harness.runner.probes import Probes
+from harness.runner.replicas import evaluate_replicas
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
 
@@ -76,7 +77,14 @@ class Live(Monitor):
         self._initial_metrics: Mapping[str, float] | None = None
         evaluate, target = self.evaluator.metrics, setup.settings.target
         self.probes = Probes(
-            target, grid, setup.num_workers, evaluate, self.initial_metrics, self._probe_row, self.evaluator.look_ahead
+            target,
+            grid,
+            setup.num_workers,
+            evaluate,
+            self.initial_metrics,
+            self._probe_row,
+            self.evaluator.look_ahead,
+            must_hold=setup.stop_epochs < math.inf,
         )
         self._probing: ThreadPoolExecutor | None = None
 
@@ -291,6 +299,8 @@ class Live(Monitor):
             model, spread = joined(point)
             are_own = self._setup.algorithm.known_settings.evaluate != "outer"
             values = self.evaluator.metrics(model) | (spread if are_own else {})
+            if spread and self._setup.settings.evaluate_replicas:
+                values |= evaluate_replicas(self._setup, point, self.evaluator.metrics)
         self._metrics[_key(point)] = values
         del self._waiting[0]
         return stamp_of(point)

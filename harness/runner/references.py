@@ -4,7 +4,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from harness.environment.hidden import scrubbed
-from harness.records.metrics import Row, Summary, compare, compare_at_common_value, retarget, time_to_best
+from harness.records.metrics import (
+    TIMING_FACTOR,
+    Row,
+    Summary,
+    compare,
+    compare_at_common_value,
+    retarget,
+    time_to_best,
+)
 from harness.records.outcome import Outcome
 from harness.runner.advice import baseline_advice
 from harness.target import Target, in_order
@@ -94,6 +102,8 @@ class References:
             found |= time_to_best(own.rows, baseline.rows)
         if baseline.extent == "full" and "speedup/throughput" in found and "speedup/time_to_target" not in found:
             found |= compare_at_common_value(own.rows, baseline.rows, Target.of(own.summary))
+            if "speedup/time_to_common_value" in found:
+                found["speedup/time_to_common_value"] *= own.summary.get(TIMING_FACTOR, 1.0)
         if baseline.extent == "full" and self.baseline and own.summary.get("target/reached"):
             at_target = retarget(baseline.summary, baseline.rows, target_loss)
             if not at_target["target/reached"]:

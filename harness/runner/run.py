@@ -38,6 +38,7 @@ from harness.runner.restarting import (
     what_to_do,
 )
 from harness.runner.resuming import identity_entries, resumed
+from harness.runner.retiming import time_again
 from harness.runner.run_folder import leave_nothing
 from harness.runner.setup import Setup, compose, compose_again, run_info
 from harness.runner.slowdown import explained
@@ -287,19 +288,35 @@ def _with_references(
     if not setup.settings.budget.may_end_early:
         references = find_references(setup, index, progress, tuned, kept)
         outcome = execute(setup, info, info.name, progress, curves)
-        return outcome, confirmed(references, outcome, setup, index, progress, kept)
+        references = confirmed(references, outcome, setup, index, progress, kept)
+        return _add_timings(outcome, setup, references, tuned, progress), references
     outcome = execute(setup, info, info.name, progress, curves)
     if outcome.failure is not None:
         return outcome, None
     setup = as_long_as(setup, outcome)
     try:
         references = find_references(setup, index, progress, tuned, kept, outcome)
-        return outcome, confirmed(references, outcome, setup, index, progress, kept)
+        references = confirmed(references, outcome, setup, index, progress, kept)
+        return _add_timings(outcome, setup, references, tuned, progress), references
     except WorkerFailed as failure:
         progress.say(f"note: there is no speedup, since {failure}")
         return outcome, None
     except (UserError, KeyboardInterrupt) as failure:
         return replace(outcome, failure=failure), None
+
+
+def _add_timings(
+    outcome: Outcome, setup: Setup, references: References | None, tuned: Setup | None, progress: Progress
+) -> Outcome:
+    """Return the outcome with repeated timings of the run and its baseline. Its results outlast any failure of them."""
+    if outcome.failure is None and references is not None and references.baseline is not None:
+        try:
+            outcome.summary.update(time_again(setup, outcome.summary, references.baseline, tuned, progress))
+        except KeyboardInterrupt:
+            return replace(outcome, was_told_to_stop=True)
+        except Exception as error:
+            progress.say(f"note: the speedup rests on one timing, since a repetition failed: {error}")
+    return outcome
 
 
 def _index(setup: Setup) -> RunIndex:

@@ -57,3 +57,4 @@ class Settings(Component):
     faults: Faults = field(default_factory=Faults)
     evaluate_on: EvaluateOn = "auto"
     loader: Loader = field(default_factory=Loader)
+    evaluate_replicas: bool = False

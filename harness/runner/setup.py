@@ -30,12 +30,13 @@ from harness.rules import given_settings
 from harness.runner.budget import USUAL_EPOCHS, Budget
 from harness.runner.calibrating import describe_calibration, is_calibrated, open_calibration, prepare_calibration
 from harness.runner.checkpoint_weights import copied_weights
-from harness.runner.default_workers import suit_workers_
-from harness.runner.evaluation_place import is_on_workers
+from harness.runner.default_workers import WORKERS, suit_workers_
+from harness.runner.evaluation_place import check_own_models, is_on_workers
 from harness.runner.faults import Faults
 from harness.runner.prediction import first_samples, most_samples
 from harness.runner.probing import usual_chunk, with_kernel_probes, with_probes
 from harness.runner.settings import Settings, Weights
+from harness.runner.stable_rate import suit_rate_to_data_
 from harness.runner.suiting import BATCH, EPOCHS, RATE, suit_options_, suit_training_
 from harness.sampling.policies import DataPolicy, Partitioned
 from harness.settings.build import build, instantiate
@@ -59,6 +60,7 @@ class Setup:
         invocation: how the run was started.
         calibration: see `RunInfo`.
         stop_epochs: the epoch count at which a run with `budget.until_target` is given up, such as a hopeless trial.
+            Only the runs of a tuning have one. They train a little beyond the target, to show that they hold it.
         timed_as: the large model whose step times, bytes and memory are charged; None to charge the run's own problem.
         from_environment: the settings that read environment variables.
         suited: the defaults that have given way to the chosen options, each with a note for the user, or with "".
@@ -154,6 +156,9 @@ class Setup:
         Raises:
             UserError: if `evaluate_on=workers`, and the workers cannot evaluate.
         """
+        if self.settings.evaluate_replicas and self.algorithm.decentralised:
+            check_own_models(self.settings.evaluate_on, self.algorithm)
+            return False
         parts = self.algorithm, self.problem, self.data, self.hardware
         return is_on_workers(self.settings.evaluate_on, *parts, self.choices)
 
@@ -318,6 +323,9 @@ def _with_suited_training(setup: Setup, defaults: Defaults) -> Setup:
     """Return the setup with a default batch size, learning rate and budget that suit its optimizer and hardware."""
     algorithm, budget, config = setup.algorithm, setup.settings.budget, defaults.config
     suit_training_(defaults, algorithm, setup.hardware, lambda: setup.num_workers)
+    suit_rate_to_data_(defaults, algorithm, setup.problem)
+    if WORKERS in defaults.notes:
+        setup = replace(setup, hardware=_component(config, "hardware", Hardware))
     if RATE in defaults.notes:
         algorithm = replace(algorithm, learning_rate=config.algorithm.learning_rate)
     if BATCH in defaults.notes:
@@ -325,7 +333,7 @@ def _with_suited_training(setup: Setup, defaults: Defaults) -> Setup:
     if EPOCHS in defaults.notes:
         budget = replace(budget, epochs=config.budget.epochs)
     setup = replace(setup, algorithm=algorithm, settings=replace(setup.settings, budget=budget), suited=defaults.notes)
-    is_free = algorithm.splits_model and not setup.hardware.joins_world and defaults.has("hardware.num_workers")
+    is_free = algorithm.splits_model and not setup.hardware.joins_world and defaults.has(WORKERS)
     return replace(setup, has_default_workers=is_free)
 
 
@@ -338,6 +346,7 @@ def _composed(config: DictConfig) -> Setup:
     top = {key: config[key] for key in ("seed", "baseline", "replay", "runs_dir")}
     # A user's copy of an earlier config.yaml may lack settings that were added later.
     top["evaluate_on"] = config.get("evaluate_on", "auto")
+    top["evaluate_replicas"] = config.get("evaluate_replicas", False)
     top |= {key: instantiate(cls, _plain(config, key), key) for key, cls in SECTIONS.items() if key in config}
     settings = instantiate(Settings, top, "")
     if settings.weights.load is not None and not components["problem"].is_fake:
@@ -348,6 +357,8 @@ def _composed(config: DictConfig) -> Setup:
         components["problem"] = components["problem"].starting_from(settings.weights.file)
     if settings.weights.large_bytes is not None:
         components["problem"] = components["problem"].large_from(settings.weights.large_bytes)
+    if settings.target.metric.startswith("eval/"):
+        components["problem"] = components["problem"].with_test_target()
     choices = {group: option for group, option in invocation.choices.items() if group in GROUPS}
     if config.get("timed_as") is not None:
         choices["timed_as"] = invocation.choices.get("problem@timed_as") or "another model"

@@ -25,6 +25,7 @@ from harness.runner.curves import Curves
 from harness.runner.evaluation import Evaluator, Point, averaged, evaluate, joined
 from harness.runner.live import Live
 from harness.runner.prediction import with_predicted_rates
+from harness.runner.replicas import add_exchanges_
 from harness.runner.resume_rules import how_to_go_back
 from harness.runner.setup import Setup
 from harness.runner.stream_check import for_epochs
@@ -36,7 +37,7 @@ from harness.terminal.progress import Progress
 
 __all__ = ["Outcome", "averaged", "evaluate", "execute", "failed", "missing"]
 
-_TIMED = ("time/", "perf/", "goodput/", "target/time", "target/advice")
+_TIMED = ("time/", "perf/", "goodput/", "target/time", "target/exchange", "target/advice")
 
 
 def failed(info: RunInfo, failure: BaseException) -> Outcome:
@@ -85,6 +86,7 @@ def execute(
     execution.observations = [seen for seen in execution.observations if not seen.is_probe]
     trains, rows, probes = live.trains, live.rows, live.probes.rows
     target = setup.settings.target if trains else Target(None)
+    add_exchanges_(setup, program, execution, rows, probes)
     summary = summarise(execution, rows, problem.num_samples, setup.num_workers, target, probes)
     if execution.failure is None:
         summary = _over_all_attempts(summary, attempts, problem.num_samples)

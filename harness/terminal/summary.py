@@ -11,12 +11,8 @@ from harness.target import ROUGH, Target, is_rough
 from harness.terminal.goodput import goodput
 from harness.terminal.numbers import seconds, written
 from harness.terminal.predicted import known_error, period, pipeline, predicted, server, timed_as
+from harness.terminal.primitives import primitives
 
-KEY = (  # the legend of the table of primitives; its last line is for virtual time only
-    "  each time is that of the slowest worker; in push and pull worker 0 serves the others one by one (sync)",
-    "  or all at once (async)",
-    "  in virtual time a CPU starts a message at no cost",
-)
 SHORT_S = 0.05  # the speed of a baseline with less wall time than this is mostly noise
 DISTURBED = 0.1  # a run is disturbed if a worker loses this fraction of its time to other programs
 
@@ -33,6 +29,7 @@ def show(console: Console, title: str, summary: dict[str, Any], files: str, trac
         ("timed as", timed_as(summary)),
         ("target", _target(summary)),
         ("metrics", _metrics(summary)),
+        ("replicas", _replicas(summary)),
         ("advice", summary.get("target/advice") or summary.get("speedup/advice", "")),
         ("warning", summary.get("run/warning", "")),
         ("changed", summary.get("run/changes", "")),
@@ -53,6 +50,7 @@ def show(console: Console, title: str, summary: dict[str, Any], files: str, trac
         ("uneven", _uneven(summary)),
         ("search", _search(summary)),
         ("speedup", _speedup(summary)),
+        ("spread", _spread(summary)),
         ("baseline", _baseline(summary)),
         ("alone", _alone(summary)),
         ("slower", summary.get("speedup/cause", "")),
@@ -76,28 +74,6 @@ def show_lines(console: Console, title: str, lines: Iterable[tuple[str, str]]) -
             console.print(Text.assemble("  ", (f"{label:<10}", "bold"), "  ", text), soft_wrap=True)
 
 
-def primitives(summary: dict[str, Any]) -> list[str]:
-    r"""Return the lines of the table of primitives, with the times of the slowest worker; empty if none were timed.
-
-    >>> times = {"sync_s_max": 2e-5, "issue_s_max": 1e-6, "wait_s_max": 2e-5}
-    >>> found = {f"primitives/push/1024_bytes/{key}": value for key, value in times.items()}
-    >>> print("\n".join(primitives(found | {"time/clock": "virtual"})))
-      primitive           bytes               sync        async: issue               wait
-      push                 1024      20 virtual µs        1 virtual µs      20 virtual µs
-      each time is that of the slowest worker; in push and pull worker 0 serves the others one by one (sync)
-      or all at once (async)
-      in virtual time a CPU starts a message at no cost
-    """
-    found = [re.fullmatch(r"primitives/(\w+)/(\d+)_bytes/sync_s_max", key) for key in summary]
-    timed = [(match[1], match[2]) for match in found if match]
-    lines = [f"  {'primitive':<16}{'bytes':>9}{'sync':>19}{'async: issue':>20}{'wait':>19}"] if timed else []
-    for name, size in sorted(timed, key=lambda each: (each[0], int(each[1]))):
-        times = (summary[f"primitives/{name}/{size}_bytes/{part}_s_max"] for part in ("sync", "issue", "wait"))
-        sync, issue, wait = (seconds(value, summary) for value in times)
-        lines.append(f"  {name:<16}{size:>9}{sync:>19}{issue:>20}{wait:>19}")
-    return [*lines, *(KEY if summary.get("time/clock") == "virtual" else KEY[:2])] if lines else []
-
-
 def _target(summary: dict[str, Any]) -> str:
     if "train/loss" not in summary:
         return ""
@@ -110,7 +86,15 @@ def _target(summary: dict[str, Any]) -> str:
     if "target/time_s" not in summary:
         return f"{goal} reached; {loss}"
     about = "about " if is_rough(summary) else ""
-    return f"{goal} reached after {about}{seconds(summary['target/time_s'], summary)}; {loss}"
+    exchange_s = summary.get("target/exchange_s")
+    averaging = f", of which {seconds(exchange_s, summary)} average the workers' models" if exchange_s else ""
+    return f"{goal} reached after {about}{seconds(summary['target/time_s'], summary)}{averaging}; {loss}"
+
+
+def _replicas(summary: dict[str, Any]) -> str:
+    metric = Target.of(summary).metric
+    mean, worst = (summary.get(f"replicas/{kind}_{metric.replace('/', '_')}") for kind in ("mean", "worst"))
+    return "" if mean is None else f"their own models end with a mean {metric} of {mean:.4g}, and {worst:.4g} at worst"
 
 
 def _metrics(summary: dict[str, Any]) -> str:
@@ -291,6 +275,22 @@ def _speedup(summary: dict[str, Any]) -> str:
     return f"{best}{summary['speedup/time_to_target']:.3g}x to target = {throughput} x {efficiency}, {against}"
 
 
+def _spread(summary: dict[str, Any]) -> str:
+    """Return the range of the speedup over repeated timings.
+
+    >>> found = {"speedup/throughput": 2.0, "speedup/throughput_min": 1.8, "speedup/throughput_max": 2.4}
+    >>> _spread(found | {"speedup/timings": 3, "speedup/time_to_target": 1.0})
+    '0.9x to 1.2x in 3 timings, in turns with the baseline; the speedup is their median'
+    """
+    if "speedup/timings" not in summary:
+        return ""
+    throughput = summary["speedup/throughput"]
+    speedup = summary.get("speedup/time_to_target", summary.get("speedup/time_to_common_value", throughput))
+    low, high = (speedup * summary[f"speedup/throughput_{end}"] / throughput for end in ("min", "max"))
+    timings = f"{summary['speedup/timings']} timings, in turns with the baseline"
+    return f"{low:.3g}x to {high:.3g}x in {timings}; the speedup is their median"
+
+
 def _at_common_value(summary: dict[str, Any]) -> str:
     """Return the speedup at the best value that the run and its baseline both reached, and its two factors.
 
@@ -356,9 +356,9 @@ def _doubt(summary: dict[str, Any]) -> str:
     if summary.get("time/clock") != "wall" or summary.get("speedup/baseline_id") == summary["run/id"]:
         return ""
     reasons = []
-    if ratio > summary["run/num_workers"]:
+    if summary.get("speedup/throughput_min", ratio) > summary["run/num_workers"]:
         reasons.append(f"{ratio:.3g}x throughput is more than {_count(summary['run/num_workers'], 'worker')} can give")
-    if base_s < SHORT_S:
+    if base_s < SHORT_S and "speedup/timings" not in summary:
         reasons.append(f"a baseline of {seconds(base_s, summary)} is too short to time")
     fix = "baseline=full" if "speedup/baseline_limit" in summary else "baseline=fresh, or raise budget.epochs"
     return f"{'; '.join(reasons)}: measure it again with {fix}" if reasons else ""

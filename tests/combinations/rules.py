@@ -7,18 +7,21 @@ from pathlib import Path
 
 import pytest
 import torch
-from combinations.drawing import find_class
+from combinations.drawing import Settings, find_class
 from combinations.running import Case, Run
 from omegaconf import OmegaConf
 from safetensors.torch import load_file
 
 from harness.commands.tune.arguments import parsed
 from harness.commands.tune.cases import rows_of
+from harness.problems.base import Problem
 from harness.settings.build import build
 from harness.settings.invocation import restored
 
 # The relative error of a mean of about 50 losses that is summed in another order: some roundings of the dtype.
 TOLERANCES = {"float64": 1e-12, "float32": 1e-5, "bfloat16": 2e-2}
+SYMMETRIC = ("all_reduce", "ddp", "diloco", "fsdp", "fsdp_plain", "local_sgd", "zero1")  # all ranks do the same work
+CPU = torch.device("cpu")
 
 
 def check_refusals_are_sentences_whose_fix_works(case: Case) -> None:
@@ -67,6 +70,44 @@ def check_slower_network_is_never_faster(case: Case) -> None:
         assert _find_time_per_sample(case.run_draw(case.choose_other_times())) >= least_s
 
 
+def check_no_result_arrives_before_its_messages(case: Case) -> None:
+    """A model that several workers have trained needs a message. Without compression, a shard at least is sent."""
+    if not _has_virtual_time_to_target(case) or case.timed.summary["run/num_workers"] == 1:
+        return
+    config = case.timed.config
+    algorithm = find_class("algorithm", case.draw.settings["algorithm"])
+    if algorithm.needs_shared_memory or algorithm.compared_with != "sgd":
+        return
+    network = config["hardware"]["network"]
+    least_s = min(value for key, value in network.items() if key.endswith("latency_s"))
+    if case.draw.settings["algorithm"] in SYMMETRIC and "algorithm/compression" not in case.draw.settings:
+        model_bytes = sum(each.nbytes for each in _build_problem(case.timed).build_model(CPU, seed=0).parameters())
+        rate = max(value for key, value in network.items() if key.endswith("bandwidth_bytes_per_s"))
+        least_s += model_bytes / case.timed.summary["run/num_workers"] / rate
+    assert case.timed.summary["target/time_s"] >= least_s
+
+
+def check_times_depend_on_nothing_irrelevant(case: Case) -> None:
+    """The budget, the number of evaluations and which rank is slow move neither the time nor the epochs to a target."""
+    if not _has_virtual_time_to_target(case):
+        return
+    settings = case.draw.settings
+    summary = case.timed.summary
+    changes: Settings = {"budget.observations": 7}
+    is_planned = find_class("algorithm", settings["algorithm"]).plans_by_budget
+    is_constant = case.timed.config["algorithm"].get("schedule", {}).get("_target_", "Constant").endswith("Constant")
+    is_early = summary["stat/steps_to_target"] < summary["progress/update"] - summary["run/num_workers"]
+    if is_constant and is_early and not is_planned:  # the last batches of a budget are cut short
+        changes |= {key: 3 * settings[key] for key in ("budget.epochs", "budget.steps") if key in settings}
+    if settings["algorithm"] in SYMMETRIC and "hardware.stragglers" in settings and is_early:
+        ((rank, factor),) = case.timed.config["hardware"]["stragglers"].items()
+        changes["hardware.stragglers"] = f"{{{summary['run/num_workers'] - 1 - int(rank)}:{factor}}}"
+    other = case.run_timed(changes)
+    if not other.has_diverged:
+        for key in ("target/time_s", "stat/epochs_to_target"):
+            assert other.summary[key] == pytest.approx(summary[key], rel=0.03), changes
+
+
 def check_speedup_is_throughput_times_efficiency(case: Case) -> None:
     for summary in (run.summary for run in _list_finished(case) if "speedup/time_to_target" in run.summary):
         product = summary["speedup/throughput"] * summary["stat/efficiency_ratio"]
@@ -85,6 +126,16 @@ def check_printed_commands_run(case: Case) -> None:
             with restored():
                 _, refused = rows_of(parsed(arguments).settings, [], None)
             assert not refused
+
+
+def _has_virtual_time_to_target(case: Case) -> bool:
+    return (
+        case.trains and case.is_simulated and case.timed.has_finished and bool(case.timed.summary.get("target/time_s"))
+    )
+
+
+def _build_problem(run: Run) -> Problem:
+    return build(OmegaConf.create(run.config["problem"]), "problem")
 
 
 def _list_finished(case: Case) -> list[Run]:
@@ -130,8 +181,8 @@ def _find_time_per_sample(run: Run) -> float:
 @torch.no_grad()
 def _compute_loss(run: Run, file: Path) -> float:
     """Return the loss of a weights file on all training samples, with none of the code that loads or evaluates."""
-    problem = build(OmegaConf.create(run.config["problem"]), "problem")
-    model = problem.build_model(torch.device("cpu"), seed=12345)
+    problem = _build_problem(run)
+    model = problem.build_model(CPU, seed=12345)
     model.load_state_dict(load_file(file))
     return float(problem.loss(model.eval(), torch.arange(problem.num_samples)))
 

@@ -135,6 +135,15 @@ class Case:
         return run if self.trouble == "restarts" else self._resume(run)
 
     @cached_property
+    def timed(self) -> Run:
+        """The simulated run on a slower network, with a target that the first run has reached."""
+        return self.run_timed({})
+
+    def run_timed(self, changes: Settings) -> Run:
+        """Run `timed` with other settings."""
+        return self.run_draw(self._choose_target() | self.choose_other_times() | changes)
+
+    @cached_property
     def trouble(self) -> str:
         """What happens to the twin; one of `TROUBLES`."""
         has_no_checkpoints = self.draw.settings.get("data.order") == "permuted" or (

@@ -19,11 +19,13 @@ import numpy as np
 import torch
 import torch.distributed as dist
 
+from hardware.averaging import evaluates_average
 from hardware.real import namespaces
 from hardware.real.cores import simd
 from hardware.real.faults import mortal
 from hardware.real.stragglers import Straggler
 from hardware.real.timing.aside import AsideGroup
+from hardware.real.timing.averaging import measure_averaging_s
 from hardware.real.timing.breakdown import Details, Ledger
 from hardware.real.timing.disturbance import CoreWatch
 from hardware.real.timing.host_clock import HostClock
@@ -38,6 +40,7 @@ from hardware.real.workers.messages import Arrived, Failed, Finished, Line, Pipe
 from hardware.real.workers.output import print_into_log
 from hardware.real.workers.process_place import Launch, ProcessPlace
 from hardware.real.workers.rank_place import RankPlace
+from harness.core.contract.measures import Conclusion
 from harness.core.worker import Worker
 from harness.core.worker.program import Program
 from harness.data_files import reads
@@ -47,6 +50,7 @@ from harness.environment.processes import PR_SET_PDEATHSIG, die_after, read_peak
 from harness.environment.system import allowed_cpus, is_linux, pin
 from harness.kernels.minibatch import allowing_passes
 from harness.state.random_streams import RandomStream
+from harness.target import EXCHANGE
 
 F_SETSIG = 10  # fcntl(2)
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3  # mallopt(3)
@@ -222,6 +226,7 @@ def connect(store: dist.Store, program: Program, place: RankPlace) -> Meter:
 
 def train(program: Program, place: RankPlace, meter: Meter) -> Ledger:
     """Start training together with all other ranks; return the times that this rank recorded."""
+    exchange_s = _time_averaging(program, place, meter)
     worker, on_device = Worker(place, program), place.device.type == "cuda"
     RandomStream.of_rank(program.seed, place.rank).resume()
     if place.loaders is not None:
@@ -240,6 +245,8 @@ def train(program: Program, place: RankPlace, meter: Meter) -> Ledger:
         place.settle()
     finish_s, busy_s = time.perf_counter(), time.thread_time() - begin_cpu_s - clock.paused_cpu_s
     place.finish()
+    if exchange_s is not None and place.rank == 0:
+        place.measures[EXCHANGE] = Conclusion(exchange_s)
     seconds = meter.stopwatch.seconds
     return Ledger(
         finish_s=finish_s,
@@ -256,6 +263,16 @@ def train(program: Program, place: RankPlace, meter: Meter) -> Ledger:
         details=_details(place, meter) if place.crew.events_kept else None,
         host_bytes=meter.host_bytes,
     )
+
+
+def _time_averaging(program: Program, place: RankPlace, meter: Meter) -> float | None:
+    """Return the seconds of averaging the replicas, unmetered; None if this rank is no part of such an average."""
+    if not evaluates_average(program, place.num_workers) or place.rank >= program.workers(place.num_workers):
+        return None
+    seconds = measure_averaging_s(program, place)
+    meter.clear()
+    meter.calls_left = place.crew.events_kept
+    return seconds
 
 
 def _die(place: RankPlace) -> None:

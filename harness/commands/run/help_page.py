@@ -23,7 +23,7 @@ from harness.settings.suited import problem_for
 from harness.terminal.commands import typed
 
 # the sections of config.yaml that have their own help page
-LASTING = ("evaluate_on", "weights", "checkpoint", "faults")
+LASTING = ("evaluate_on", "evaluate_replicas", "weights", "checkpoint", "faults")
 LIMITS = ("budget", "target")  # these sections also have their own help page, except for the settings in USUAL
 LOADING = ("loader",)
 USUAL = ("budget.epochs", "target.loss")

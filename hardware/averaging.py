@@ -1,0 +1,35 @@
+"""Describes the all-reduce that would give the workers of a decentralised run the average of their models.
+
+That average is evaluated, but no worker has it. So both clocks time this all-reduce apart from the run, and the time to
+the target includes it. Each worker reduces its shard, uncompressed, with the holders of that shard in other replicas.
+"""
+
+import torch.distributed as dist
+
+from harness.core.worker.program import Program
+from harness.problems.outline import shapes_of
+from harness.state.parameters import trainable
+
+
+def evaluates_average(program: Program, num_ranks: int) -> bool:
+    """Return whether the evaluated model is the average of several replicas."""
+    algorithm = program.algorithm
+    is_mean = algorithm.decentralised and algorithm.known_settings.evaluate != "outer"
+    has_several = program.workers(num_ranks) > program.preflight.replica_size
+    return is_mean and has_several and len(algorithm.seeds(program.seed)) == 1
+
+
+def count_shard_bytes(program: Program) -> int:
+    """Return one worker's share of the bytes of its replica's trainable parameters."""
+    if program.timed_as is None:
+        model_bytes = program.problem.model_facts.trained_bytes
+    else:
+        model_bytes = sum(each.nbytes for each in trainable(shapes_of(program.timed_as.problem)).values())
+    return -(-model_bytes // program.preflight.replica_size)
+
+
+def join_shard_holders(program: Program, rank: int, num_ranks: int) -> dist.ProcessGroup | None:
+    """Return the process group of the workers that hold this worker's shard; None if it is the default group."""
+    size = program.preflight.replica_size
+    holders = [*range(rank % size, program.workers(num_ranks), size)]
+    return None if len(holders) == dist.get_world_size() else dist.new_group(holders, use_local_synchronization=True)

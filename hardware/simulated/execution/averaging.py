@@ -1,0 +1,43 @@
+"""Simulates the all-reduce of `hardware/averaging.py`, apart from the run."""
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import torch
+import torch.distributed as dist
+
+from hardware.averaging import count_shard_bytes, join_shard_holders
+from hardware.simulated.execution.restarts import since
+from hardware.simulated.place import SimulatedPlace
+from harness.core.worker.program import Program
+from harness.errors import TwinclockError
+
+if TYPE_CHECKING:
+    from hardware.simulated.machine import Simulated
+
+
+def simulate_averaging_s(hardware: "Simulated", program: Program, start_s: float) -> float:
+    """Return the virtual seconds of the all-reduce, on the network as it is from `start_s` on."""
+    steady = hardware.even()
+    try:
+        return _simulate_s(replace(steady, network=since(hardware, start_s).network), program)
+    except TwinclockError:  # a link has broken for good, though the run itself has not needed it
+        return _simulate_s(steady, program)
+
+
+def _simulate_s(hardware: "Simulated", program: Program) -> float:
+    num_ranks = hardware.workers_offered
+    num_workers = program.workers(num_ranks)
+    shard_bytes = count_shard_bytes(program)
+    tensors = [torch.zeros(1) for _ in range(num_workers)]
+
+    def reduce_shard(place: SimulatedPlace) -> None:
+        if place.rank < num_workers:
+            dist.all_reduce(tensors[place.rank], group=join_shard_holders(program, place.rank, num_ranks))
+
+    simulation = hardware.simulation(program.seed, num_servers=program.servers())
+    simulation.machine.fabric.sizing = lambda kind, ranks, size: (shard_bytes, shard_bytes)
+    simulation.run(reduce_shard, lambda: None, num_workers)
+    if simulation.failure is not None:
+        raise simulation.failure
+    return max(place.finish_s for place in simulation.places)
