@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 import torch
+from typing_extensions import override
 
 from hardware.simulated.devices.device import Device
 from hardware.simulated.devices.host_memory import SimulatedHostMemory
@@ -24,6 +25,14 @@ class MemoryPlace(Place):
 
     _machine: Machine
     timelines: Device
+
+    @override
+    def put_value(self, key: str, value: object) -> None:
+        self._machine.stored[key] = value
+
+    @override
+    def get_value(self, key: str) -> object:
+        return self._machine.stored.get(key)
 
     def shared(self, name: str, tensor: torch.Tensor, node: int | None) -> torch.Tensor:
         """Return one tensor that all ranks see; handing it out costs no virtual time.
@@ -124,11 +133,11 @@ class MemoryPlace(Place):
         if machine.models is not None and access.locking != "none":
             machine.models.adopt(whole, self.node)  # private models too, since their locks cost time as well
         if machine.models is not None and machine.models.holds(whole):
-            begin_s = self.clock.now()
+            begin_s = machine.engine.current.now()
             machine.models.run(self.rank, kernel, model, samples, learning_rate, access, salt)
             # the total wait, which the account records at the end of the chunk
             waited_s = machine.models.waited_s(self.rank)
-            end_s = self.clock.now()
+            end_s = machine.engine.current.now()
             self.timelines.account.computing.add(begin_s, end_s - waited_s)
             self.timelines.account.waited(LOCK, end_s - waited_s, end_s)
             return

@@ -136,7 +136,7 @@ class SimulatedPlace(MemoryPlace):
             engine.sync()
             engine.happen(ended)
 
-        engine.spawn(self.rank, f"{engine.named(self.rank)} (background)", body, self.clock.now())
+        engine.spawn(self.rank, f"{engine.named(self.rank)} (background)", body, worker.now())
 
     @override
     def all_ranks(self) -> dist.ProcessGroup:
@@ -175,6 +175,21 @@ class SimulatedPlace(MemoryPlace):
             self.timelines.account.waited(IDLE, begin_s, activity.local_s)
         else:
             self.timelines.account.computing.add(begin_s, activity.local_s)
+
+    @override
+    def hold_events(self) -> None:
+        self._machine.start.hold_events()
+
+    @override
+    def start_clock(self, num_ranks: int, patience_s: float) -> float | None:
+        simulated = len(self._machine.fabric.simulated(np.arange(num_ranks)))
+        self._machine.start.wait_for_ranks(simulated, self.rank < num_ranks, patience_s)
+        return self._machine.start.setup_s
+
+    @override
+    def keep_clock(self) -> float | None:
+        self._machine.start.start_clock(None)
+        return self._machine.start.setup_s
 
     def dealt(self, num_samples: int) -> None:
         """Charge the cost of a batch. With shared memory, first apply the earlier writes of other ranks.

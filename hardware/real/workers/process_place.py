@@ -1,12 +1,13 @@
 """The data that a worker process starts with, and the `Place` that its `Worker` uses."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 from threading import Lock
 
 import torch
+from typing_extensions import override
 
 from hardware.real.cores.placement import apply_policy, prove, tensor_over
 from hardware.real.cores.segment import Segment
@@ -18,9 +19,13 @@ from hardware.real.workers.messages import Arrived, Line, Observed, Spooled
 from hardware.real.workers.parcel import Parcel
 from hardware.real.workers.rank_place import RankPlace, say_failed
 from hardware.real.workers.rendezvous import Rendezvous
+from hardware.real.workers.shared_values import SharedValues
 from hardware.real.workers.snapshot_log import SnapshotLog
+from harness.core.contract.codec import Decoder, encode
 from harness.core.contract.place import Observation
 from harness.core.contract.spool import Packer, TensorFile
+
+_VALUES = "the values of worker.memory.put"  # the name of their lock
 
 
 @dataclass(frozen=True)
@@ -35,7 +40,7 @@ class Launch:
         program: the packed `Program`.
         connection: the pipe to the parent.
         rendezvous: the file through which the ranks find each other.
-        counters, locks, shared: memory that all workers have in common.
+        counters, locks, shared, values: memory that all workers have in common.
         flag: tells the workers to stop for an evaluation.
         saves: whether the run saves checkpoints, also on SIGTERM.
         folder: the folder for snapshots; None for the system's temporary one.
@@ -56,6 +61,7 @@ class Launch:
     saves: bool
     folder: Path | None
     snapshots: SnapshotLog
+    values: Segment = field(default_factory=Segment)
 
 
 class ProcessPlace(RankPlace):
@@ -70,6 +76,19 @@ class ProcessPlace(RankPlace):
         self._launch = launch
         self._shared: dict[str, torch.Tensor] = {}
         self._packer, self._packing = Packer(), Lock()
+        self._values = SharedValues(launch.values)
+
+    @override
+    def _write_value(self, key: str, value: object) -> None:
+        content = encode(value)
+        with self.lock(_VALUES):
+            self._values.put(key, content)
+
+    @override
+    def _read_value(self, key: str) -> object:
+        with self.lock(_VALUES):
+            content = self._values.get(key)
+        return None if content is None else Decoder().decode(content)
 
     def shared(self, name: str, tensor: torch.Tensor, node: int | None) -> torch.Tensor:
         """Return a tensor in shared memory, placed on `node` or by the policy, and initialised by rank 0."""

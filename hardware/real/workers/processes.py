@@ -77,7 +77,7 @@ class _Parent:
         self._saves = program.attempt.folder is not None  # workers that save checkpoints ignore SIGTERM
         self._shares = shares_of(program, crew.num_workers)
         self._names = [program.name_of(rank, crew.num_workers) for rank in range(crew.num_workers)]
-        self._common = {name: Segment() for name in ("locks", "shared")}
+        self._common = {name: Segment() for name in ("locks", "shared", "values")}
         self._common["counters"] = Segment(8 * len(COUNTERS))
         self._flag, self._unpackers = PauseFlag(), [Unpacker() for _ in crew.cpus]
         self._snapshots = [SnapshotLog() for _ in crew.cpus]

@@ -10,12 +10,11 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
+from hardware.real.host_place import HostPlace
 from hardware.real.locks import LocalLocks, Locks, held
 from hardware.real.pauses import PauseFlag
-from hardware.real.stragglers import Straggler
 from hardware.real.timing.aside import AsideGroup
 from hardware.real.timing.counters import Counters
-from hardware.real.timing.host_clock import HostClock
 from hardware.real.timing.meter import Meter
 from hardware.real.timing.spending import spend
 from hardware.real.timing.stopwatch import HostStopwatch, Stopwatch
@@ -27,7 +26,8 @@ from hardware.timeline import IDLE, MEETING
 from harness.core.checkpoints.counts import SENT, THROUGH_HOST
 from harness.core.contract.deferred import make_checks
 from harness.core.contract.measures import copied
-from harness.core.contract.place import Place, turn_of
+from harness.core.contract.place import turn_of
+from harness.environment.torch_private import tree_map_only
 from harness.errors import UserError
 from harness.kernels.access import Access
 from harness.kernels.base import Kernel, Model
@@ -35,7 +35,7 @@ from harness.kernels.base import Kernel, Model
 ADVANCE_S = 0.25  # seconds between two updates of the sample count for the progress bar
 
 
-class RankPlace(Place):
+class RankPlace(HostPlace):
     """The `Place` of one rank. Subclasses define how a tensor is shared and where a snapshot goes.
 
     Args:
@@ -48,8 +48,6 @@ class RankPlace(Place):
         flag: tells the workers to stop for an evaluation.
     """
 
-    clock: HostClock
-    straggler: Straggler | None = None
     meter: Meter | None = None
 
     def __init__(
@@ -107,6 +105,26 @@ class RankPlace(Place):
     @override
     def swap(self, counter: str, expected: int, desired: int) -> int:
         return self._counters.swap(counter, expected, desired)
+
+    @override
+    def put_value(self, key: str, value: Any) -> None:
+        self.settle()
+        with self.untimed():
+            self._write_value(key, tree_map_only(torch.Tensor, torch.Tensor.cpu, value))
+
+    @override
+    def get_value(self, key: str) -> Any:
+        self.settle()
+        with self.untimed():
+            return tree_map_only(torch.Tensor, lambda each: each.to(self.device), self._read_value(key))
+
+    def _write_value(self, key: str, value: Any) -> None:
+        """Store a value whose tensors are on the host."""
+        super().put_value(key, value)
+
+    def _read_value(self, key: str) -> Any:
+        """Return the value of `_write_value`, or None."""
+        return super().get_value(key)
 
     @override
     def run(
@@ -226,6 +244,11 @@ class RankPlace(Place):
     def _refuse_on_device(self, what: str) -> None:
         if self.device.type != "cpu":
             raise UserError(f"{what}, which a CUDA device does not have: use hardware=cpu")
+
+    @override
+    def _forget_work(self) -> None:
+        super()._forget_work()
+        self.spent_s = self.waits.data_cpu_s = 0.0
 
     def _tell(self, error: BaseException) -> None:
         say_failed(self.line, as_failure(f"a background activity of {self._name}", error))

@@ -104,6 +104,13 @@ class WorldPlace(RankPlace):
         """The machine of every rank, as its `Card` names it."""
         return [self._store.get(f"card {rank}").machine for rank in range(self.num_workers)]
 
+    def _write_value(self, key: str, value: Any) -> None:
+        self._store.put(f"value {key}", value)
+        self._store.wait(f"value {key}")  # the store does not confirm a write, which a message could overtake
+
+    def _read_value(self, key: str) -> Any:
+        return self._store.get(f"value {key}") if self._store.has(f"value {key}") else None
+
     def shared(self, name: str, tensor: torch.Tensor, node: int | None) -> torch.Tensor:
         """Return a tensor in host memory that the ranks on this host's GPUs share."""
         if self.device.type == "cuda":

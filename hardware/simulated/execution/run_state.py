@@ -12,6 +12,7 @@ from hardware.simulated.devices.mixed import device_of
 from hardware.simulated.engine.activity import Signal
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.engine.turns import Locks, Meeting
+from hardware.simulated.execution.clock_start import ClockStart
 from hardware.simulated.execution.pause import Pause
 from hardware.simulated.execution.real_values import RealValues
 from hardware.simulated.shared_memory.memory import SharedMemory
@@ -66,9 +67,11 @@ class Machine:
     repeats: Repeats = field(default_factory=Repeats)
 
     compute_from_rank: Mapping[int, Compute] = field(default_factory=dict)
+    stored: dict[str, object] = field(default_factory=dict)  # the values of `worker.memory.put`
 
     def __post_init__(self) -> None:
         self.store = SimulatedStore(self.engine)
+        self.start = ClockStart(self.engine)
         self.meeting = Meeting(self.engine)
         self.locks = Locks(self.engine, self.transfer_s)
 

@@ -32,6 +32,7 @@ COUNTERS += (
 )  # the counters by which ranks agree on checkpoints and the end, see `harness.core.worker.state`
 COUNTERS += ("paths",)  # whether workers have used the same modules, see `harness.core.worker.model_watch`
 COUNTERS += ("killed_ns",)  # the host time at which a fault has killed a real worker
+COUNTERS += ("ready", "setup_ns")  # the real ranks whose set-up has ended, and the time that it took
 
 
 def turn_of(rank: int) -> str:
@@ -142,6 +143,14 @@ class Place(ABC):
         """
         raise UserError(f"{type(self).__name__} has no method `swap`, which checkpoints need: leave checkpoint.* unset")
 
+    def put_value(self, key: str, value: Any) -> None:
+        """Store a value that any rank can get, off the clock; see `worker.memory.put`."""
+        raise NotImplementedError(f"{type(self).__name__} has no method `put_value`")
+
+    def get_value(self, key: str) -> Any:
+        """Return the last value of `put_value` with its tensors on this rank's device; None if there is none."""
+        return None
+
     @abstractmethod
     def shared(self, name: str, tensor: torch.Tensor, node: int | None) -> torch.Tensor:
         """Return one tensor that all workers see, initialised from rank 0's `tensor`.
@@ -250,6 +259,21 @@ class Place(ABC):
         Args:
             idle: whether the worker waits meanwhile; otherwise the time counts as computing.
         """
+
+    def hold_events(self) -> None:  # noqa: B027 - not all hardware has such events
+        """Hold back what is due at a given run time, such as a fault, until `start_clock` or `keep_clock` is called."""
+
+    def start_clock(self, num_ranks: int, patience_s: float) -> float | None:
+        """Wait up to `patience_s` for the first `num_ranks` ranks to call this, and set the clock of all ranks to 0.
+
+        Returns:
+            the seconds that were taken off the clock, equal on all ranks; None if a rank has called `keep_clock` first.
+        """
+        return None
+
+    def keep_clock(self) -> float | None:
+        """Leave all time so far on the clock, unless `start_clock` has set it already; return what that returns."""
+        return None
 
     def dealt(self, num_samples: int) -> None:  # noqa: B027 - only virtual time depends on it
         """Called after each batch is handed out. Only the simulator uses it, to charge compute time."""

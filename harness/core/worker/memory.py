@@ -1,4 +1,6 @@
-"""`worker.memory`: tensors that workers share. An algorithm that uses them sets `needs_shared_memory`."""
+"""`worker.memory`: tensors and values that workers share. Shared tensors need `needs_shared_memory`."""
+
+from typing import Any
 
 import torch
 
@@ -40,6 +42,20 @@ class SharedMemory:
         require(there, call, f"must be given a node from 0 to {self.num_nodes - 1}, or None", node)
         self._shared.add(name)
         return self._place.shared(name, tensor, node)
+
+    def put(self, key: str, value: Any) -> None:
+        """Store the state of a device that workers emulate in turn, such as a federated client.
+
+        This takes no run time, counts no bytes and needs no shared memory. Only one worker may use a key at a time.
+
+        Args:
+            value: tensors and plain values, in lists and dicts. They may not be copied, so leave them unchanged.
+        """
+        self._place.put_value(key, value)
+
+    def get(self, key: str) -> Any:
+        """Return the value that any worker has last given to `put`; None if there is none."""
+        return self._place.get_value(key)
 
     def merge(self, model: torch.Tensor, known: torch.Tensor, common: torch.Tensor, share: float) -> None:
         """Merge a replica into a common model in one pass: common += share * (model - known), model = known = common.
