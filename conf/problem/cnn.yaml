@@ -2,7 +2,7 @@
 _target_: harness.problems.convolutional.SmallCNN
 path: null  # a folder with files of Fashion-MNIST, MNIST or CIFAR-10's binary version; null for digits of 8 x 8 pixels
 test_fraction: 0.2  # fraction of the digits held out; files have a test set
-evaluated_samples: 1024  # losses are measured on at most this many evenly spaced samples of each set
+evaluated_samples: 1024  # losses are measured on at most this many evenly spaced samples of each set; a target on eval/* uses up to 64 times as many of the test set
 seed: 0  # seed of the train/test split of the digits
 channels: 8  # channels of the first convolution; the second one has twice as many
 hidden: 64  # units between the linear layers

@@ -10,7 +10,7 @@ inputs: []  # the keys or positions of a sample that the model takes; empty for 
 target: null  # the key or position of the target; null for the last of a tuple, or label, labels, target, targets or y
 counting: auto  # whether ignored labels are counted: auto if inspected samples have some; always; forward; never (docs/reference/losses.md)
 tensor_plan: {}  # for tensor parallelism: {module name: style}, with styles such as column or row (docs/guides/splitting.md)
-evaluated_samples: 1024  # losses are measured on at most this many samples of each dataset, a fixed random subset; of a stream, the first
+evaluated_samples: 1024  # losses are measured on at most this many samples of each dataset, a fixed random subset; of a stream, the first; a target on eval/* uses up to 64 times as many of the test set
 epoch_samples: null  # the samples of a stream that count as an epoch; null for its __len__ (docs/guides/data.md)
 seed: 0  # seed of that subset, and of the global generators while a dataset is made or a stream is read
 dtype: float32  # dtype of the model and of floating-point data; or bfloat16, float64

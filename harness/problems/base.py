@@ -57,7 +57,8 @@ if TYPE_CHECKING:
     from harness.problems.streams.stream import Stream
 
 INSPECTED_SAMPLES = 4096
-_FINDINGS = ("_large_bytes", "_run_device", "_has_old_shards", "model_facts", "traits", "loss_terms", "_trials")
+_OF_THE_RUN = ("_large_bytes", "_run_device", "_has_old_shards", "has_test_target")
+_FINDINGS = (*_OF_THE_RUN, "model_facts", "traits", "loss_terms", "_trials")
 
 
 @dataclass(frozen=True)
@@ -82,6 +83,7 @@ class Problem(Component, ABC):
     _large_bytes: ClassVar[int] = LARGE_MODEL_BYTES  # the setting `weights.large_bytes`
     _run_device: ClassVar[str] = "cpu"  # a device of the run's workers that this process can use too
     _has_old_shards: ClassVar[bool] = False  # see `with_old_shards`
+    has_test_target: ClassVar[bool] = False  # whether the run's target is a metric of the test set
     counting = "auto"  # "always" counts labels even if no inspected sample ignores any (docs/reference/losses.md)
 
     dtype: str
@@ -116,6 +118,10 @@ class Problem(Component, ABC):
     def with_old_shards(self) -> Self:
         """Return a copy of the problem whose model is sharded as in checkpoints of format 1, which need that layout."""
         return self.with_findings({"_has_old_shards": True})
+
+    def with_test_target(self) -> Self:
+        """Return a copy of the problem that evaluates its whole test set (harness/problems/tested_samples.py)."""
+        return self.with_findings({"has_test_target": True})
 
     def for_workers_on(self, device: str) -> Self:
         """Return a copy of the problem whose trial passes may use the kind of device that the run's workers use."""

@@ -17,6 +17,7 @@ from harness.problems import image_files
 from harness.problems.classes import AT_ONCE, MeanProbability, evenly, measure
 from harness.problems.image_files import Images
 from harness.problems.layered import Layered
+from harness.problems.tested_samples import count_tested_samples, note_untested_samples
 from harness.rules import Count, Natural, ProperFraction
 
 
@@ -90,8 +91,9 @@ class ImageClassification(Layered):
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the cross entropy on both sets, and the fraction of test images classified correctly."""
-        train_loss, _ = measure(model, self._evaluated(self.train))
-        test_loss, test_accuracy = measure(model, self._evaluated(self._sets[1]))
+        train_loss, _ = measure(model, self._evaluated(self.train, self.evaluated_samples))
+        tested = count_tested_samples(self, self.evaluated_samples)
+        test_loss, test_accuracy = measure(model, self._evaluated(self._sets[1], tested))
         return {"train/loss": train_loss, "eval/loss": test_loss, "eval/accuracy": test_accuracy}
 
     @override
@@ -103,8 +105,12 @@ class ImageClassification(Layered):
         stats = [file.stat() for file in self._files]
         return " ".join(f"{stat.st_size} {stat.st_mtime_ns}" for stat in stats)
 
-    def _evaluated(self, images: Images) -> Iterator[tuple[torch.Tensor, ...]]:
-        return (self._rows(images, part) for part in evenly(len(images), self.evaluated_samples).split(AT_ONCE))
+    @override
+    def notices(self) -> list[str]:
+        return note_untested_samples(self, self.evaluated_samples, len(self._sets[1]))
+
+    def _evaluated(self, images: Images, most: int) -> Iterator[tuple[torch.Tensor, ...]]:
+        return (self._rows(images, part) for part in evenly(len(images), most).split(AT_ONCE))
 
     def _rows(self, images: Images, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         mean, deviation = self.scale

@@ -18,6 +18,7 @@ from harness.problems.classes import AT_ONCE, MeanOutput, MeanProbability, subse
 from harness.problems.mlp import MLP
 from harness.problems.named.metrics import Measurement, build_metrics
 from harness.problems.table_features import Encoded, encode
+from harness.problems.tested_samples import count_tested_samples, note_untested_samples
 from harness.rules import BelowOne, Count, Natural, optional
 
 
@@ -72,7 +73,8 @@ class Table(MLP):
         device, found, encoded = next(model.parameters()).device, dict[str, float](), self._encoded
         sets = {"train": encoded.train} | ({"eval": encoded.test} if len(encoded.test[1]) else {})
         for name, (features, labels) in sets.items():
-            rows = subset(len(labels), self.evaluated_samples, self.seed)
+            most = count_tested_samples(self, self.evaluated_samples) if name == "eval" else self.evaluated_samples
+            rows = subset(len(labels), most, self.seed)
             outputs = torch.cat([model(features[part].to(device)).cpu() for part in rows.split(AT_ONCE)])
             found[f"{name}/loss"] = float(self.objective(outputs, targets := labels[rows].cpu()))
         if targets.is_floating_point():
@@ -93,7 +95,7 @@ class Table(MLP):
 
     @override
     def notices(self) -> list[str]:
-        return self._encoded.notices
+        return self._encoded.notices + note_untested_samples(self, self.evaluated_samples, len(self._encoded.test[1]))
 
     @property
     def _encoded(self) -> Encoded:

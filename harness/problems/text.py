@@ -18,6 +18,7 @@ from harness.errors import UserError, require
 from harness.problems.classes import AT_ONCE, MeanProbability, evenly, measure
 from harness.problems.language import LanguageModel
 from harness.problems.synthetic import markov_text
+from harness.problems.tested_samples import count_tested_samples, note_untested_samples
 from harness.rules import Count, Natural, ProperFraction, Several
 
 
@@ -68,8 +69,9 @@ class CharacterTransformer(LanguageModel):
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the mean next-character loss on both sets, and the held-out loss in bits too."""
-        begins, ends = (0, self._held_out_from), (self._held_out_from, len(self._text[0]))
-        train, test = (measure(model, self._evaluated(*part))[0] for part in zip(begins, ends, strict=True))
+        train, _ = measure(model, self._evaluated(0, self._held_out_from, self.evaluated_samples))
+        tested = count_tested_samples(self, self.evaluated_samples)
+        test, _ = measure(model, self._evaluated(self._held_out_from, len(self._text[0]), tested))
         return {"train/loss": train, "eval/loss": test, "eval/bits_per_character": test / math.log(2)}
 
     @override
@@ -83,8 +85,13 @@ class CharacterTransformer(LanguageModel):
         stat = self._file.stat()
         return f"{stat.st_size} {stat.st_mtime_ns}"
 
-    def _evaluated(self, begin: int, end: int) -> Iterator[tuple[torch.Tensor, ...]]:
-        samples = evenly(self._windows(end - begin), self.evaluated_samples)
+    @override
+    def notices(self) -> list[str]:
+        size = self._windows(len(self._text[0]) - self._held_out_from)
+        return super().notices() + note_untested_samples(self, self.evaluated_samples, size)
+
+    def _evaluated(self, begin: int, end: int, most: int) -> Iterator[tuple[torch.Tensor, ...]]:
+        samples = evenly(self._windows(end - begin), most)
         return (self._rows(part, begin) for part in samples.split(AT_ONCE))
 
     def _rows(self, windows: torch.Tensor, begin: int) -> tuple[torch.Tensor, ...]:

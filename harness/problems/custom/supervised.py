@@ -37,6 +37,7 @@ from harness.problems.layered import Layered
 from harness.problems.named.metrics import build_metrics
 from harness.problems.named.targets import Target, imported, make_function, reported
 from harness.problems.streams.stream import Stream
+from harness.problems.tested_samples import count_tested_samples, note_untested_samples
 from harness.problems.trial_model import cached_on_problem, on_trial_device, trial_model, trial_results
 from harness.rules import Count, Natural, optional
 from harness.state.building import unwatched
@@ -149,8 +150,8 @@ class Supervised(Layered):
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the loss of a fixed random subset of each dataset, the test accuracy, and the user's metrics."""
-        train = self._measure(model, self._batches(), {} if self.test_dataset else self._metrics)
-        test = self._measure(model, self._batches("test_dataset"), self._metrics) if self.test_dataset else {}
+        train = self._measure(model, "dataset", {} if self.test_dataset else self._metrics)
+        test = self._measure(model, "test_dataset", self._metrics) if self.test_dataset else {}
         own = {key: value for key, value in train.items() if key != "accuracy" or (key in self._metrics and not test)}
         return {f"train/{key}": own[key] for key in own} | {f"eval/{key}": test[key] for key in test}
 
@@ -177,6 +178,9 @@ class Supervised(Layered):
     def notices(self) -> list[str]:
         assert self._metrics is not None  # build the metrics now, so that a mistake is reported before the run
         size = len(self._batches("test_dataset").dataset) if self.test_dataset and not self.is_fake else 0
+        if size and self.has_test_target:
+            is_cut = isinstance(self._batches("test_dataset").dataset, Stream) and size == self.evaluated_samples
+            return note_untested_samples(self, self.evaluated_samples, None if is_cut else size)
         some = f"eval/* are measured on {self.evaluated_samples:,} of the {size:,} samples of problem.test_dataset"
         return (
             [f"{some}: for all of them set problem.evaluated_samples={size}"] if size > self.evaluated_samples else []
@@ -218,8 +222,10 @@ class Supervised(Layered):
         return self.objective(outputs, targets), outputs, targets
 
     @torch.no_grad()
-    def _measure(self, model: nn.Module, batches: Batches, metrics: Mapping[str, Any]) -> dict[str, float]:
-        samples = subset(len(batches.dataset), self.evaluated_samples, self.seed)
+    def _measure(self, model: nn.Module, name: str, metrics: Mapping[str, Any]) -> dict[str, float]:
+        batches = self._batches(name)
+        most = self.evaluated_samples if name == "dataset" else count_tested_samples(self, self.evaluated_samples)
+        samples = subset(len(batches.dataset), most, self.seed)
         device = next(model.parameters()).device
 
         def compute(part: torch.Tensor) -> tuple[torch.Tensor, Any, Any]:

@@ -29,6 +29,7 @@ from harness.problems.named.metrics import Measurement, build_metrics
 from harness.problems.outline import shapes_of
 from harness.problems.streams.stream import Stream
 from harness.problems.tensor_styles import decoder_plan
+from harness.problems.tested_samples import count_tested_samples, note_untested_samples
 from harness.problems.without_values import empty_rows
 from harness.rules import BelowOne, Count, Natural, Positive, optional
 
@@ -194,11 +195,13 @@ class CausalLM(NextToken):
         return [((len(samples), self.context), torch.int64)] * 2
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
-        """Return the mean loss per token, over at most `evaluated_samples` evenly spaced samples of each set."""
+        """Return the mean loss per token, over evenly spaced samples of each set."""
         own, has_test = Measurement(build_metrics(self.metrics)), bool(self._corpus.test.num_samples)
-        found = {"train/loss": self._measure(model, self._corpus.train, None if has_test else own.add)[0]}
+        loss, _ = self._measure(model, self._corpus.train, self.evaluated_samples, None if has_test else own.add)
+        found = {"train/loss": loss}
         if has_test:
-            found["eval/loss"], found["eval/accuracy"] = self._measure(model, self._corpus.test, own.add)
+            tested = count_tested_samples(self, self.evaluated_samples)
+            found["eval/loss"], found["eval/accuracy"] = self._measure(model, self._corpus.test, tested, own.add)
         return found | own.values("eval/" if has_test else "train/")
 
     @property
@@ -232,10 +235,12 @@ class CausalLM(NextToken):
         if missing := self._source.missing_weights:
             lacks = f"lacks {len(missing)} weights, such as {missing[0]}"
             found.append(f"problem.model={self.model} {lacks}: they start at random")
-        return found
+        size = self._corpus.test.num_samples
+        is_cut = self.training_stream is not None and not self.test_path and size == self.evaluated_samples
+        return found + note_untested_samples(self, self.evaluated_samples, None if is_cut else size)
 
-    def _measure(self, model: nn.Module, windows: Windows, seen: Seen | None) -> tuple[float, float]:
-        batches = evenly(windows.num_samples, self.evaluated_samples).split(self.minibatch_size)
+    def _measure(self, model: nn.Module, windows: Windows, most: int, seen: Seen | None) -> tuple[float, float]:
+        batches = evenly(windows.num_samples, most).split(self.minibatch_size)
         return measure(model, (self._rows(windows, batch) for batch in batches), seen)
 
     def _rows(self, windows: Windows, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
