@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from statistics import median
 
 from harness.compare.baselines import Baseline
-from harness.compare.decisions import choices, winner
+from harness.compare.decisions import Winner, choices, find_faster_baseline, winner
 from harness.compare.errors import TOLERANCE
 from harness.compare.machines import ANOTHER, name_true_twin
 from harness.compare.partners import described
@@ -13,6 +13,7 @@ from harness.compare.quantities import quantity, tokens_per_s
 from harness.compare.ranking import RANKED_BY, SCRIPT_STEP, TARGET, Line, Row, Table
 from harness.compare.references import ID
 from harness.compare.sentences import counted, deciding_sentence, factor, lead_phrase, rough_sentence
+from harness.compare.targets import TEST_SUBSET
 from harness.compare.undecided import Undecided, undecided
 from harness.records.accuracy import signed
 from harness.target import LOSS
@@ -34,7 +35,11 @@ def headlines(table: Table) -> Iterator[tuple[str, str]]:
     for kind in KINDS:
         if table.key and (lines := table.on(kind)):
             races = undecided(lines)
-            yield f"fastest {kind}{step}", _open_race(races) if races else _fastest(table, kind)
+            won = find_faster_baseline(table, kind)
+            if won and all(race.stopped_s >= won.first.reach.time_s for race in races):
+                yield f"fastest {kind}", _describe_winning_baseline(won)
+            else:
+                yield f"fastest {kind}{step}", _open_race(races) if races else _fastest(table, kind)
     yield from ((f"{each.cell.kind} baseline", _baseline(table, each)) for each in table.baselines)
     if verdict := "; ".join(filter(None, (_accuracy(table), _choice(table)))):
         yield "simulator", verdict
@@ -46,6 +51,8 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
         yield from (("to decide", deciding_sentence(race)) for race in undecided(table.on(kind))[:COMMANDS])
     found = {
         "timed as": table.lines[0].cell.runs[0].summary.get("timed_as/note", ""),
+        "not held": _describe_lost_targets(table),
+        "test samples": _describe_test_subset(table),
         "common value": _common_values(table),
         "rough": rough_sentence(table),
         ANOTHER: _other_machines(table) if _true_twins(table) else "",  # otherwise the line "simulator" says it
@@ -59,19 +66,43 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
 def _fastest(table: Table, kind: str) -> str:
     lines = table.on(kind)
     first = lines[0]
-    if first.time is None:
+    if first.failed_share == 1:
         last, name = first.missed_loss, "a loss of" if table.target.metric == LOSS else table.target.metric
         closest = "" if last is None else f"; {described(first.cell)} came closest, with {name} {last:.3g}"
-        return f"no run reached the target{closest}"
+        return f"no run {'held' if any(line.lost for line in lines) else 'reached'} the target{closest}"
     sentence = f"{described(first.cell)}, {_rate(first, table.unit) if table.unit else f'in {_time(first)}'}"
     if first.cell.is_disturbed:
         sentence += " (disturbed)"
+    if first.lost:
+        return f"{sentence}, but {len(first.lost)} of its {len(first.cell.runs)} runs did not hold the target"
     if first.reached:
         return f"{sentence}, but only {first.reached} reached the target"
     won = winner(table, kind)
-    lead = lead_phrase(won) if won else "all others missed the target in at least one run" if len(lines) > 1 else ""
+    failed = "missed or lost" if any(line.lost for line in lines) else "missed"
+    lead = lead_phrase(won) if won else f"all others {failed} the target in at least one run" if len(lines) > 1 else ""
     margins = "; ".join(filter(None, (lead, _speedup(first))))
     return f"{sentence}: {margins}" if margins else sentence
+
+
+def _describe_winning_baseline(won: Winner) -> str:
+    lead = f"{lead_phrase(won)}, which reached the target in {_time(won.second)}"
+    if won.second.lost:
+        lead = f"the next, {described(won.second.cell)}, did not hold the target"
+    return f"the sequential baseline, in {_time(won.first)}: {lead}"
+
+
+def _describe_lost_targets(table: Table) -> str:
+    count = sum(len(line.lost) for line in table.lines)
+    fix = "a smaller learning rate may hold it"
+    return f"{counted(count, 'run')} reached the target and fell back, which ranks as a miss: {fix}" if count else ""
+
+
+def _describe_test_subset(table: Table) -> str:
+    sizes = [size for line in table.lines for size in line.cell.values(TEST_SUBSET)]
+    if not sizes:
+        return ""
+    subset = f"runs with a target on the training set evaluate at most {min(sizes):,} test samples"
+    return f"{subset}; if there are more, run with target.metric={table.target.metric} for exact times"
 
 
 def _open_race(races: Sequence[Undecided]) -> str:
@@ -107,6 +138,7 @@ def _baseline(table: Table, baseline: Baseline) -> str:
     if table.key == TARGET:
         sentence += f", in {_time(line)}" if line.time else ", which missed the target"
         sentence += f" ({line.reached})" if line.reached else ""
+        sentence += " (not held)" if line.lost else ""
     best = f"only the best of the {baseline.tried} sequential settings tried"
     untuned = f"{best if baseline.tried > 1 else 'the only sequential setting tried'}; baseline=tuned tunes it"
     sentence += f": {'tuned, and the best of the sequential settings tried' if baseline.is_tuned else untuned}"

@@ -1,11 +1,12 @@
 """The conclusions from a table: which algorithm was fastest, and whether the simulator would have chosen it."""
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
 from harness.compare.quantities import by_seed, value
-from harness.compare.ranking import Line, Row, Table
+from harness.compare.ranking import TARGET, Line, Row, Table
 from harness.compare.statistics import Interval, kendall, ratio
 from harness.compare.undecided import undecided
 
@@ -55,6 +56,22 @@ def winner(table: Table, clock: str) -> Winner | None:
         return None
     first, second = (lines[rank] for rank in sorted(lines)[:2])
     return Winner(first, second, _lead(first, second))
+
+
+def find_faster_baseline(table: Table, clock: str) -> Winner | None:
+    """Return a clock's sequential baseline as the winner, if it beats the first row to the target; else None."""
+    first = table.on(clock)[0]
+    baseline = next((Line(each.cell, TARGET) for each in table.baselines if each.cell.kind == clock), None)
+    if table.key != TARGET or baseline is None or not baseline.reach.reached or first.time is None:
+        return None
+    ids = {run.id for run in baseline.cell.runs}
+    is_compared = any(run.baseline and run.baseline.id in ids for run in first.cell.runs)
+    if not is_compared or any(run.id in ids for run in first.cell.runs):
+        return None
+    lead = _lead(baseline, first)
+    times_faster = lead.value if lead else first.time.value / (baseline.reach.time_s or math.inf)
+    is_faster = times_faster > 1 and not math.isclose(times_faster, 1)
+    return Winner(baseline, first, lead) if is_faster or first.lost else None
 
 
 def choices(table: Table) -> list[Choice]:

@@ -1,8 +1,8 @@
 """The ranked table as data: a table for each problem, a row for each pair of twins, a line for each twin.
 
 Times are ranked among the real runs and among the simulated ones, never across the two clocks. A cell whose runs all
-reached the target comes first, then a cell that reached it with some seeds, then a cell that missed it. Steps that do
-different amounts of work are ranked by their work per second.
+reached the target comes first, then a cell that reached it with some seeds, then a cell that missed it. A run that did
+not hold its target counts as a miss. Steps that do different amounts of work are ranked by their work per second.
 """
 
 import math
@@ -88,9 +88,20 @@ class Line:
 
     @property
     def missed_loss(self) -> float | None:
-        """The mean final value of the target's metric, of the runs that missed the target; None if none did."""
-        losses = [run.summary[run.target.metric] for run in self._missed if run.target.metric in run.summary]
+        """The mean final value of the target's metric, of the runs that missed or lost the target; else None."""
+        runs = [*self._missed, *self.lost]
+        losses = [run.summary[run.target.metric] for run in runs if run.target.metric in run.summary]
         return fmean(losses) if losses else None
+
+    @property
+    def lost(self) -> list[Run]:
+        """The runs that reached the target and did not hold it."""
+        return [run for run in self.cell.runs if self.key == TARGET and run.has_lost_target]
+
+    @property
+    def failed_share(self) -> float:
+        """The fraction of the runs that missed or lost the target."""
+        return (len(self._missed) + len(self.lost)) / len(self.cell.runs)
 
     @property
     def _missed(self) -> list[Run]:
@@ -105,10 +116,11 @@ class Line:
 
     @property
     def reach(self) -> Reach:
-        """The time to the target if every run reached it; otherwise how long a run trained without reaching it."""
-        if self.missed_s is None and self.time is not None:
+        """The time to the target if every run reached and held it; otherwise how long a run trained in vain."""
+        if not self.failed_share and self.time is not None:
             return Reach(self.time.value, reached=True)
-        return Reach(self.missed_s or 0.0, reached=False)
+        lengths_s = (run.summary.get("time/run_s", 0.0) for run in (*self._missed, *self.lost))
+        return Reach(min(lengths_s, default=0.0), reached=False)
 
     @cached_property
     def speedups(self) -> Mapping[str, Interval]:
@@ -353,9 +365,9 @@ def _ranks(lines: Sequence[Line | None]) -> dict[int, int]:
 
 
 def _order(line: Line) -> tuple:
-    """Return a line's sort key: first how many seeds reached the target, then the time or the target's metric."""
-    missed = 1 - len(line.cell.values(line.key)) / len(line.cell.runs)
-    if line.time is not None:
+    """Return a line's sort key: first how many seeds held the target, then the time or the target's metric."""
+    missed = line.failed_share
+    if line.time is not None and missed < 1:
         return missed, line.time.value / line.work
     if line.missed_loss is None:
         return missed, math.inf

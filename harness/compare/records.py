@@ -116,6 +116,8 @@ def _record(table: Table, row: Row, races: Sequence[Undecided]) -> Record:
 def _line(line: Line) -> Iterator[tuple[str, Any]]:
     yield from {"hardware": line.cell.hardware, "rank": line.rank, "runs": len(line.cell.runs)}.items()
     yield "runs_reached", len(line.cell.values(line.key))
+    if line.lost:
+        yield "runs_lost", len(line.lost)
     if line.cell.is_disturbed:
         yield "runs_disturbed", sum(run.is_disturbed for run in line.cell.runs)
     if line.time:

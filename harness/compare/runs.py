@@ -5,9 +5,11 @@ two that every `runs_dir` has: `wandb`, and `baselines` unless the user names it
 """
 
 import glob
+import math
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
@@ -74,6 +76,18 @@ class Run:
     def target(self) -> Target:
         """The target of the summary; its `level` is None if there is none."""
         return Target.of(self.summary)
+
+    @cached_property
+    def has_lost_target(self) -> bool:
+        """Whether the run reached its target and did not hold it. Earlier versions did not record that."""
+        if not self.summary.get("target/time_s"):
+            return False
+        if self.status == "diverged" or "target/lost" in self.summary:
+            return True
+        if 0 < self.target.gap(self.summary) < math.inf and not self.is_retargeted:
+            with suppress(UserError):  # the table can be shown without the history
+                return "target/lost" in self.target.summary(self.rows, Record(self.directory).probes())
+        return False
 
     @property
     def id(self) -> str:

@@ -34,7 +34,7 @@ def lead_phrase(won: Winner) -> str:
     if lead is None:
         return f"no seed in common with the next, {behind}"
     interval = f"95% interval {factor(lead.low)} to {factor(lead.high)}"
-    basis = interval if lead.is_informative else f"from {counted(lead.size, 'run')} each"
+    basis = interval if lead.is_known else f"from {counted(lead.size, 'run')} each"
     doubt = ", so it may be the slower one" if lead.is_known and lead.low < 1 else ""
     return f"{factor(lead.value)} as fast as {behind} ({basis}{doubt})"
 

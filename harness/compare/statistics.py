@@ -16,7 +16,7 @@ from itertools import combinations
 from statistics import fmean, stdev
 
 CONFIDENCE = 0.95
-WIDEST = 4.0  # an interval is not shown if the ratio of its ends is above this
+WIDEST = 4.0  # an interval says little if the ratio of its ends is above this
 MANY = 100  # the cap on the estimated number of missing runs
 
 
@@ -42,7 +42,7 @@ class Interval:
 
     @property
     def is_informative(self) -> bool:
-        """Whether the interval is narrow enough to show. With two runs it often spans a factor of 100."""
+        """Whether the interval is narrow enough to say much. With two runs it often spans a factor of 100."""
         return self.high <= WIDEST * self.low
 
 

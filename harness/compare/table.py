@@ -194,8 +194,8 @@ def _line(row: Row, line: Line, table: Table, unit: str, is_undecided: bool) -> 
         **_rates(line, table.unit),
         RANKED_BY[table.key].replace(" to ", " to\n"): _time(line, unit),
         " ": f"virtual {unit}" if line.cell.runs[0].clock == "virtual" else unit,
-        "95%\ninterval": line.reached or _range(line.time, unit),
-        "  ": "undecided" if is_undecided else "",
+        "95%\ninterval": _range(line.time, unit),
+        "  ": ", ".join(filter(None, (line.reached, "not held" * bool(line.lost), "undecided" * is_undecided))),
         LOSS if metric == target.LOSS else f"{metric}\nat the end": _number(line.missed_loss),
         "error": _error_or_mark(row, line),
         ANOTHER.replace(" ", "\n"): (signed(row.error.signed) if row.error else "yes") if is_another_machine else "",
@@ -282,7 +282,7 @@ def _error_lines(row: Row) -> Iterator[dict[str, str]]:
 
 def _between(error: Error) -> str:
     """Return the ends of an error's interval."""
-    is_shown = error.ratio.is_informative and not error.is_exact
+    is_shown = error.ratio.is_known and not error.is_exact
     return f"{signed(error.ratio.low - 1)} to {signed(error.ratio.high - 1)}" if is_shown else ""
 
 
@@ -335,8 +335,8 @@ def _time(line: Line, unit: str) -> str:
 
 
 def _range(interval: Interval | None, unit: str) -> str:
-    """Return the ends of a time's interval; "" if too few runs leave it very wide."""
-    if interval is None or not interval.is_informative:
+    """Return the ends of a time's interval; "" for a single run."""
+    if interval is None or not interval.is_known:
         return ""
     return " - ".join(written(end / UNITS[unit]) for end in (interval.low, interval.high))
 

@@ -14,6 +14,7 @@ from harness.records.metrics import COMMON_KEYS, retarget
 from harness.target import Target
 
 Wanted = Target | str | float  # a target, a text such as "eval/accuracy>=0.9", or a value of each run's own metric
+TEST_SUBSET = "target/test_samples_max"  # marks a run whose new target may be measured on a part of the test set
 
 _TYPED = re.compile(r"(?:([^<>=]+?)\s*(<=|>=|<|>|=)\s*)?([^<>=]+)")
 _MODES: dict[str, Literal["auto", "min", "max"]] = {"<": "min", ">": "max", "=": "auto"}
@@ -59,6 +60,9 @@ def retargeted(run: Run, target: Target) -> Run:
     summary = retarget(dict(run.summary), [dict(row) for row in run.evaluations], target)
     settings = {"metric": target.metric, "value": target.level, "mode": "max" if target.rises else "min"}
     config = run.manifest["config"]
+    evaluated_samples = config.get("problem", {}).get("evaluated_samples")
+    if evaluated_samples and target.metric.startswith("eval/") and not run.target.metric.startswith("eval/"):
+        summary[TEST_SUBSET] = evaluated_samples
     return run.changed(
         manifest={**run.manifest, "config": config | {"target": config.get("target", {}) | settings}},
         summary={key: value for key, value in summary.items() if key not in _AT_TARGET},

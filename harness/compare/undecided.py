@@ -55,7 +55,7 @@ def undecided(lines: Sequence[Line]) -> list[Undecided]:
     if not lines:
         return []
     leader, *others = sorted(lines, key=lambda line: line.rank)
-    if leader.key != TARGET or leader.time is None:
+    if leader.key != TARGET or leader.time is None or leader.failed_share == 1:
         return []
     leader_s, runs = leader.time.value, [run for line in lines for run in line.cell.runs]
     if not (short := {run.directory for run in runs if _is_short(run, leader_s)}):

@@ -20,11 +20,13 @@ NEEDS_TARGET = (  # keys that exist only if the run and its baseline reached the
 
 
 def objective(summary: Summary, key: str) -> float:
-    """Return a number of the run's summary, or the worst possible one if the run missed its target.
+    """Return a number of the run's summary, or the worst possible one if the run missed or lost its target.
 
     Raises:
         UserError: if the summary has no such number; the message names similar ones.
     """
+    if key in NEEDS_TARGET and summary.get("target/lost"):
+        return worst()
     value = summary.get(key)
     if isinstance(value, Real) and math.isfinite(value):
         return float(value)

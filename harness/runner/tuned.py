@@ -11,7 +11,7 @@ from pathlib import Path
 from rich.console import Console
 
 from harness.environment.hidden import scrubbed
-from harness.errors import Diverged, TwinclockError, UserError, require
+from harness.errors import TwinclockError, UserError, require
 from harness.records.index import RunIndex, key
 from harness.records.metrics import Summary
 from harness.records.outcome import Outcome
@@ -52,9 +52,9 @@ def why_not_tunable(setup: Setup) -> str:
 
 
 def until_target(setup: Setup, seed: int, stop_epochs: float, observations: int | None = None) -> Setup:
-    """Return a setup that ends at its target or after `stop_epochs`. One that cannot end early uses its budget.
+    """Return a setup that ends once it has held its target for a few probes, or after `stop_epochs`.
 
-    The default budget is ignored, unless the learning rate schedule needs a length.
+    One that cannot end early uses its budget. The default budget is ignored, unless the schedule needs a length.
     """
     budget, can_end = setup.settings.budget, not why_no_early_end(setup)
     is_typed = any(each.lstrip("+").startswith("budget.epochs=") for each in setup.invocation.overrides)
@@ -113,17 +113,22 @@ def result_of(setup: Setup, outcome: Outcome) -> Result:
     summary, failure, target = outcome.summary, outcome.failure, setup.settings.target
     if failure is not None and not isinstance(failure, TwinclockError):
         raise failure
-    if summary.get("target/reached") and (failure is None or isinstance(failure, Diverged)):
-        rule = f"must be beyond the initial model's {target.metric}, {outcome.rows[0][target.metric]:.4g}"
-        require(summary["stat/epochs_to_target"] > 0, target.setting, rule, target.level)
-        return Result(summary["stat/epochs_to_target"], summary["target/time_s"], 0.0, summary["progress/epoch"])
-    if failure is not None:
-        return Result(error=scrubbed(str(failure)), is_refused=isinstance(failure, UserError))
     budget = setup.settings.budget
     # A trial that cannot end early is given a small budget instead.
     is_cut = not budget.until_target and setup.epochs == setup.stop_epochs
     is_spent = setup.stop_epochs >= setup.epochs and not is_cut
-    left = target.gap(outcome.rows[-1]) / target.gap(outcome.rows[0])
+    if summary.get("target/reached"):
+        rule = f"must be beyond the initial model's {target.metric}, {outcome.rows[0][target.metric]:.4g}"
+        require(summary["stat/epochs_to_target"] > 0, target.setting, rule, target.level)
+    if failure is not None:
+        return Result(error=scrubbed(str(failure)), is_refused=isinstance(failure, UserError))
+    is_confirmed = target.is_confirmed(outcome.rows[0], outcome.probes)
+    if summary.get("target/lost") and (is_confirmed or is_spent):
+        return Result(error=f"the run reached {target} and did not hold it: choose an easier target, or a larger batch")
+    if summary.get("target/reached") and not summary.get("target/lost"):
+        found = Result(summary["stat/epochs_to_target"], summary["target/time_s"], 0.0, summary["progress/epoch"])
+        return replace(found, is_cut_short=not (is_confirmed or is_spent))
+    left = max(0.0, target.gap(outcome.rows[-1])) / target.gap(outcome.rows[0])
     return Result(left=left, spent_epochs=math.inf if is_spent else setup.stop_epochs)
 
 

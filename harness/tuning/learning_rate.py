@@ -10,7 +10,7 @@ for DiLoCo", arXiv:2503.09799). Unlike in that paper, few points of the grid are
 
 import math
 from collections.abc import Hashable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from statistics import geometric_mean, stdev
 
 from harness.tuning.trials import RATE, Result, Search, Settings, Trial
@@ -163,8 +163,16 @@ class RateSearch:
         keys = [(point, seed) for point in points for seed in seeds]
         keys = [key for key in keys if not _is_known(self._results.get(key), epochs)]
         if keys:
-            trials = [Trial(self._case, (*self._others, (RATE, rate_at(point))), seed, epochs) for point, seed in keys]
+            trials = [self._make_trial(point, seed, epochs) for point, seed in keys]
             self._results |= zip(keys, (yield trials), strict=True)
+        while self._first(self._best()).is_cut_short:  # the search must not follow a rate that only touches the target
+            best = self._best()
+            longer = float(f"{UNLUCKY * self._first(best).spent_epochs:.3g}")
+            (result,) = yield [self._make_trial(best, SEEDS[0], longer)]
+            self._results[best, SEEDS[0]] = replace(result, is_cut_short=False)
+
+    def _make_trial(self, point: int, seed: int, epochs: float) -> Trial:
+        return Trial(self._case, (*self._others, (RATE, rate_at(point))), seed, epochs)
 
     def _around(self, centre: int, stride: int, reach: int) -> list[int]:
         points = range(centre - reach * stride, centre + reach * stride + 1, stride)

@@ -13,7 +13,7 @@ _Found = TypeVar("_Found")
 
 @dataclass(frozen=True)
 class Trial:
-    """One training run that ends at the target.
+    """One training run that ends soon after the target.
 
     Args:
         case: identifies everything about the run except the other fields here.
@@ -31,12 +31,13 @@ class Result:
     """The result of a trial.
 
     Args:
-        epochs, time_s: the epochs and seconds to the target; infinite if the trial missed it.
+        epochs, time_s: the epochs and seconds to the target; infinite if the trial missed it or did not hold it.
         left: the final gap to the target, as a fraction of the initial gap; infinite after an error.
         spent_epochs: the epochs that the trial ran; infinite if a longer trial would get no further.
         error: why the trial diverged, failed or was refused, in one sentence.
         is_refused: whether the trial's settings cannot run at all.
         record: the folder of the trial's record, if it has one.
+        is_cut_short: whether the trial reached the target, but was stopped before it could show that it holds it.
     """
 
     epochs: float = math.inf
@@ -46,6 +47,7 @@ class Result:
     error: str = ""
     is_refused: bool = False
     record: str = ""
+    is_cut_short: bool = False
 
     @property
     def reached(self) -> bool:

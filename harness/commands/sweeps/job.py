@@ -106,10 +106,11 @@ def _result(summary: Summary, key: str) -> str:
     """
     if key != DEFAULT and key in summary:
         return f"{key} {summary[key]:.4g}"
-    if summary.get("target/reached"):
+    if summary.get("target/reached") and not summary.get("target/lost"):
         return f"target after {'about ' if is_rough(summary) else ''}{seconds(summary['target/time_s'], summary)}"
     if (metric := Target.of(summary).metric) in summary:
-        missed = f", target {summary['target/value']:.4g} missed" if "target/value" in summary else ""
+        verdict = "not held" if summary.get("target/lost") else "missed"
+        missed = f", target {summary['target/value']:.4g} {verdict}" if "target/value" in summary else ""
         return f"{metric} {summary[metric]:.4g}{missed}"
     if "predicted/step_s" not in summary:
         return ""

@@ -10,6 +10,7 @@ from typing import Any
 
 from harness.commands.tune.executing import as_overrides
 from harness.commands.tune.study import Winner
+from harness.compare.runs import Run
 from harness.compare.statistics import Interval, geometric_mean, ratio, unpaired_ratio
 from harness.records.metrics import Summary, compare
 from harness.records.record import Record
@@ -34,8 +35,13 @@ class Measured:
 
     @cached_property
     def summaries(self) -> dict[int, Summary]:
-        """The summaries of the runs that reached the target, by seed."""
-        return {seed: Record(Path(run.record)).summary() for seed, run in self.winner.runs.items() if run.reached}
+        """The summaries of the runs that reached and held the target, by seed.
+
+        The records decide, since the results in a tuning of an earlier version do not say whether a run held it.
+        """
+        records = {seed: Record(Path(run.record)) for seed, run in self.winner.runs.items() if run.reached}
+        runs = {seed: Run(record.directory, {}, record.summary()) for seed, record in records.items()}
+        return {seed: dict(run.summary) for seed, run in runs.items() if not run.has_lost_target}
 
     @property
     def is_whole(self) -> bool:
@@ -94,6 +100,12 @@ class Contest:
         self.baseline = self.sequential if self.sequential.summaries else None
         self.setup = self.rows[0].winner.row.setup
 
+    def loses_to_baseline(self, row: Measured) -> bool:
+        """Return whether the sequential baseline is faster than a row, or holds the target with more seeds."""
+        if self.baseline is None:
+            return False
+        return self.baseline.order() < row.order() or self.baseline.over(row).value < 1
+
     def is_tie(self, one: Measured, other: Measured) -> bool:
         """Return whether the 95% interval of the ratio of two times contains 1."""
         return one.is_whole and other.is_whole and (found := one.over(other)).low <= 1 <= found.high
@@ -116,6 +128,7 @@ class Contest:
         found |= _with_interval("speedup", speedup) | {"statistical_efficiency": efficiency}
         found["throughput_speedup"] = speedup.value / efficiency if speedup and efficiency else None
         found["ties_with_best"] = bool(row.summaries) and (row is self.rows[0] or self.is_tie(row, self.rows[0]))
+        found["loses_to_baseline"] = self.loses_to_baseline(row)
         found["baseline"] = baseline and {"tuned": dict(baseline.winner.settings), **_times(baseline)}
         found["command"] = command(winner) if winner.runs else None
         return found | {"error": "" if row.summaries else why_not(row)}
@@ -148,7 +161,7 @@ def why_not(row: Measured) -> str:
     if not row.winner.runs:
         return why_missed(row.winner.tuned, row.winner.row.setup)
     errors = [each.error for each in row.winner.runs.values() if each.error]
-    return errors[0] if errors else "no run with a fresh seed reached the target: choose an easier target"
+    return errors[0] if errors else "no run with a fresh seed reached and held the target: choose an easier target"
 
 
 def _times(row: Measured) -> Entry:

@@ -91,7 +91,7 @@ def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Prog
     for contest, _ in answers:
         contest.amend_records()
         if contest.baseline is not None:
-            first = next(run for run in contest.baseline.winner.runs.values() if run.reached)
+            first = contest.baseline.winner.runs[next(iter(contest.baseline.summaries))]
             remember(contest.baseline.winner.row.setup, Record(Path(first.record)))
     return answers
 

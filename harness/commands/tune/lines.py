@@ -4,6 +4,7 @@ import math
 from collections.abc import Iterator, Sequence
 
 from harness.commands.tune.answer import Contest, Entry, Measured, why_not
+from harness.commands.tune.efficiency import explain_efficiencies
 from harness.commands.tune.scaling import Scaling
 from harness.runner.timed_as import sentence
 from harness.terminal.numbers import seconds, written
@@ -32,20 +33,19 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
     best, baseline = contest.rows[0], contest.baseline
     if contest.setup.timed_as is not None:
         yield "timed as", sentence(contest.setup)
-    if best.summaries:
-        lead = f": {baseline.over(best).value:.3g}x the tuned baseline" if baseline else ""
-        yield "fastest", f"{best.winner.row}, {_time(contest, best.mean().value)}{lead}"
+    if best.summaries or baseline:
+        yield "fastest", _describe_fastest(contest)
     if len(best.winner.runs) == 1:
         yield "ties", "unknown: one seed does not show how much runs vary; use --seeds 5"
     elif ties := [str(row.winner.row) for row in contest.rows[1:] if contest.is_tie(row, best)]:
-        yield "ties", f"{'; '.join(ties)}: these seeds do not distinguish them from the fastest"
+        yield "ties", f"{'; '.join(ties)}: these seeds do not distinguish them from row 1"
     if baseline is None:
         yield "baseline", f"none, so there is no speedup: {why_not(contest.sequential)}"
     else:
-        yield (
-            "baseline",
-            f"sequential, {_tuned(baseline, True)}, {_time(contest, baseline.mean().value)}{_verdict(contest)}",
-        )
+        time = _time(contest, baseline.mean().value)
+        time += f" ({_interval(baseline)})" if baseline.mean().is_known else ""
+        yield "baseline", f"sequential, {_tuned(baseline, True)}, {time}{_verdict(contest)}"
+    yield from (("efficiency", each) for each in explain_efficiencies(contest))
     for row in contest.rows:
         if not row.summaries:
             yield "no result", f"{row.winner.row}: {why_not(row)}"
@@ -94,8 +94,12 @@ def table(contest: Contest) -> list[Cells]:
         cells["time to target"] = ("~" if entry["rough"] else "") + _time(contest, entry["time_to_target_s"])
         cells["95% interval"] = _interval(row)
         cells["speedup = throughput x stat."] = _speedup(entry)
+        ends = entry["speedup_low"], entry["speedup_high"]
+        cells["its interval"] = "" if None in ends else " to ".join(map(_factor, ends))
         cells[" "] = "disturbed" if entry["disturbed"] else ""
-        cells["seeds"] = "" if row.is_whole else f"{len(row.summaries)} of {len(row.winner.runs)}"
+        cells["seeds"] = (
+            "" if row.is_whole or not row.winner.runs else f"{len(row.summaries)} of {len(row.winner.runs)}"
+        )
         rows.append(cells)
     is_alike = len({each["hardware"] for each in rows}) == 1
     kept = [key for key in rows[0] if any(each[key] for each in rows) and not (key == "hardware" and is_alike)]
@@ -127,16 +131,29 @@ def aligned(rows: Sequence[Cells]) -> Iterator[str]:
         yield "  ".join((str.ljust if key in LEFT else str.rjust)(row[key], widths[key]) for key in widths).rstrip()
 
 
+def _describe_fastest(contest: Contest) -> str:
+    """Return which run has won, which may be the baseline, and by how much."""
+    best = contest.rows[0]
+    baseline = contest.baseline
+    held = f"held the target with {len(best.summaries)} of {len(best.winner.runs)} seeds"
+    if baseline and contest.loses_to_baseline(best):
+        won = f"the sequential baseline, {_time(contest, baseline.mean().value)}"
+        if best.is_whole:
+            return f"{won}: {best.over(baseline).value:.3g}x as fast as {best.winner.row}"
+        return f"{won}: {best.winner.row} {held}" if best.summaries else won
+    lead = f": {baseline.over(best).value:.3g}x the tuned baseline" if baseline else ""
+    doubt = "" if best.is_whole else f", but it {held}"
+    return f"{best.winner.row}, {_time(contest, best.mean().value)}{lead}{doubt}"
+
+
 def _verdict(contest: Contest) -> str:
     best, baseline = contest.rows[0], contest.baseline
     assert baseline is not None
     if not baseline.is_whole:
-        return f"; only {len(baseline.summaries)} of {len(baseline.winner.runs)} seeds reached the target"
+        return f"; only {len(baseline.summaries)} of {len(baseline.winner.runs)} seeds held the target"
     if not best.summaries or len(best.winner.runs) == 1:
         return ""
-    if contest.is_tie(best, baseline):
-        return "; it ties with the fastest"
-    return "; it is faster than every parallel run" if baseline.order() < best.order() else ""
+    return "; these seeds do not distinguish it from row 1" if contest.is_tie(best, baseline) else ""
 
 
 def _tuned(row: Measured, with_rate: bool) -> str:
@@ -150,7 +167,7 @@ def _time(contest: Contest, time_s: float | None) -> str:
 
 def _interval(row: Measured) -> str:
     found = row.mean() if row.summaries else None
-    if found is None or not found.is_informative:
+    if found is None or not found.is_known:
         return ""
     return f"{found.low / found.value - 1:+.0%} to {found.high / found.value - 1:+.0%}"
 

@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from html import escape
 from itertools import cycle
 from pathlib import Path
@@ -21,13 +22,15 @@ from harness.compare.plots.style import INK, Axis, mark_timed, pale
 from harness.compare.ranking import Table
 from harness.compare.reports import report
 from harness.compare.reports.export import Captioned, write_drawn
-from harness.compare.statistics import geometric_mean
+from harness.compare.statistics import Interval, geometric_mean
 
 READING = {
     "speedup_over_workers": "Runs with fresh seeds, and their 95% intervals. Hollow marks are predictions.",
-    "epochs_over_learning_rate": "Trials that reached the target. Rings are winners; paler lines have fewer workers.",
-    "steps_over_batch": "Runs with fresh seeds, and the fit if it holds. Ring and bar: critical batch and interval.",
+    "epochs_over_learning_rate": "Trials that held the target. Rings are winners; paler lines have fewer workers.",
+    "steps_over_batch": "Runs with fresh seeds and their 95% intervals. The dotted curve is the fit, if it holds; "
+    "its ring and horizontal bar are the critical batch size and its interval.",
 }
+APART = 1.025  # the factor between the marks of two algorithms at one x, whose bars would otherwise hide each other
 HEADLINES = ("fastest", "baseline")  # the labels of the sentences above the panels; the others follow the table
 
 Answered = tuple[Contest, Sequence[Scaling]]
@@ -109,9 +112,11 @@ def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figur
         {row.num_workers for row in contest.rows} | {p["num_workers"] for s in scalings for p in s.predictions}
     )
     clock = "virtual time" if contest.setup.hardware.clock_kind == "virtual" else "wall time"
+    shifts = [APART ** (number - (len(looks) - 1) / 2) for number in range(len(looks))]
+    shifted = [(*look, shift) for look, shift in zip(looks, shifts, strict=True)]
     parts = {
         "speedup_over_workers": (
-            [line for look in looks for line in _speedups(contest, *look)],
+            [line for look in shifted for line in _speedups(contest, *look)],
             Axis("workers", log=True, ticks=workers),
             Axis(f"speedup to the target, in {clock}", log=True, suffix="x"),
             "Speedup over workers, with 95% intervals",
@@ -123,7 +128,7 @@ def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figur
             "Epochs over the learning rate",
         ),
         "steps_over_batch": (
-            [line for look in looks for line in _steps(*look)],
+            [line for look in shifted for line in _steps(*look)],
             Axis("global batch, samples", log=True),
             Axis("steps to the target", log=True),
             "Steps over the global batch",
@@ -137,18 +142,25 @@ def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figur
     return drawn
 
 
-def _speedups(contest: Contest, scaling: Scaling, name: str, colour: str, shape: str) -> Iterator[Line]:
+def _speedups(contest: Contest, scaling: Scaling, name: str, colour: str, shape: str, shift: float) -> Iterator[Line]:
     if contest.baseline is None:
         return
     found = [contest.baseline.over(row) for row in scaling.rows]
-    has_band = all(each.is_informative for each in found)
-    low, high = ([each.low for each in found], [each.high for each in found]) if has_band else ((), ())
-    workers, values = [row.num_workers for row in scaling.rows], [each.value for each in found]
+    line = _draw_intervals([row.num_workers for row in scaling.rows], found, name, colour, shift)
     stroke: Stroke = "solid" if contest.setup.hardware.kind == "real" else "dash"
-    yield Line(workers, values, name, colour, stroke, "filled", low=low, high=high, group=name, symbol=shape)
+    yield replace(line, stroke=stroke, symbol=shape)
     if points := [(each["num_workers"], each["speedup"]) for each in scaling.predictions if each["speedup"]]:
         x, y = zip(*points, strict=True)
         yield Line(x, y, f"{name}, predicted", colour, "", "hollow", symbol=shape)
+
+
+def _draw_intervals(x: Sequence[int], found: Sequence[Interval], name: str, colour: str, shift: float) -> Line:
+    """Return marks with a bar for each known interval, at `shift` times their x."""
+    low = [each.low if each.is_known else each.value for each in found]
+    high = [each.high if each.is_known else each.value for each in found]
+    hover = [f"{name} at {place}: {each.value:.3g}" for place, each in zip(x, found, strict=True)]
+    line = Line([shift * place for place in x], [each.value for each in found], name, colour, "", "filled")
+    return replace(line, low=low, high=high, bars=True, hover=hover, group=name)
 
 
 def _rates(scaling: Scaling, name: str, colour: str, shape: str) -> Iterator[Line]:
@@ -160,15 +172,18 @@ def _rates(scaling: Scaling, name: str, colour: str, shape: str) -> Iterator[Lin
         yield Line([best.rate], [best.epochs], label, own, "", "ring", group=label)
 
 
-def _steps(scaling: Scaling, name: str, colour: str, shape: str) -> Iterator[Line]:
+def _steps(scaling: Scaling, name: str, colour: str, shape: str, shift: float) -> Iterator[Line]:
     if len(batches := sorted(scaling.steps)) < 2:
         return
-    means = [geometric_mean([[each] for each in scaling.steps[batch]]).value for batch in batches]
-    yield Line(batches, means, name, colour, "", "filled", group=name, symbol=shape)
+    means = {batch: geometric_mean([[each] for each in scaling.steps[batch]]) for batch in batches}
+    own = sorted({row.global_batch for row in scaling.rows})
+    yield replace(_draw_intervals(own, [means[batch] for batch in own], name, colour, shift), symbol=shape)
+    for batch in means.keys() - own:
+        yield _draw_intervals([batch], [means[batch]], "tuned baseline", INK, 1.0)
     if (fit := scaling.fit) is None or not fit.holds:
         return
     is_bounded = fit.low > 0 and fit.high < math.inf
-    ends = [batches[0] / 2, batches[-1] * 2, *([fit.low, fit.high] if is_bounded else [])]
+    ends = [batches[0] / 2, batches[-1] * 2, *([fit.low / 1.2, fit.high * 1.2] if is_bounded else [])]
     along = np.geomspace(min(ends), max(ends), 40)
     yield Line(along, [fit.steps(each) for each in along], name, colour, "dot", width=1.5, group=name)
     if is_bounded:

@@ -10,9 +10,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from harness.commands.tune.answer import Contest, Entry, Measured
+from harness.commands.tune.efficiency import has_same_optimizer
 from harness.commands.tune.study import grouped
 from harness.compare.statistics import CONFIDENCE, student
-from harness.runner.baseline import sequential
 from harness.tuning.critical_batch import CriticalBatch, fitted
 from harness.tuning.learning_rate import SEEDS
 from harness.tuning.trials import RATE, Search, Trial, together
@@ -76,12 +76,8 @@ def _on_the_same_curve(row: Measured, baseline: Measured | None) -> list[Measure
     """Return `[baseline]` if the row's algorithm is the baseline with a larger batch, else an empty list."""
     if baseline is None or not baseline.is_whole:
         return []
-    setup = row.winner.row.setup
-    own, other = (
-        replace(sequential(each).algorithm, learning_rate=1.0, batch_size=1)
-        for each in (setup, baseline.winner.row.setup)
-    )
-    return [baseline] if setup.algorithm.is_sgd and not setup.algorithm.decentralised and own == other else []
+    algorithm = row.winner.row.setup.algorithm
+    return [baseline] if algorithm.is_sgd and not algorithm.decentralised and has_same_optimizer(row, baseline) else []
 
 
 def _predicted(count: int, rows: Sequence[Measured], fit: CriticalBatch, baseline: Measured | None) -> Search[Entry]:

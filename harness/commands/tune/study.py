@@ -93,5 +93,5 @@ def _fresh(row: Row, best: Tuned, num_seeds: int, folder: Path, say: Callable[[s
         if all(each.reached for each in results) or any(each.is_refused for each in results):
             break
         if retreat < RETREATS:
-            say(f"{row}: a fresh seed has missed the target, so a smaller learning rate runs with other seeds")
+            say(f"{row}: a fresh seed has missed or lost the target, so a smaller learning rate runs with other seeds")
     return Winner(row, best, settings, dict(zip(seeds, results, strict=True)))

@@ -46,12 +46,14 @@ def error_over_workers(table: Table) -> go.Figure | None:
     for group in series(known):
         ratios = [look.row.errors[_quantity(look)].ratio for look in group]
         low, mean, high = ([100 * getattr(each, end) - 100 for each in ratios] for end in ("low", "value", "high"))
-        if not all(each.is_informative for each in ratios):
-            low, high = [], []
+        low = [end if each.is_known else value for end, value, each in zip(low, mean, ratios, strict=True)]
+        high = [end if each.is_known else value for end, value, each in zip(high, mean, ratios, strict=True)]
         counts = [look.cell.num_workers for look in group]
         first = group[0]
         drawn.append(
-            Line(counts, mean, first.pair, first.tint, marks="filled", low=low, high=high, symbol=first.symbol)
+            Line(
+                counts, mean, first.pair, first.tint, marks="filled", low=low, high=high, bars=True, symbol=first.symbol
+            )
         )
     errors = [error for line in drawn for error in line.y]
     room = max(10, 0.3 * (max(errors) - min(errors)))

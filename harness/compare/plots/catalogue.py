@@ -55,7 +55,8 @@ PANELS = (  # every report begins with these
     ),
     Plot(
         curves.loss_over_time,
-        "The curve that reaches the target first wins; each is timed by its own clock. Later parts may be cut off.",
+        "Means over seeds, each on its own clock; bands reach from the lowest to the highest seed. "
+        "Later parts may be cut off.",
         absent=("Loss over run time", "No run has a curve."),
     ),
     Plot(
@@ -115,8 +116,9 @@ def drawn(table: Table) -> Iterator[tuple[Plot, go.Figure]]:
 
 
 def overview(figures: Mapping[str, go.Figure]) -> go.Figure:
-    """Return the four `PANELS` as one figure, given a table's figures by name. A panel without data says why."""
-    return in_two_columns(*(figures.get(plot.name) or _empty_panel(*plot.absent) for plot in PANELS))
+    """Return the `PANELS` that have data as one figure, given a table's figures by name. If none has, each says why."""
+    panels = [figures[plot.name] for plot in PANELS if plot.name in figures]
+    return in_two_columns(*(panels or [_empty_panel(*plot.absent) for plot in PANELS]))
 
 
 def _empty_panel(title: str, reason: str) -> go.Figure:

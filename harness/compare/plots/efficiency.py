@@ -65,7 +65,7 @@ def _point(look: Look, name: str) -> _Point | None:
     if mean is None:
         return None
     values = [mean.value, *look.cell.values((COMMON if is_common else SPEEDUPS)[name])]
-    marks = "*" if is_common or (line.reached and name in COMMON) else ""
+    marks = "*" if is_common or ((line.reached or line.lost) and name in COMMON) else ""
     if name != "statistical_efficiency" and any(
         run.is_disturbed or run.has_disturbed_baseline for run in look.cell.runs
     ):

@@ -101,7 +101,8 @@ def lines(
     ]
     layout: dict[str, Any] = {"template": TEMPLATE, "height": HEIGHT, **titled(title)}
     layout["xaxis"] = x.settings([value for line in drawn for value in line.x])
-    layout["yaxis"] = y.settings([value for line in drawn for value in line.y])
+    bar_ends = [value for line in drawn if line.bars for value in (*line.low, *line.high)]
+    layout["yaxis"] = y.settings([value for line in drawn for value in line.y] + bar_ends)
     layout["height"] += SLANTED * x.slanted
     if names == "ends":
         named = [line for line in drawn if line.name]

@@ -42,25 +42,27 @@ def side_by_side(*figures: go.Figure) -> go.Figure:
 def in_two_columns(*figures: go.Figure) -> go.Figure:
     """Return one figure with these figures of `lines` as panels, two in a row, above one legend for all.
 
-    Legend entries with the same name become one, and a click on it toggles the lines of all panels.
+    Up to three figures make one row, which leaves no gap. Legend entries with the same name become one, and a click on
+    it toggles the lines of all panels.
     """
+    per_row = len(figures) if len(figures) <= 3 else 2
     parts = [figure.to_plotly_json() for figure in figures]
     traces = _share_legend([part["data"] for part in parts])
     names = [trace["name"] for trace in traces if trace["showlegend"]]
-    columns = max(1, int(2 * WIDTH // (48 + CHARACTER * max(map(len, names), default=0))))
-    rows = [parts[first : first + 2] for first in range(0, len(parts), 2)]
+    columns = max(1, int(per_row * WIDTH // (48 + CHARACTER * max(map(len, names), default=0))))
+    rows = [parts[first : first + per_row] for first in range(0, len(parts), per_row)]
     heights = [
         ABOVE + PLOT + BELOW + SLANTED * any("tickangle" in part["layout"]["xaxis"] for part in row) for row in rows
     ]
     legend = 1.6 * FONT_SIZE * (math.ceil(len(names) / columns) + 0.7)
     height = sum(heights) + legend
-    layout: dict[str, Any] = {"template": TEMPLATE, "width": 2 * WIDTH, "height": height, "annotations": []}
+    layout: dict[str, Any] = {"template": TEMPLATE, "width": per_row * WIDTH, "height": height, "annotations": []}
     layout["margin"] = {"l": 0, "r": 0, "t": 0, "b": 0}
     layout["legend"] = {"xref": "paper", "yref": "paper", "y": legend / height, "yanchor": "top", "maxheight": legend}
     for number, part in enumerate(parts):
-        row, column = divmod(number, 2)
+        row, column = divmod(number, per_row)
         suffix, own = _suffix(number), part["layout"]
-        across = [(column + (MARGIN["l"] + 10) / WIDTH) / 2, (column + 1 - MARGIN["r"] / WIDTH) / 2]
+        across = [(column + (MARGIN["l"] + 10) / WIDTH) / per_row, (column + 1 - MARGIN["r"] / WIDTH) / per_row]
         top = 1 - (sum(heights[:row]) + ABOVE) / height
         fixed = {"automargin": False}
         layout[f"xaxis{suffix}"] = own["xaxis"] | fixed | {"domain": across, "anchor": f"y{suffix}"}

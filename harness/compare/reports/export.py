@@ -19,7 +19,7 @@ from harness.errors import UserError
 SCALE = 3  # PNG pixels per pixel of the figure: about 300 dpi in a column of a paper
 
 NEEDED = "figures in files need Chrome or Chromium, such as from `apt install chromium`"
-OVERVIEW = "The four panels with which a report begins, above one legend. The captions of those with data follow."
+OVERVIEW = "The panels with which a report begins, above one legend. Their captions follow."
 
 Captioned = tuple[str, go.Figure]  # a sentence that explains how to read a figure, and the figure
 

@@ -47,7 +47,7 @@ def test_a_panel_without_data_keeps_its_place_and_says_why(tmp_path):
     comparison = twinclock.compare(write_trained(tmp_path / "run", "ddp", curve(2)))
     unfolded = comparison.to_html().partition("<details")[0]
     assert re.findall("<h3>(.*?)</h3>", unfolded) == PANELS and "No run has a baseline." in unfolded
-    assert "No run has a baseline." in {note.text for note in overview(comparison.figures).layout.annotations}
+    assert [note.text for note in overview(comparison.figures).layout.annotations] == ["Loss over run time"]  # on paper
 
 
 @pytest.mark.parametrize(("name", "factor"), [("speedup", 2), ("statistical_efficiency", 1)])

@@ -102,7 +102,8 @@ def test_the_table_says_too_few_runs_once_and_not_for_bytes(tmp_path, real_s):
         write_timed(tmp_path, "real", "a", time_s, seed)
         write_timed(tmp_path, "simulated", "a", 4.0, seed)
     text, (row,) = printed(tmp_path), records(read_runs([tmp_path])[0])
-    assert text.count("too few runs") == 1 and "95% interval" not in text and "equal" in text
+    assert text.count("too few runs") == 1 and "equal" in text
+    assert ("95% interval" in text) == (len(real_s) > 1)
     assert (row["time_to_target_verdict"], row["bytes_verdict"]) == ("too few runs", "within 5%")
 
 
