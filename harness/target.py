@@ -26,6 +26,9 @@ ROUGH = 0.05
 # fractions of the initial gap. Smaller misses are the usual noise of SGD.
 LOST_MOSTLY = 0.025
 LOST_AT_END = 0.1
+# Probes confirm a crossing until the samples have grown by this factor. There are at least this many of them.
+HOLDING_GROWTH = 1.2
+HOLDING_PROBES = 4
 KEYS: tuple[str, ...] = ("target/value", "target/metric", "target/mode", "target/reached", "target/time_s")
 KEYS += ("target/samples_per_s", "target/exchange_s", "target/lost")
 KEYS += ("target/advice", "target/uncertainty_frac", "stat/epochs_to_target", "stat/steps_to_target")
@@ -112,7 +115,8 @@ class Target(Component):
             "target/metric": self.metric,
             "target/mode": "max" if self.rises else "min",
         }
-        pair = self._around([*rows[:1], *probes]) or self._around(in_order(rows, probes))
+        touches = self._count_unheld(rows[0], probes) if rows else 0
+        pair = self._around([*rows[:1], *probes], touches) or self._around(in_order(rows, probes))
         if pair is None:
             return found | {"target/reached": False}
         before, after = pair
@@ -133,7 +137,8 @@ class Target(Component):
             width = 0 if is_exact else after["progress/sample"] - before["progress/sample"]
             found["target/uncertainty_frac"] = width / at["progress/sample"]
             later = {row["progress/sample"]: row for row in in_order(rows, probes)}
-            if self.is_lost(rows[0], [row for samples, row in later.items() if samples >= after["progress/sample"]]):
+            since = [row for samples, row in later.items() if samples >= after["progress/sample"]]
+            if after in probes[:touches] or self.is_lost(rows[0], since):
                 found["target/lost"] = True
         return found
 
@@ -143,13 +148,40 @@ class Target(Component):
         gaps = [math.inf if math.isnan(self.gap(row)) else self.gap(row) for row in later if self.metric in row]
         return whole > 0 and bool(gaps) and (median_low(gaps) > LOST_MOSTLY * whole or gaps[-1] > LOST_AT_END * whole)
 
-    def _around(self, rows: Sequence[_Row]) -> tuple[_Row, _Row] | None:
-        """Return the first row that meets the target and the row before it, or None."""
+    def is_confirmed(self, initial: _Row, probes: Sequence[_Row]) -> bool:
+        """Return whether a probe meets the target, and enough later ones show that the run holds it."""
+        rest = probes[self._count_unheld(initial, probes) :]
+        return any(self.gap(row) <= 0 and self._take_confirming(rest[number:]) for number, row in enumerate(rest))
+
+    def _take_confirming(self, probes: Sequence[_Row]) -> Sequence[_Row]:
+        """Return the first probe with those that judge it, of which the last meets the target; else nothing."""
+        for number, row in enumerate(probes[HOLDING_PROBES:], HOLDING_PROBES):
+            if row["progress/sample"] >= HOLDING_GROWTH * probes[0]["progress/sample"] and self.gap(row) <= 0:
+                return probes[: number + 1]
+        return []
+
+    def _count_unheld(self, initial: _Row, probes: Sequence[_Row]) -> int:
+        """Return the number of first probes, up to the last one that meets the target and that later ones refute."""
+        count = 0
+        for number in (number for number, row in enumerate(probes) if self.gap(row) <= 0):
+            confirming = self._take_confirming(probes[number:])
+            if not self.is_lost(initial, sorted(confirming, key=self.gap)):  # the worst one counts as the end
+                break
+            count = number + 1
+        return count
+
+    def _around(self, rows: Sequence[_Row], skipped: int = 0) -> tuple[_Row, _Row] | None:
+        """Return the first row that meets the target and the row before it, or None.
+
+        Args:
+            skipped: the number of rows after the initial one that do not count as meeting it.
+        """
         before = None
-        for row in (each for each in rows if self.metric in each):
-            if self.gap(row) <= 0:
+        for number, row in enumerate(rows):
+            if self.gap(row) <= 0 and not 0 < number <= skipped:
                 return before or row, row
-            before = row
+            if self.metric in row:
+                before = None if self.gap(row) <= 0 else row
         return None
 
 

@@ -84,7 +84,7 @@ class Live(Monitor):
             self.initial_metrics,
             self._probe_row,
             self.evaluator.look_ahead,
-            must_hold=setup.stop_epochs < math.inf,
+            must_hold=setup.stop_epochs < math.inf or setup.settings.baseline == "tuned",
         )
         self._probing: ThreadPoolExecutor | None = None
 

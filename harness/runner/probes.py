@@ -18,16 +18,8 @@ from harness.target import Target
 # Probes in the first eighth of those samples are skipped, which leaves room for noise and for curves that begin flat.
 # The gap is that of the best probe so far, so that a spike has no effect.
 SKIPPED = 0.125
-# A run that has to show that it holds its target takes this many more probes, each after this growth of its samples.
-HOLDING_PROBES = 4
-HOLDING_GROWTH = 1.06
 
 Metrics = Mapping[str, float]
-
-
-def count_later_probes(target: Target, probes: Sequence[Row]) -> int:
-    """Return the number of probes after the first one that meets the target; 0 if none does."""
-    return next((len(probes) - number for number, row in enumerate(probes, 1) if target.gap(row) <= 0), 0)
 
 
 class Probes:
@@ -39,7 +31,7 @@ class Probes:
         initial: returns the metrics of the initial model.
         row_of: builds a row from a snapshot and its metrics.
         look_ahead: is told which probes may be evaluated next, in their order.
-        must_hold: whether `HOLDING_PROBES` more probes follow the first one that meets the target.
+        must_hold: whether probes continue beyond the target, until they confirm that the run holds it.
 
     Attributes:
         rows: the evaluated probes, with the same keys as the rows of a history.
@@ -57,7 +49,7 @@ class Probes:
         look_ahead: Callable[[Sequence[Point]], None] = lambda coming: None,
         must_hold: bool = False,
     ) -> None:
-        self._holding_probes = HOLDING_PROBES if must_hold else 0
+        self._must_hold = must_hold
         self._look_ahead = look_ahead
         self._target, self._grid, self._num_workers = target, grid, num_workers
         self._evaluate, self._initial, self._row_of = evaluate, initial, row_of
@@ -66,7 +58,8 @@ class Probes:
     def restart(self, rows: Sequence[Row]) -> None:
         """Start a new execution, keeping these probe rows of earlier executions."""
         self.rows, self._earlier = [*rows], len(rows)
-        self.wanted_from = math.inf if any(self._target.gap(row) <= 0 for row in rows) else 0.0
+        is_met = any(self._target.gap(row) <= 0 for row in rows)
+        self.wanted_from = math.inf if is_met and not self._must_hold else 0.0  # else the next probe decides
         self._open: dict[int, Point] = {}  # the probes that some worker has not reached yet, by index
         self._waiting: dict[int, Point] = {}
         self._evaluated: dict[int, Metrics] = {}
@@ -112,8 +105,8 @@ class Probes:
 
     def _next_after(self, samples: int) -> float:
         gap, whole = min(map(self._target.gap, self.rows)), self._target.gap(self._initial())
-        if gap <= 0 < whole and count_later_probes(self._target, self.rows) < self._holding_probes:
-            return samples * HOLDING_GROWTH
+        if gap <= 0 < whole and self._must_hold and not self._target.is_confirmed(self._initial(), self.rows):
+            return samples + 1
         if gap <= 0 or whole <= 0:
             return math.inf
         return samples + max(1.0, samples * SKIPPED * (gap / whole if gap < whole else 1.0))
