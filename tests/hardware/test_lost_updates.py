@@ -142,6 +142,22 @@ def test_zero_latency_memory_loses_no_updates(workers):
     assert metrics["async/conflict_frac"] > 0.4  # though they update the same coordinates
 
 
+@pytest.mark.parametrize("nonzeros", [20, 80])
+def test_an_addition_is_open_for_one_transfer_of_a_line_however_long_its_row_is(nonzeros):
+    """Real cores lose an addition as often as the other core stores to its coordinate within about one transfer."""
+    rng = np.random.default_rng(0)
+    kernel = CountKernel([sorted(rng.choice(400, nonzeros, replace=False).tolist()) for _ in range(4000)], 400)
+    memory = replace(NUMA_WITH_LOCKS, pin_policy="fill", migrates=True, outstanding_clashes=1, outstanding_misses=1)
+
+    def body(worker):
+        model = worker.memory.shared("model", torch.zeros(400, dtype=torch.float64))
+        worker.kernels.run(kernel, model, torch.arange(worker.rank, 4000, 2, dtype=torch.int32), 1.0)
+
+    done = execute(body, 2, memory=memory, compute=KERNELS_ALONE)
+    stores_per_s = 2000 * nonzeros / 400 / done.run_s
+    assert 0.5 < done.metrics["async/lost_frac"] / (stores_per_s * memory.same_socket_s) < 2
+
+
 def test_an_unshared_coordinate_loses_no_updates():
     kernel = CountKernel([[0], [16]], 32)  # on lines of their own
 

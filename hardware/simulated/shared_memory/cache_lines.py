@@ -193,6 +193,22 @@ def read_lines_s(lines, base, core, touched, nonzeros, costs, now_s):
 
 
 @inlined
+def count_awaited_lines(lines, base, core, touched, block, shift):
+    """Return the number of lines that `core` has to fetch or claim before it can write these ascending coordinates."""
+    me = np.uint64(1) << np.uint64(core)
+    previous = NOWHERE
+    count = 0
+    for j in touched:
+        first, last = _lines_of(base, j, block, shift)
+        count += (first != previous) & (lines.state[first].sharers != me)
+        while first < last:
+            first += np.uint64(1)
+            count += lines.state[first].sharers != me
+        previous = last
+    return count
+
+
+@inlined
 def write_lines_s(lines, base, core, touched, block, shift, now_s):
     """Make `core` the only holder of every line it writes; return the stall in seconds."""
     missed = clashed = last_s = 0.0
@@ -265,6 +281,7 @@ class CacheLines:
             [*(memory.fetch_s(rank, owner) for owner in ranks), *(memory.load_s(rank, home) for home in sockets)]
             for rank in ranks
         ]
+        self._core_of_socket = {memory.socket(rank): memory.core(rank) for rank in ranks}
         self._own: dict[int, CoreCache] = {}  # by core, for models that only one rank uses
         self.native = Lines(
             np.zeros(0, LINE),
@@ -299,6 +316,12 @@ class CacheLines:
             sets = sets_of(count, self.native.cached.shape[1], memory.line_bytes, first)
             self.native = self.native._replace(set_of=np.concatenate([self.native.set_of, sets]))
         return first
+
+    def warm_up(self) -> None:
+        """Move the lines that lie in memory to their socket's shared cache, where writing them has left them."""
+        owners = self.native.state["owner"]
+        for socket, core in self._core_of_socket.items():
+            owners[owners == len(self.native.cached) + socket] = core
 
     def read_s(self, rank: int, ranges: Sequence[tuple[int, int]], now_s: float) -> float:
         """Let a rank hold the lines from first to stop - 1 of each range; return the stall in seconds."""

@@ -1,10 +1,13 @@
 """Counts simulated updates and their losses, in compiled code.
 
 What other workers store in a coordinate between a worker's load and store is *lost*: overwritten by an addition that
-does not include it. The time between them is only the stall of the write, and is zero if no line travels. An `atomic`
-addition loads at its store, so it loses none; under locks no other worker stores meanwhile. All loads of an
-update happen at the beginning of its stall and all stores at the end, though a core stores earlier what has arrived
-first: the count of losses is an upper bound.
+does not include it. An `atomic` addition loads at its store, so it loses none; under locks no other worker stores
+meanwhile.
+
+A core adds to one coordinate after the other, and repeats a load if it loses the line before the load has retired. So
+if a write stalls for n lines, the window between a load and its store is one line's turn, 1/n of the stall. It is zero
+if no line travels. An event for every turn would be slow. Instead every n-th coordinate is loaded when the stall
+begins, and the others at their store, which gives each addition the same window on average.
 """
 
 from typing import NamedTuple
@@ -14,6 +17,7 @@ import numpy as np
 from harness.kernels.native import inlined
 
 STALENESS_BINS = 4096  # the last one also holds all greater values
+_GOLDEN = np.uint64(0x9E3779B97F4A7C15)  # 2^64 / the golden ratio, whose multiples spread evenly
 # the last update of a coordinate, and the number of additions to it
 COORDINATE = np.dtype([("version", np.int64), ("additions", np.int64)])
 TALLY = np.dtype([(name, np.int64) for name in ("updates", "conflicts", "staleness", "stalest", "additions", "lost")])
@@ -47,6 +51,14 @@ class Ledger(NamedTuple):
     versions: np.ndarray
     bins: np.ndarray
     tally: np.ndarray
+
+
+@inlined
+def pick_open(worker, touched):
+    """Return every n-th coordinate of a write with n turns, from a first one that varies evenly between updates."""
+    draw = ((worker.salt + np.uint64(worker.position)) * _GOLDEN) >> np.uint64(32)
+    first = np.int64((draw * np.uint64(worker.turns)) >> np.uint64(32))
+    return touched[first :: worker.turns]
 
 
 @inlined

@@ -1,13 +1,13 @@
 """The inner loop of shared memory, in compiled code: the updates of all workers in the order of time, then rank.
 
 An update is three events. At its *read* the slope is computed from the present weights, and the lines that the core
-lacks are fetched. When reading and computing are paid for, the update begins to *write*: it loads the values to which
+lacks are fetched. When reading and computing are paid for, the update begins to *write*: it loads some values to which
 it will add, and requests the lines that others hold, for a few of them at a time if it adds atomically. When these have
 arrived, it *stores*: its additions are applied to the loaded values. Reading and writing are the functions that real
 kernels are made of (`harness.kernels.base`), so that one worker alone gets bit-identical weights. Under locks there is
 one more event: the update *begins* when it has taken its lock, and releases it when it has stored.
 
-Losses between load and store are counted by memory_ledger.py. The costs of lines are in cache_lines.py, locks in
+The window between a load and its store is in memory_ledger.py. The costs of lines are in cache_lines.py, locks in
 memory_locks.py.
 """
 
@@ -18,8 +18,13 @@ from numba import carray, njit, types
 from numba.core import cgutils
 from numba.extending import intrinsic, overload
 
-from hardware.simulated.shared_memory.cache_lines import add_atomically_s, read_lines_s, write_lines_s
-from hardware.simulated.shared_memory.memory_ledger import count_update, load, put_back
+from hardware.simulated.shared_memory.cache_lines import (
+    add_atomically_s,
+    count_awaited_lines,
+    read_lines_s,
+    write_lines_s,
+)
+from hardware.simulated.shared_memory.memory_ledger import count_update, load, pick_open, put_back
 from hardware.simulated.shared_memory.memory_locks import has_begun, has_ended, may_write
 from hardware.simulated.shared_memory.memory_records import BEGIN, NOBODY, READ, STORE, WRITE
 from harness.kernels.access import ATOMIC, PER_COORDINATE
@@ -133,13 +138,17 @@ def _begin_write(worker, row, touched, lines, values, additions, weights, locks,
     if locks_s < 0.0:
         return False
     atomic, begin_s = locks.locking == ATOMIC, worker.next_s
+    if not atomic:
+        awaited = count_awaited_lines(lines, worker.first_line, worker.core, touched, costs.block, costs.line_shift)
+        worker.turns = max(1, awaited)
     own_s = _add_s(worker, lines, touched, atomic, costs)
     worker.next_s += worker.pace * (locks_s + own_s)
     if atomic and worker.taken < len(touched):
         return False
     worker.event, worker.loaded = STORE, ledger.versions[worker.model]
     if worker.next_s > begin_s and not atomic:
-        load(values, additions, weights, ledger.written, worker.first_coordinate, touched, costs.block)
+        opened = pick_open(worker, touched)
+        load(values, additions, weights, ledger.written, worker.first_coordinate, opened, costs.block)
     return worker.next_s == begin_s
 
 
@@ -188,8 +197,9 @@ def advance(now_s, until_s, workers, samples, lines, kernel, like, slots, quantu
         ):
             continue
         if worker.loaded < ledger.versions[worker.model] and not atomic:
+            opened = pick_open(worker, touched)
             ledger.tally[0].lost += put_back(
-                values, additions, weights, ledger.written, worker.first_coordinate, touched, costs.block, worker.loaded
+                values, additions, weights, ledger.written, worker.first_coordinate, opened, costs.block, worker.loaded
             )
         write(kernel, shared, sample, worker.slope, step, worker.salt + np.uint64(worker.position))
         count_update(ledger, worker, touched)

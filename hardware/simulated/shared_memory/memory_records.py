@@ -21,6 +21,7 @@ WORKER = np.dtype(
         ("salt", np.uint64),  # seed of the random numbers of its chunk
         ("seen", np.int64),  # the number of its model's updates when it read
         ("loaded", np.int64),  # the number of its model's updates when it began to write
+        ("turns", np.int64),  # the number of lines for which its write waits, at least 1
         ("ticket", np.int64),  # ticket of its update in a round robin
         ("taken", np.int64),  # locks of coordinates that its update holds, or atomic additions it has begun
         ("weights", np.int64),  # address of its model

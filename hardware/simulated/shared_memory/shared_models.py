@@ -101,6 +101,10 @@ class SharedModels:
             versions=np.concatenate([ledger.versions, np.zeros(1, np.int64)]),
         )
 
+    def warm_up(self) -> None:
+        """Leave the shared tensors in the caches, as the set-up does that has written them."""
+        self._lines.warm_up()
+
     def adopt(self, tensor: torch.Tensor, node: int) -> None:
         """Register a private tensor whose locks cost time like those of the shared models."""
         if not self.shares_storage(tensor):
