@@ -20,7 +20,7 @@ keep fewer rows or none. A single worker sends nothing. `parts/fsdp/blocks.py` c
 """
 
 from collections.abc import Sequence
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import Any, ClassVar, Literal
 
 import torch
@@ -33,8 +33,9 @@ from algorithms.parts.float8.layers import Float8Layers
 from algorithms.parts.float8.settings import Float8Settings
 from algorithms.parts.fsdp.blocks import in_blocks, notes_of_blocks
 from algorithms.parts.fsdp.checkpointing import check_checkpointing, checkpoint_
+from algorithms.parts.fsdp.inputs import Input, InputCasts, notes_of_inputs, plan_inputs
 from algorithms.parts.fsdp.sharded_parameters import ShardedParameters
-from algorithms.parts.fsdp.wrapping import LossRoot, Sharding, cast_around_
+from algorithms.parts.fsdp.wrapping import LossRoot, Sharding, cast_around_, cast_outputs_
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.pipeline.stages import units
@@ -122,6 +123,7 @@ class FSDP(GradientAlgorithm, Float8Settings):
         check_no_hooks(problem)
         check_param_dtype(problem, self.param_dtype)
         notes = [*notes_of_blocks(problem), *notes_of_gathering(self.optimizer, self.shards(num_workers))]
+        notes += notes_of_inputs(problem, self.param_dtype, self.autocast)
         return self.with_float8(Preflight(self.axes(num_workers), notes=notes, compute_dtype=self.param_dtype), problem)
 
     def axes(self, num_workers: int) -> list[Axis]:
@@ -162,7 +164,8 @@ class FSDP(GradientAlgorithm, Float8Settings):
             called, blocks = in_blocks(model, problem)
             root = LossRoot(called, self.loss_of(problem, called))
             widens = not isinstance(problem, NextToken) or problem.float32_logits or problem.has_chunked_loss
-            self._shard_(root, called, blocks, sharding, trace_of(problem), widens)
+            kept_inputs = plan_inputs(problem, self.param_dtype, self.autocast).kept
+            self._shard_(root, called, blocks, sharding, trace_of(problem), widens, kept_inputs)
             built.fill_(root)
             weighing = weighing_of(problem, model, mesh)
         shards = ShardedParameters(self, worker, Groups(), parameters, root, sharding, footprint)
@@ -195,13 +198,19 @@ class FSDP(GradientAlgorithm, Float8Settings):
         sharding: Sharding,
         trace: Trace,
         widens: bool = True,
+        kept_inputs: Sequence[Input] = (),
     ) -> None:
-        if self.param_dtype:
+        if kept_inputs:
+            sharding = replace(sharding, policy=replace(sharding.policy, cast_forward_inputs=False))
+            cast_outputs_(model, next(model.parameters()).dtype)
+        elif self.param_dtype:
             inside = getattr(torch, self.param_dtype)
             cast_around_(model, inside, next(model.parameters()).dtype if widens else inside)
         if self.checkpointing:
             checkpoint_(blocks, trace, self.checkpointing, self.checkpoint_early_stop)
         gathered = sharding.apply_(root, blocks)
+        if kept_inputs and self.param_dtype:
+            InputCasts(getattr(torch, self.param_dtype), kept_inputs).attach_(model, blocks)
         if self.prefetch:
             self._prefetch(gathered)
 

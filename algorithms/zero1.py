@@ -42,6 +42,11 @@ class Zero1(ShardedOptimizerState):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         notes = self.notes_of_optimizer(num_workers)
+        if not problem.is_fake and num_workers > 1 and not notes:
+            effect = "zero1 keeps only the change of the worker that owns it"
+            fix = "if the change depends on the batch, use torch.nn.utils.parametrize"
+            names = problem.traits.constrained[:1]
+            notes = [f"the forward pass changes the parameter {name}, and {effect}: {fix}" for name in names]
         if not problem.is_fake or num_workers == 1 or notes:
             return Preflight(notes=notes)
         slow = "this takes minutes for tens of ranks, and hours for hundreds"

@@ -4,6 +4,7 @@ import math
 from collections.abc import Sequence
 
 from algorithms.parts.advice.loss import steadier
+from harness.core.contract.measures import UNEQUAL
 from harness.records.metrics import Row, Summary
 from harness.runner.setup import Setup
 from harness.runner.stream_check import repeats
@@ -18,6 +19,21 @@ def warning(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples:
     Args:
         budget_samples: the number of samples in the budget; None if the run trained no model, or ended early.
     """
+    return "; ".join(filter(None, [_describe_drift(summary), _describe_result(setup, summary, rows, budget_samples)]))
+
+
+def _describe_drift(summary: Summary) -> str:
+    """Return a warning if replicas that should be equal ended with different parameters."""
+    if UNEQUAL not in summary or "run/deaths" in summary:
+        return ""
+    first, *others = summary[UNEQUAL]
+    names = f"{first} and {len(others)} more" if others else first
+    cause = "a forward pass that writes to a parameter, as Embedding(max_norm=...) does, changes only its own replica"
+    fix = "use torch.nn.utils.parametrize"
+    return f"the workers ended with different values of {names}, and the result is worker 0's; {cause}: {fix}"
+
+
+def _describe_result(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None) -> str:
     if rose := _rise(rows) or _touch(summary, rows):
         return f"{rose}: try {', or '.join(steadier(setup.algorithm))}"
     found = "" if budget_samples is None else _solitude(setup, summary) or _miscount(setup, summary, budget_samples)

@@ -120,7 +120,12 @@ class Sharding:
 def cast_around_(model: nn.Module, inside: torch.dtype, outside: torch.dtype) -> None:
     """Cast a model's floating-point inputs to the dtype in which it computes, and its outputs back."""
     model.register_forward_pre_hook(lambda _, args, kwargs: _cast(inside, (args, kwargs)), with_kwargs=True)
-    model.register_forward_hook(lambda _, args, outputs: _cast(outside, outputs))
+    cast_outputs_(model, outside)
+
+
+def cast_outputs_(model: nn.Module, dtype: torch.dtype) -> None:
+    """Cast a model's floating-point outputs."""
+    model.register_forward_hook(lambda _, args, outputs: _cast(dtype, outputs))
 
 
 def _cast(dtype: torch.dtype, tree: Any) -> Any:

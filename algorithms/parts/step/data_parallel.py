@@ -68,6 +68,7 @@ class ShardedOptimizerState(GradientAlgorithm, Replicated):
     def train_unsharded(self, worker: Worker, problem: Problem) -> None:
         """Train with an optimizer that needs all parameters: every worker takes the whole step."""
         model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed), worker=worker)
+        worker.watch.expect_equal_replicas(model.module)
         learning_rate = self.scaled_learning_rate(worker)
         flat_optimizer = FlatOptimizer(self.optimizer, model.weights, model.gradient, learning_rate)
         model.track(worker, flat_optimizer)
@@ -117,6 +118,7 @@ class DataParallel(GradientAlgorithm, Replicated, ABC):
         """Return a worker's copy of the model, which is equal on all workers, and its optimizer."""
         module, is_compressed = problem.build_model(worker.device, worker.seed), not self.compression.is_exact
         model = FlatModel(self, problem, module, worker=worker, is_compressed=is_compressed)
+        worker.watch.expect_equal_replicas(module)
         return model, FlatOptimizer(self.optimizer, model.weights, model.gradient, self.scaled_learning_rate(worker))
 
     def average_of(self, model: FlatModel, worker: Worker, problem: Problem) -> Average:

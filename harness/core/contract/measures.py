@@ -10,6 +10,8 @@ from harness.errors import UserError
 
 Measures = Mapping[str, Any]  # maps a key of docs/reference/metrics.md to a list of values or a `Conclusion`
 MOST_BINS = 1_000_000  # the maximum number of bins in a histogram
+CHECKSUMS = "checksums of rank "  # with a rank, the key of its parameters' checksums, which all ranks should share
+UNEQUAL = "run/unequal_parameters"
 
 
 @dataclass(frozen=True)
@@ -58,7 +60,7 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
     """Return mean, 95th percentile and maximum of every measure over all ranks.
 
     Integer measures also get a histogram of 0, 1, 2, ... if all values are in [0, `MOST_BINS`). Conclusions are
-    returned unchanged.
+    returned unchanged, except that `CHECKSUMS` become the names of the parameters that differ between ranks.
 
     Args:
         measures: one mapping per rank.
@@ -82,4 +84,8 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
             found |= {f"{key}_mean": float(values.mean()), f"{key}_p95": p95.item(), f"{key}_max": values.max().item()}
             if np.issubdtype(values.dtype, np.integer) and 0 <= values.min() <= values.max() < MOST_BINS:
                 found[f"{key}_hist"] = np.bincount(values).tolist()
+    replicas = [found.pop(key) for key in [*found] if key.startswith(CHECKSUMS)]
+    unequal = [name for each in replicas for name in each if each[name] != replicas[0].get(name)]
+    if unequal:
+        found[UNEQUAL] = [*dict.fromkeys(unequal)]
     return found

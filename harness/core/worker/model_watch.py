@@ -6,11 +6,14 @@ from zlib import crc32
 
 from torch import nn
 
+from harness.core.contract.measures import CHECKSUMS, Conclusion
 from harness.core.contract.place import Place
 from harness.core.worker.program import Program
 from harness.errors import UserError
 from harness.state.attributes import Counters, counters
+from harness.state.buffers import checksum
 from harness.state.building import changed_buffers
+from harness.state.parameters import trainable
 from harness.state.watched_parameters import WatchedParameters
 from twinclock_imports.users_modules import is_ours
 
@@ -32,6 +35,7 @@ class ModelWatch:
         self.parameters = WatchedParameters(algorithm.loses_writes_to, rewritten)
         self._modules: dict[str, nn.Module] = {}  # this rank's modules of a split model
         self._counters: Counters = {}
+        self._replica: dict[str, nn.Parameter] = {}  # the parameters that all workers should have equal
         self._path = 0
         self._weight: int | None = None
         self._has_finished = False
@@ -43,6 +47,11 @@ class ModelWatch:
     def expect_one_path(self, is_first: bool, group_size: int) -> None:
         """Declare that all workers of a group must use the same modules in the same order. All workers call this."""
         self._weight = 1 - group_size if is_first else 1
+
+    def expect_equal_replicas(self, model: nn.Module) -> None:
+        """Declare that all workers should end with the same trainable parameters. The run warns if they do not."""
+        if self.is_on and self._place.num_workers > 1:
+            self._replica = trainable(model)
 
     def note_path(self, event: str) -> None:
         """Add an event to this worker's path: the call of a module, or a parameter that got no gradient."""
@@ -62,7 +71,16 @@ class ModelWatch:
                 self.parameters.check_values()
                 if self._modules:
                     self._try_again()
+        if self._replica:
+            self._record_checksums()
         self._compare_paths()
+
+    def _record_checksums(self) -> None:
+        self._place.settle_model()  # the last step must not end inside the pause
+        with self._place.clock.paused():
+            checksums = {name: checksum(each) for name, each in self._replica.items()}
+        self._place.measures[f"{CHECKSUMS}{self._place.rank}"] = Conclusion(checksums)
+        self._replica = {}
 
     def _compare_paths(self) -> None:
         """Compare the workers' paths without messages: the last to end checks that the weighted hashes sum to 0."""
