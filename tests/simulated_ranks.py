@@ -65,6 +65,7 @@ class Ranks(Algorithm):
     body: Callable
 
     def train(self, worker, problem):
+        worker.state._start.skip_setup()  # all that a body does is timed
         self.body(worker)
 
 

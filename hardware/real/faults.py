@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from hardware.real.timing.host_clock import HostClock
 from harness.core.checkpoints.attempt import Attempt
 
-PAUSED_S = 0.005  # seconds between two checks of a paused clock
+PAUSED_S = 0.001  # seconds between two checks of a paused clock
 
 
 @contextmanager
@@ -19,8 +19,8 @@ def mortal(attempt: Attempt, rank: int, clock: HostClock, die: Callable[[], None
     due_s, over = attempt.fault.time_s - attempt.before(clock.start_s).total_s, threading.Event()
 
     def watch() -> None:
-        while clock.is_paused or clock.now() < due_s:
-            if over.wait(PAUSED_S if clock.is_paused else due_s - clock.now()):
+        while clock.is_held or clock.is_paused or clock.now() < due_s:
+            if over.wait(PAUSED_S if clock.is_held or clock.is_paused else due_s - clock.now()):
                 return
         die()
 

@@ -12,16 +12,15 @@ import torch
 from typing_extensions import override
 
 from hardware.real.cores.placement import allocate
+from hardware.real.host_place import HostPlace
 from hardware.real.locks import held
-from hardware.real.stragglers import Straggler
 from hardware.real.timing.breakdown import Details
-from hardware.real.timing.host_clock import HostClock
 from hardware.real.timing.spending import spend
 from hardware.real.timing.waits import Waits
 from hardware.real.workers.crew import Background
 from hardware.real.workers.messages import Arrived
 from hardware.timeline import IDLE, MEETING
-from harness.core.contract.place import Observation, Place
+from harness.core.contract.place import Observation
 from harness.core.contract.rows import Rows
 from harness.core.contract.spool import spooled
 from harness.kernels.access import Access
@@ -40,11 +39,8 @@ class PlacedTensor:
     placed: dict[str, object]
 
 
-class ThreadPlace(Place):
+class ThreadPlace(HostPlace):
     """Provides shared tensors, barriers, locks and time to a worker that runs as a thread."""
-
-    clock: HostClock
-    straggler: Straggler | None = None
 
     def __init__(self, rank: int, run: "_Run") -> None:
         self.rank, self.num_workers = rank, run.crew.num_workers
@@ -192,6 +188,11 @@ class ThreadPlace(Place):
         self.kernel_s += end_s - begin_s
         if len(self.kernels) < 2 * self._events_kept:
             self.kernels.extend((begin_s, end_s))
+
+    @override
+    def _forget_work(self) -> None:
+        super()._forget_work()
+        self.kernel_s = 0.0
 
     def _tell(self, error: BaseException) -> None:
         self._run.fail(f"a background activity of worker {self.rank}", error)

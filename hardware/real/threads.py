@@ -14,6 +14,7 @@ import torch
 from hardware.base import Execution
 from hardware.real.cores.placement import prove
 from hardware.real.faults import mortal
+from hardware.real.host_place import setup_span
 from hardware.real.interruptible import interruptible
 from hardware.real.locks import LocalLocks
 from hardware.real.pauses import LOOK_S, PauseFlag, Pauses
@@ -169,7 +170,8 @@ class _Run:
             execution.add_measures(so_far(self._measured()))
             return execution
         ledgers = [self._ledgers[rank] for rank in range(self.crew.num_workers)]
-        breakdown = break_down(ledgers, self.start_s, shares_of(self.program, self.crew.num_workers), self.pauses.spans)
+        stops = [setup_span(self.start_s, self._measures[0]), *self.pauses.spans]
+        breakdown = break_down(ledgers, self.start_s, shares_of(self.program, self.crew.num_workers), stops)
         execution.observations = breakdown.on_its_clock(execution.observations)
         execution.workers = breakdown.workers
         execution.metrics |= disturbance([ledger.cores for ledger in ledgers])

@@ -45,6 +45,7 @@ class Account:
         communicating: from the arrival of the last rank to the end of this rank's part, for each collective or message.
         issuing: intervals in which the host of an accelerator issues work.
         waiting: intervals in which an accelerator's streams wait for events or other streams.
+        origin_s: the time at which the run's clock started. Splits and timelines begin there.
         streams: the computing of each stream.
         exchanges, waits, steps: the first `events_kept` of each, for a timeline; a step is recorded by its start time.
     """
@@ -58,6 +59,7 @@ class Account:
         self.waits: list[Waited] = []
         self.steps: list[Signal] = []
         self.events_kept = 10_000
+        self.origin_s = 0.0
 
     def stream(self) -> "Intervals":
         """Add another stream, and return the intervals that record its compute time."""
@@ -80,8 +82,13 @@ class Account:
         if begin_s < end_s and len(self.waits) < self.events_kept:
             self.waits.append(Waited(name, begin_s, end_s))
 
+    def on_run_clock(self, intervals: "Intervals", end_s: float = inf) -> np.ndarray:
+        """Return the parts of intervals between `origin_s` and `end_s`, counted from `origin_s`."""
+        found = intervals.until(end_s)
+        return np.maximum(found[found[:, 1] > self.origin_s] - self.origin_s, 0.0) if self.origin_s else found
+
     def split(self, finish_s: float) -> Split:
-        """Return how the time up to `finish_s` was spent.
+        """Return how the time from `origin_s` to `finish_s` was spent.
 
         >>> account = Account()
         >>> account.computing.add(0.0, 4.0)
@@ -89,13 +96,14 @@ class Account:
         >>> account.split(10.0)
         Split(compute_s=4.0, exposed_s=2.0, issuing_s=0.0, idle_s=4.0, hidden_s=1.0)
         """
-        computing = np.concatenate([stream.until(finish_s) for stream in self.streams])
-        communicating = self.communicating.until(finish_s)
+        computing = np.concatenate([self.on_run_clock(stream, finish_s) for stream in self.streams])
+        communicating = self.on_run_clock(self.communicating, finish_s)
         compute_s, communicate_s = _covered_s(computing), _covered_s(communicating)
         busy_s = _covered_s(np.concatenate([computing, communicating]))
-        held = np.concatenate([computing, communicating, self.waiting.until(finish_s)])
-        issuing_s = _covered_s(np.concatenate([held, self.issuing.until(finish_s)])) - _covered_s(held)
-        hidden_s, idle_s = compute_s + communicate_s - busy_s, finish_s - busy_s - issuing_s
+        held = np.concatenate([computing, communicating, self.on_run_clock(self.waiting, finish_s)])
+        issuing_s = _covered_s(np.concatenate([held, self.on_run_clock(self.issuing, finish_s)])) - _covered_s(held)
+        hidden_s = compute_s + communicate_s - busy_s
+        idle_s = finish_s - self.origin_s - busy_s - issuing_s
         rounding_s = ROUNDING * finish_s
         idle_s, hidden_s = (seconds if seconds > rounding_s else 0.0 for seconds in (idle_s, hidden_s))
         return Split(compute_s, busy_s - compute_s, issuing_s, idle_s, hidden_s)

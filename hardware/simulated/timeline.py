@@ -33,15 +33,22 @@ def workers_of(accounts: Sequence[Account]) -> dict[int, WorkerTimeline]:
 
 
 def _timeline(name: str, account: Account) -> WorkerTimeline:
-    steps_s = [step.at_s for step in account.steps if step.at_s < inf]  # a device that failed never reached some steps
-    computing_s = [stream.until(inf) for stream in account.streams]
-    kept = ([each.end_s for each in account.exchanges], [each.end_s for each in account.waits], steps_s)
+    origin_s = account.origin_s
+    # A device that failed never reached some steps.
+    steps_s = [step.at_s - origin_s for step in account.steps if step.at_s < inf]
+    computing_s = [account.on_run_clock(stream) for stream in account.streams]
+    exchanges = [
+        each._replace(came_s=each.came_s - origin_s, begin_s=each.begin_s - origin_s, end_s=each.end_s - origin_s)
+        for each in account.exchanges
+    ]
+    waits = [each._replace(begin_s=each.begin_s - origin_s, end_s=each.end_s - origin_s) for each in account.waits]
+    kept = ([each.end_s for each in exchanges], [each.end_s for each in waits], steps_s)
     return WorkerTimeline(
         name=name,
         steps_s=steps_s,
         computing_s=computing_s,
-        exchanges=account.exchanges,
-        waits=account.waits,
+        exchanges=exchanges,
+        waits=waits,
         finish_s=max([0.0, *(times_s[-1] for times_s in kept if times_s), *_ends(computing_s)]),
         known_until_s=min((times_s[-1] for times_s in kept if len(times_s) == account.events_kept), default=inf),
     )

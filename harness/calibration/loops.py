@@ -73,6 +73,7 @@ class Loops(Algorithm):
     def train(self, worker: Worker, problem: Problem) -> None:
         bench, length = Bench(worker, problem), self.length
         turns = {case: loop(bench) for case, loop in self.loops.items()}
+        worker.timing.start_clock()
         for turn in turns.values():
             for _ in range(length.first):
                 turn()

@@ -47,8 +47,7 @@ def whole(
     optimizer: Optimizer = PlainSGD(0.0),  # noqa: B008 - it is immutable
 ) -> Step:
     """Build a model, and return a training step without sharding or stages."""
-    with worker.clock.paused():  # the warm-up that `waking.py` measures includes the rest of this function
-        algorithm = _build_algorithm("all_reduce")
+    algorithm = _build_algorithm("all_reduce")
     model = FlatModel(algorithm, problem, wrap(problem.build_model(worker.device, worker.seed)))
     descent = FlatOptimizer(optimizer, model.weights, model.gradient, RATE)
 

@@ -33,10 +33,10 @@ class Beginning(Algorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        worker.measure("start_s", start_s := worker.clock.now())
+        worker.measure("start_s", worker.clock.now())
         step = step_kinds.loop(step_kinds.whole, problem, loops.Bench(worker, problem))
-        _timed(worker, step, WARM)
-        first_s = worker.clock.now() - start_s
+        worker.timing.start_clock()
+        first_s = sum(_timed(worker, step, WARM))
         worker.measure("warm_up_s", max(0.0, first_s - sum(_timed(worker, step, WARM))))
         worker.barrier()
         worker.measure("meeting_s", mean(_timed(worker, worker.barrier, MEETINGS)))
@@ -84,7 +84,7 @@ def found(machine: Hardware) -> Iterator[Constant]:
     measured = twins.measured(machine, Beginning(1.0, 1), twins.small_network(1, steps.UNITS), loops.ENDLESS)
     yield Constant("start_s", measured["start_s_mean"], "mean, of processes asleep when the clock starts")
     yield Constant("meeting_s", measured["meeting_s_mean"], "mean, of processes that arrive at once")
-    yield Constant("warm_up_s", measured["warm_up_s_mean"], f"a small model and {WARM} steps, minus the next {WARM}")
+    yield Constant("warm_up_s", measured["warm_up_s_mean"], f"{WARM} steps of a small model, minus the next {WARM}")
 
 
 def answers() -> Iterator[Constant]:

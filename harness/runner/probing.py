@@ -2,14 +2,15 @@
 
 from dataclasses import replace
 
+from harness.core.worker.chunks import FIRST_CHUNKS
 from harness.core.worker.index_sampler import chunk_size
 from harness.core.worker.program import Program
 from harness.runner.budget import USUAL_EPOCHS, USUAL_OBSERVATIONS, growing
 
-# The largest gap between two probes of a native kernel, as a fraction of the samples so far. Each probe costs as much
-# time as some 300 updates.
+# The chunks of all workers together have at most this fraction of the samples so far. Smaller chunks would slow real
+# workers down: each call of a kernel costs as much time as some 300 updates.
 PIECE = 1 / 8
-FIRST_PIECES = 64  # a native kernel has this many probes per epoch at first
+FIRST_PIECES = 2 * FIRST_CHUNKS  # a native kernel has up to this many probes per epoch at first
 
 
 def usual_chunk(num_samples: int, num_workers: int) -> int:
@@ -26,13 +27,10 @@ def with_probes(program: Program, step_samples: int, resolution: float) -> Progr
 def with_kernel_probes(program: Program, num_workers: int, resolution: float) -> Program:
     """Return a program with probes for a native kernel, whose model can be observed only between its calls.
 
-    The chunk size then does not depend on the budget, and the first chunks are cut into pieces.
+    Chunks grow with the samples so far. So the workers finish theirs in turn, about one chunk apart.
     """
-    num_samples, fraction = program.problem.num_samples, max(PIECE, resolution)
-    chunk, least = usual_chunk(num_samples, num_workers), max(1, num_samples // (FIRST_PIECES * num_workers))
-    cuts = growing(least, fraction, round(chunk / fraction)) if least < chunk else []
-    early = [num_workers * each for each in cuts]
-    later = [each for each in growing(chunk, resolution, program.budget_samples) if each > max(early, default=0)]
-    while chunk > max(1, min(program.milestones[0], program.budget_samples // num_workers // 8)):
-        chunk = -(-chunk // 2)  # halving keeps the chunk boundaries at about the same sample counts
-    return replace(program, probes=[*early, *later], chunk=chunk, cuts=cuts)
+    num_samples = program.problem.num_samples
+    chunk = usual_chunk(num_samples, num_workers)
+    growth = min(max(resolution, 1 / USUAL_OBSERVATIONS), PIECE / num_workers)
+    probes = growing(max(1, min(chunk, num_samples // FIRST_PIECES)), resolution, program.budget_samples)
+    return replace(program, probes=probes, chunk=chunk, chunk_growth=growth)

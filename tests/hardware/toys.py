@@ -495,6 +495,7 @@ class Slows(Wild):
 
     def train(self, worker, problem):
         seconds = worker.memory.shared("seconds", torch.zeros(3, worker.num_workers, dtype=torch.float64))
+        worker.timing.start_clock()
         begin_s = worker.clock.now()
         with worker.timing.slowed(self.factor):
             for batch in worker.sampler.batches_of(torch.arange(self.batch_size, dtype=torch.int32), self.batch_size):

@@ -56,6 +56,16 @@ def test_the_target_crossing_depends_on_neither_the_budget_nor_the_evaluation_po
     assert others == [pytest.approx(first, rel=0.01)] * 2
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize(("algorithm", "workers"), [("sgd", 1), ("hogwild", 2), ("hogwild", 8)])
+def test_a_native_kernel_crosses_its_target_between_close_probes_with_any_budget(algorithm, workers):
+    run = f"algorithm={algorithm}", *ROWS, f"hardware.num_workers={workers}", "target.loss=0.4"
+    short = outcome_of(*run, "budget.epochs=6", "budget.observations=150")
+    long = outcome_of(*run, "budget.epochs=20", "budget.observations=1")
+    assert crossing(short) == pytest.approx(crossing(long), rel=0.01)  # the samples in flight are estimated
+    assert len(short.rows) == 151 and not is_rough(short.summary) and not is_rough(long.summary)
+
+
 def test_a_native_kernel_is_probed_within_its_first_chunk():
     run = "algorithm=sgd", *ROWS, "target.loss=0.66", "budget.epochs=0.5"
     exact = outcome_of(*run, "budget.observations=200", "target.resolution=null")

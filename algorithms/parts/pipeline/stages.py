@@ -136,13 +136,13 @@ def counted(parts: Sequence[nn.Sequential], balance: str, problem: Layered, samp
 def _measured(parts: Sequence[nn.Module], inputs: torch.Tensor, worker: Worker) -> list[float]:
     """Return the measured compute time of each unit in seconds. Rank 0 measures, and sends the result to the others."""
 
-    def read_clock() -> float:
+    def read_stopwatch() -> float:
         worker.timing.synchronize()
-        return worker.timing.read_clock()
+        return worker.timing.read_stopwatch()
 
     costs = torch.zeros(len(parts), dtype=torch.float64, device=worker.device)
     if worker.rank == 0:
-        costs.copy_(torch.tensor(seconds(parts, inputs, read_clock)))
+        costs.copy_(torch.tensor(seconds(parts, inputs, read_stopwatch)))
     dist.broadcast(costs, 0)
     return costs.tolist()
 

@@ -73,7 +73,7 @@ class SearchServer(Stateful):
             self._best, self._score, self._best_s = (
                 weights,
                 (loss, job.trial),
-                self._worker.state.start_s + self._worker.clock.now(),
+                self._worker.timing.run_s,
             )
         self._worker.observe(self._load(self._best), job.end - job.begin, int(steps))
 

@@ -9,9 +9,10 @@ from harness.kernels.base import Kernel
 
 def chunk_of(worker: Worker, replica: Replica) -> int:
     """Return the number of samples per kernel call, limited by the replica and to 1 s of artificial delays."""
-    chunk = min(worker.kernels.chunk_size, replica.max_chunk or worker.kernels.chunk_size)
-    delay_s = replica.access.delay_s
-    return max(1, min(chunk, int(1 / delay_s))) if delay_s else chunk
+    chunk = worker.kernels.chunk_size
+    if delay_s := replica.access.delay_s:
+        chunk = chunk.limit_to(max(1, int(1 / delay_s)))
+    return chunk.divide_period(replica.max_chunk) if replica.max_chunk else chunk
 
 
 def run_kernel(kernel: Kernel, worker: Worker, replica: Replica, step: Callable[[], float]) -> None:

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from hardware.base import Execution
+from hardware.real.host_place import setup_span
 from hardware.real.timing import timeline
 from hardware.real.timing.breakdown import break_down
 from hardware.real.timing.disturbance import disturbance
@@ -29,7 +30,7 @@ def conclude(
         stops: see `break_down`.
     """
     ledgers = [each.ledger for each in finished]
-    breakdown = break_down(ledgers, start_s, shares, stops)
+    breakdown = break_down(ledgers, start_s, shares, [setup_span(start_s, finished[0].measures), *stops])
     execution.observations = breakdown.on_its_clock(execution.observations)
     execution.workers = breakdown.workers
     execution.metrics |= disturbance([ledger.cores for ledger in ledgers])

@@ -221,7 +221,8 @@ class Fabric:
         return self._network.wires(len(self.sent_bytes))
 
     def _deaths(self, ranks: Sequence[int]) -> str:
-        return ", ".join(f"{self.engine.named(rank)} died at {self.engine.deaths[rank]:.6g} s" for rank in ranks)
+        times_s = {rank: self.engine.deaths[rank] - self.engine.origin_s for rank in ranks}
+        return ", ".join(f"{self.engine.named(rank)} died at {times_s[rank]:.6g} s" for rank in ranks)
 
     def _dead(self, ranks: Sequence[int], by_s: float) -> list[int]:
         """Return the ranks in `ranks` that have died by `by_s`."""

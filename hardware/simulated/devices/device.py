@@ -3,6 +3,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from typing import ClassVar
@@ -71,12 +72,14 @@ class ConnectionLost(ExchangeFailed):
     Args:
         part: the part that will not end.
         by_s: virtual time at which the rank notices.
+        origin_s: virtual time from which the run's clock counts.
     """
 
-    def __init__(self, part: Part, by_s: float) -> None:
+    def __init__(self, part: Part, by_s: float, origin_s: float = 0.0) -> None:
         why, self.missing = part.why(by_s), part.missing(by_s)
-        super().__init__(f"Connection closed by peer at {by_s:.6g} s of virtual time, in {part.description}: {why}")
-        self._sentence = f"{why}; it lost the connection at {by_s:.6g} s, in {part.description}"
+        run_s = by_s - origin_s
+        super().__init__(f"Connection closed by peer at {run_s:.6g} s of virtual time, in {part.description}: {why}")
+        self._sentence = f"{why}; it lost the connection at {run_s:.6g} s, in {part.description}"
 
 
 class Device(ABC):
@@ -113,16 +116,27 @@ class Device(ABC):
 
     def _block_host(self, part: Part, timeout_s: float) -> None:
         left_s = timeout_s
-        if self._engine.deaths and (breaks := part.breaks()):
+        if self._engine.deaths and part.breaks():
             give_up_s = self._engine.current.now() + timeout_s
-            for break_s, rank in breaks:
+            self._wait_for_times_of_deaths(part, timeout_s)
+            for break_s, rank in part.breaks():
                 if break_s < give_up_s and self._is_lost(part, break_s, rank):
-                    raise ConnectionLost(part, self._engine.current.local_s)
+                    raise ConnectionLost(part, self._engine.current.local_s, self._engine.origin_s)
             left_s = give_up_s - self._engine.current.now()
         try:
             self._engine.wait(part.ended, part.waited_for, timeout_s=left_s)
         except TimedOut:
             raise ExchangeTimedOut(part, timeout_s, self._engine.current.local_s) from None
+
+    def _wait_for_times_of_deaths(self, part: Part, timeout_s: float) -> None:
+        """During the set-up, wait until the part ends or the run's clock starts."""
+        engine = self._engine
+        if engine.held_until is not None:
+            either = Signal()
+            for signal in (part.ended, engine.held_until):
+                signal.then(partial(engine.happen, either))
+            with suppress(TimedOut):
+                engine.wait(either, part.waited_for, timeout_s=timeout_s)
 
     def _is_lost(self, part: Part, break_s: float, rank: int) -> bool:
         """Wait until the part ends or a dead rank's connection breaks; return whether the part needed that rank."""

@@ -37,11 +37,15 @@ class Pace:
     ) -> None:
         changes = sorted((slowdowns or {}).items())
         self._factor = factor
-        self._from_s = [time_s for time_s, _ in changes]
+        self._from_s = self._run_times_s = [time_s for time_s, _ in changes]
         self._factors = [1.0] + [further for _, further in changes]
         draw = drawn(jitter)
         self._jitter = None if draw is None else _Factors(draw, np.random.default_rng(seed))
         self.is_even = factor == 1.0 and not changes and draw is None
+
+    def schedule_slowdowns(self, origin_s: float) -> None:
+        """Let the times of slowdowns count from `origin_s`, which may be infinite. One at time 0 holds throughout."""
+        self._from_s = [origin_s + time_s if time_s > 0 else time_s for time_s in self._run_times_s]
 
     def stretch(self, seconds: float, at_s: float, parts: int = 1) -> float:
         """Return the virtual seconds that a computation of `seconds` takes if it begins at `at_s`.

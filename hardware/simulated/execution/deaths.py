@@ -14,8 +14,9 @@ from harness.core.worker import Worker
 def death_metrics(machine: Machine, budget_samples: int) -> dict[str, Any]:
     """Return the ranks that died, and the samples of the budget that no worker reported as processed."""
     died = sorted(machine.engine.died.items(), key=itemgetter(1, 0))
+    origin_s = machine.engine.origin_s  # subtracting it adds a rounding error, which 12 digits leave out
     return {
-        "run/deaths": [{"rank": rank, "time_s": time_s} for rank, time_s in died],
+        "run/deaths": [{"rank": rank, "time_s": float(f"{time_s - origin_s:.12g}")} for rank, time_s in died],
         "run/lost_samples": max(0, budget_samples - machine.counters["samples"]),
     }
 

@@ -3,6 +3,8 @@
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
+from math import inf
 from typing import Any, TypeVar
 
 from hardware.simulated.execution.simulation import Simulation
@@ -14,16 +16,27 @@ Machine = TypeVar("Machine")
 @contextmanager
 def kill_at(simulation: Simulation, attempt: Attempt) -> Iterator[None]:
     """End all ranks of the simulation in this block if a fault is due before the last rank has finished."""
+    fault = attempt.fault
+    if fault is None:
+        yield
+        return
+    due_s = inf
 
-    def kill() -> None:
-        raise Killed
+    def kill(at_s: float) -> None:
+        if at_s == due_s:  # otherwise the fault has been scheduled again
+            raise Killed
 
-    fault = attempt.fault and attempt.fault._replace(time_s=attempt.fault.time_s - attempt.spent.total_s)
-    if fault is not None:
-        simulation.machine.engine.at(fault.time_s, fault.rank, kill)
+    def schedule_fault(origin_s: float) -> None:
+        nonlocal due_s
+        due_s = origin_s + (fault.time_s - attempt.spent.total_s)
+        if due_s < inf:
+            simulation.machine.engine.at(due_s, fault.rank, partial(kill, due_s))
+
+    schedule_fault(0.0)
+    simulation.machine.start.schedules.append(schedule_fault)
     yield
     # ranks compute ahead of the engine's clock, so they may finish before that clock reaches the fault
-    if fault and simulation.failure is None and max(place.finish_s for place in simulation.places) > fault.time_s:
+    if simulation.failure is None and max(place.finish_s for place in simulation.places) > due_s:
         simulation.failure = Killed()
 
 

@@ -11,7 +11,7 @@ from hardware.simulated.devices.pace import Pace
 from hardware.simulated.devices.shared_core import SharedCore
 from hardware.simulated.devices.streams import StreamDevice
 from hardware.simulated.execution.run_state import Machine
-from hardware.simulated.network.links import Traffic
+from hardware.simulated.network.links import Links, Traffic
 from hardware.simulated.network.protocol import Nccl
 from hardware.simulated.place import SimulatedPlace
 from hardware.simulated.torch_backend import torch_world
@@ -46,6 +46,19 @@ class Simulation:
             place.timelines.account.events_kept = events_kept(len(self.places))
         self.failure: BaseException | None = None
         self._seed = seed
+        self._setup_traffic: dict[str, Traffic] = {}
+        machine.start.schedules += [pace.schedule_slowdowns for pace in paces.values()]
+        if isinstance(machine.fabric.links, Links):  # collapsed links never change
+            machine.start.schedules.append(machine.fabric.links.schedule_changes)
+        machine.start.started.then(self._leave_out_setup)
+
+    def _leave_out_setup(self) -> None:
+        for place in self.places:
+            place.timelines.account.origin_s = self.machine.engine.origin_s
+        if self.machine.models is not None and self.machine.start.setup_s is not None:
+            self.machine.models.warm_up()
+        if self.machine.engine.origin_s and any(self.machine.fabric.sent_bytes):
+            self._setup_traffic = self.traffic()
 
     def run(
         self,
@@ -94,7 +107,7 @@ class Simulation:
         return [
             WorkerReport(
                 rank=place.rank,
-                finish_s=place.finish_s,
+                finish_s=max(0.0, place.finish_s - self.machine.engine.origin_s),
                 compute_s=split.compute_s,
                 comm_s=split.exposed_s,
                 idle_s=split.idle_s,
@@ -119,9 +132,12 @@ class Simulation:
         return hidden_s / communication_s if communication_s else None
 
     def traffic(self) -> dict[str, Traffic]:
-        """Return the traffic of all links that carried anything, the busiest first."""
+        """Return the traffic of all links that carried anything, the busiest first. Times leave out the set-up."""
         fabric = self.machine.fabric
         links = fabric.links.traffic() | (fabric.host_route.traffic() if any(fabric.host_bytes) else {})
+        for name, before in self._setup_traffic.items():
+            whole = links[name]
+            links[name] = replace(whole, busy_s=whole.busy_s - before.busy_s, load_s=whole.load_s - before.load_s)
         busiest = sorted(links, key=lambda name: -links[name].load_s)
         return {name: links[name] for name in busiest if links[name].wire_bytes}
 

@@ -66,6 +66,7 @@ class Links:
         self._engine, self._env, self._shortcuts = engine, engine.env, shortcuts
         self._wires = network.wires(num_devices)
         self._state = arrays.idle(network, self._wires.names, self._wires.bandwidth_bytes_per_s)
+        self._change_run_s = self._state.change_s.copy()
         self._programs: dict[tuple[Plan, bytes], Program] = {}
         self._programs_bytes = 0
         self._lockstep: dict[Program, tuple[int, float | None]] = {}
@@ -109,6 +110,17 @@ class Links:
         self._solve_alone()
         self._add(made, ended, begin_s)
         self._wake_at(self._env.now)
+
+    def schedule_changes(self, origin_s: float) -> None:
+        """Let the times of changes count from `origin_s`, which may be infinite. One at time 0 holds throughout."""
+        is_coming = self._change_run_s > 0
+        is_coming[: self._state.counts[arrays.CHANGE]] = False
+        if not is_coming.any():
+            return
+        self._solve_alone()
+        self._state.change_s[is_coming] = np.maximum(origin_s + self._change_run_s[is_coming], self._env.now)
+        if self._jobs and not self._over:
+            self._wake_at(max(self._env.now, self._state.clock[0]))
 
     def traffic(self) -> dict[str, Traffic]:
         """Return what each link has carried so far, by name."""

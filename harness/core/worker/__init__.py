@@ -18,6 +18,7 @@ from harness.core.contract.interleaving import Decisions, Interleaving
 from harness.core.contract.measures import Conclusion, check_kind
 from harness.core.contract.place import Place
 from harness.core.worker.asynchronous import Asynchronous
+from harness.core.worker.chunk_observer import ChunkObserver
 from harness.core.worker.evaluating_observer import EvaluatingObserver
 from harness.core.worker.kernels import Kernels
 from harness.core.worker.memory import SharedMemory
@@ -27,6 +28,7 @@ from harness.core.worker.program import Program
 from harness.core.worker.progress import Progress
 from harness.core.worker.sampler import Sampler
 from harness.core.worker.shards import Part
+from harness.core.worker.start import ClockWithSetup
 from harness.core.worker.state import State
 from harness.core.worker.synchronization import Synchronization
 from harness.core.worker.timing import Timing
@@ -66,6 +68,8 @@ class Worker:
         sources, turns = Decisions("sources", "receives", *recording), Decisions("turns", "takes turns", *recording)
         self._place, self.program, self.watch = place, program, ModelWatch(place, program)
         self._observer = Observer(place, program)
+        if program.chunk_growth is not None and not program.observes_own:
+            self._observer = ChunkObserver(place, program)
         if program.evaluates_on_workers:
             self._observer = EvaluatingObserver(place, program, self.watch.finish)
         self.state = State(place, program, self._observer)
@@ -81,6 +85,7 @@ class Worker:
             Decisions("times", "reads the clock", *recording),
             self._synchronization,
             self.state.start_s,
+            self.state._start.end_setup,
         )
         runtime = self.state._runtime
         runtime |= {"worker.generator": self.generator, "the counts": self._observer, "the kernels' salt": self.kernels}
@@ -90,8 +95,8 @@ class Worker:
 
     @property
     def clock(self) -> Clock:
-        """The run's own clock, wall or virtual."""
-        return self._place.clock
+        """The clock, wall or virtual, since `train` was called. `timing.read_clock` returns the run time."""
+        return ClockWithSetup(self._place.clock)
 
     @property
     def hosts(self) -> Sequence[Hashable]:
@@ -103,6 +108,8 @@ class Worker:
 
         Synchronous algorithms take equal batches (the budget is rounded up to a multiple of the number of workers);
         asynchronous ones take the next batch as soon as they ask. The last batch may be smaller.
+
+        The run's clock starts once all workers have asked for their first batch; what precedes that is set-up.
 
         Yields:
             int32 sample indices, shape (batch_size,), or the rows themselves if data servers send them.
@@ -129,6 +136,8 @@ class Worker:
         Raises:
             Diverged: if a parameter is not finite, at an evaluation point or at one of up to 1,000 checks in a run.
         """
+        if samples:
+            self.state._start.skip_setup()
         self._observer.observe(model, samples, updates, part)
 
     def measure(self, key: str, value: float) -> None:
@@ -168,10 +177,12 @@ class Worker:
 
     def _serve_rows(self, problem: Problem) -> None:
         """Send rows to the workers, as a data server, until all of them have finished. The harness calls this."""
+        self.state._start.end_setup()
         self.sampler._serve(problem, self.num_workers, self.seed)
 
     def _finish(self) -> None:
         """Take the final model as the snapshot for the remaining evaluation points. The harness calls this."""
+        self.state._start.skip_setup()
         self.state._finish()
         self.sampler._close()
         self._observer.finish_early() if self.state.has_ended else self._observer.finish()

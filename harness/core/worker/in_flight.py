@@ -10,6 +10,21 @@ class InFlight:
         self._running: dict[int, int] = {}  # by rank, the updates begun since the rank last counted
         # For each rank: the time of its last count, its seconds per update, and its samples per update.
         self._last: dict[int, tuple[float, float, float]] = {}
+        self._left: dict[int, int] = {}  # by rank, the samples of its chunk that it has not counted yet
+        self._unfinished: dict[int, int] = {}  # by rank, those that it has counted
+
+    def claim(self, rank: int, samples: int) -> None:
+        """Record that a worker has claimed a chunk."""
+        self._left[rank] = samples
+
+    def count_finished(self, rank: int, before: int, after: int) -> tuple[int, int]:
+        """Convert the run's sample counts around a worker's `observe` to counts of the samples in finished chunks."""
+        own = self._unfinished.pop(rank, 0)
+        others = sum([*self._unfinished.values()])
+        self._left[rank] = self._left.get(rank, 0) - (after - before)
+        if self._left[rank] > 0:
+            self._unfinished[rank] = own + after - before
+        return before - others - own, after - others - self._unfinished.get(rank, 0)
 
     def begin(self, rank: int, updates: int) -> None:
         """Record that a worker starts a kernel call with this many updates."""

@@ -1,7 +1,7 @@
 """Chooses one worker's samples: how many, which ones, and from which copy of the rows."""
 
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
@@ -10,6 +10,7 @@ import torch
 
 from harness.core.contract.interleaving import Decisions
 from harness.core.contract.rows import PermutedRows, Rows, StoredRows, within_epochs
+from harness.core.worker.chunks import ChunkSize
 from harness.core.worker.lockstep import Lockstep
 from harness.core.worker.program import Program
 from harness.errors import UserError
@@ -60,6 +61,7 @@ class IndexSampler:
         self._parts = program.parts(self._num_workers)
         self._starts = Decisions("claims", "claims a batch", place.rank, place.interleaving, program.replay)
         self._synchronous, self._budget = program.algorithm.synchronous, program.budget_samples
+        self._in_flight = program.in_flight
         self._orders: dict[int, Order] = {}
         self._fake, self._num_samples = program.problem.is_fake, program.problem.num_samples
         self._reads_stream = not self._fake and program.problem.training_stream is not None
@@ -172,7 +174,15 @@ class IndexSampler:
             start, own, size = self._claim_left
             taken = min(size, end - start)
             self._claim_left = (start + taken, own + taken, size - taken) if taken < size else None
-            yield start - epoch * num_samples, own, taken
+            for position, piece in self.cut_pieces(batch_size, own, taken):
+                yield start - epoch * num_samples + position - own, position, piece
+
+    def cut_pieces(self, batch_size: int, position: int, size: int) -> Iterable[tuple[int, int]]:
+        """Return the positions and sizes of the pieces of a batch. Only a native kernel's chunk has several."""
+        if not isinstance(batch_size, ChunkSize):
+            return ((position, size),)
+        self._in_flight.claim(self._place.rank, size)
+        return [(position + offset, piece) for offset, piece in batch_size.cut_pieces(size)]
 
     def check_unmoved(self) -> None:
         """Refuse a data policy that moves rows in memory.
@@ -249,14 +259,16 @@ class IndexSampler:
     def _rounds(
         self, share: Share, num_samples: int, batch_size: int, is_due: IsDue
     ) -> Iterator[tuple[float, int, int]]:
-        num_workers, first, self._cut = self._num_workers, self._cut, 0
-        for start in range(first, self._budget, batch_size * num_workers):
+        start = self._cut
+        self._cut = 0
+        while start < self._budget:
             if is_due(start / num_samples):
                 self._cut = start
                 return
-            position, size = self._round(share, start, batch_size)
+            most = batch_size.after(start) if isinstance(batch_size, ChunkSize) else batch_size
+            position, size = self._round(share, start, most)
             yield start / num_samples, position, size
-            self._end = start + size * num_workers
+            self._end = start = start + size * self._num_workers
 
     def _round(self, share: Share, start: int, batch_size: int) -> tuple[int, int]:
         """Return the position and the size of this worker's batch in the step that begins after this many samples."""
@@ -301,6 +313,9 @@ class IndexSampler:
         if self._starts.exhausted:
             return None
         start = self._starts.take()
+        if isinstance(batch_size, ChunkSize):
+            claimed = self._place.add(counter(share.pool), 0) if start is None else start
+            batch_size = batch_size.after(claimed * self._num_samples // share.extent)
         start = self._place.add(counter(share.pool), batch_size) if start is None else start
         if start >= share.budget:
             return None

@@ -6,6 +6,7 @@ import numpy as np
 import torch
 
 from harness.core.contract.place import Place
+from harness.core.worker.chunks import Chunking, ChunkSize
 from harness.core.worker.index_sampler import chunk_size
 from harness.core.worker.program import Program
 from harness.core.worker.sampler import Sampler
@@ -24,19 +25,17 @@ class Kernels(Stateful):
         self._place, self._sampler, self._barrier = place, sampler, synchronization.barrier
         self._salt = int(np.random.SeedSequence((program.seed, place.rank)).generate_state(1, np.uint64)[0]) >> 1
         self._program = program
-        start = program.attempt.start
-        # The samples that this worker has processed.
-        self._done = start.samples // program.workers(place.num_workers) if start else 0
-        self._cuts = [each for each in reversed(program.cuts) if each > self._done]
 
     @property
-    def chunk_size(self) -> int:
-        """The number of samples to claim at once if each sample is a separate update."""
+    def chunk_size(self) -> ChunkSize:
+        """The batch size to ask for if each sample is a separate update. The first and last batches are smaller."""
         program = self._program
         workers = program.workers(self._place.num_workers)
         most = program.chunk or chunk_size(program.budget_samples, workers, program.milestones[0])
         schedule = program.algorithm.known_settings.schedule
-        return most if schedule is None else schedule.chunk_size(most, program.problem.num_samples)
+        num_samples = program.problem.num_samples
+        rule = Chunking(num_samples, program.budget_samples, workers, program.chunk_growth, program.milestones[0])
+        return ChunkSize(most if schedule is None else schedule.chunk_size(most, num_samples), rule)
 
     def batches(self, kernel: Kernel, batch_size: int) -> Iterator[tuple[Kernel, torch.Tensor]]:
         """Yield batches as `worker.batches` does, with a kernel over the rows where the data policy has put them.
@@ -52,18 +51,8 @@ class Kernels(Stateful):
         for epoch, start, stop in indices.within_epochs(self._sampler._positions(num_samples, batch_size), num_samples):
             if rows.turn(epoch):
                 self._barrier()
-            while start < stop:
-                end = self._piece_end(start, stop) if self._cuts else stop
-                yield rows.kernel, rows.samples(epoch, start, end)
-                start = end
-
-    def _piece_end(self, start: int, stop: int) -> int:
-        """Return the position of the next of `program.cuts` within a chunk, or else the chunk's end."""
-        size = min(stop - start, self._cuts[-1] - self._done)
-        self._done += size
-        if self._done == self._cuts[-1]:
-            self._cuts.pop()
-        return start + size
+            if start < stop:  # other workers may have claimed a whole epoch
+                yield rows.kernel, rows.samples(epoch, start, stop)
 
     def run(
         self,

@@ -64,8 +64,8 @@ class Program:
         probes: increasing global sample counts at which snapshots are taken to locate the target, as long as the runner
             needs them.
         ending: the limits that may end the run before its samples are spent.
-        chunk: how many samples a worker claims at once for a native kernel; None to derive it from the budget.
-        cuts: increasing counts of a worker's own samples at which a chunk is cut, so that a probe can be taken there.
+        chunk: the most samples that a worker claims at once for a native kernel; None to derive it from the budget.
+        cuts: has no effect; `chunk_growth` has replaced it.
         most_samples: the sample count up to which a prediction may continue until it finds the period of its steps.
         timed_as: a program with fake tensors whose step times, bytes and memory are charged for this one; None to
             charge this program's own.
@@ -73,6 +73,7 @@ class Program:
         weights_folder: the folder into which evaluating workers write the final model; None if the model is not saved.
         knows_initial_metrics: whether an earlier execution has evaluated the initial model.
         loader: how workers read their batches.
+        chunk_growth: the largest chunk, as a fraction of the samples so far; None for no such limit.
     """
 
     algorithm: "Algorithm"
@@ -95,6 +96,7 @@ class Program:
     weights_folder: str | None = None
     knows_initial_metrics: bool = False
     loader: Loader = field(default_factory=Loader)
+    chunk_growth: float | None = None
 
     def servers(self) -> int:
         """Return the number of ranks beyond the workers: the algorithm's servers, then the data servers."""
@@ -222,6 +224,7 @@ class Program:
 
     def run(self, worker: "Worker") -> None:
         """Run one rank to its end: a worker's training, or a server."""
+        worker.state._start.begin_setup()
         saves = self.attempt.folder is not None
         models = BuiltModels(worker.clock.paused, frozen_too=not self.algorithm.splits_model, attributes_too=saves)
         worker.state._runtime["the models' buffers"] = models

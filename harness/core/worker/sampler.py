@@ -88,6 +88,7 @@ class Sampler:
         """
         self._indices.check_at_hand()
         self._indices.check_everywhere()
+        self._state._start.end_setup()
         device, is_on_host = self._place.device, samples.device.type == "cpu"
         batches = moved(samples, device).split(batch_size)
         for number, batch in enumerate(self._watch.around(iter(batches))):
@@ -141,7 +142,7 @@ class Sampler:
         for _ in self._state._intervals_of_batches():
             for elapsed, position, size in self._indices.positions(num_samples, batch_size, self._is_due):
                 self._begin_batch(elapsed, size)
-                yield position, size
+                yield from self._indices.cut_pieces(batch_size, position, size)
 
     def _begin_batch(self, elapsed_epochs: float, size: int) -> None:
         self.elapsed_epochs, self.epoch = elapsed_epochs, int(elapsed_epochs)

@@ -22,6 +22,7 @@ from harness.core.contract.measures import Conclusion
 from harness.core.contract.place import Place
 from harness.core.worker.observer import Observer
 from harness.core.worker.program import Program
+from harness.core.worker.start import Start
 from harness.core.worker.tracked import Tracked
 from harness.errors import UserError
 from harness.state.stateful import is_in_place
@@ -46,6 +47,7 @@ class State:
         self._ending, self.has_ended = program.ending, False
         self._has_intervals = self._folder is not None or self._ending is not None
         self._number = start.number if start else 0
+        self._start = Start(place, program)
         self._tracked = Tracked(place, program, observer)
         self._runtime = self._tracked.runtime
         self._is_at_last_step = False  # whether the end of the budget may change the current step
@@ -112,8 +114,9 @@ class State:
 
         `worker.batches` does this by itself. An algorithm with servers, or with messages in flight between batches,
         loops over `intervals()` on all ranks: `worker.batches` then ends with each interval, and so must all
-        communication.
+        communication. The first call ends the rank's set-up.
         """
+        self._start.end_setup()
         if not self._has_intervals or self._is_in_interval:
             yield
             return

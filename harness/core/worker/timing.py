@@ -1,6 +1,6 @@
 """`worker.timing`: reading the clock, and adding artificial delays."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from harness.core.contract.interleaving import Decisions
@@ -14,15 +14,42 @@ class Timing:
 
     Args:
         start_s: the run time before the worker's clock started, if the run has resumed.
+        end_setup: starts the run's clock, if it has not started.
     """
 
-    def __init__(self, place: Place, times: Decisions, synchronization: Synchronization, start_s: float = 0.0) -> None:
+    def __init__(
+        self,
+        place: Place,
+        times: Decisions,
+        synchronization: Synchronization,
+        start_s: float = 0.0,
+        end_setup: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._end_setup = end_setup
         self._start_s = start_s
         self._place, self._times, self._check_thread = place, times, synchronization.check_thread
 
+    @property
+    def run_s(self) -> float:
+        """The run time, for reports. A replayed run has its own times here, so decisions need `read_clock`."""
+        return self._start_s + self._place.clock.now()
+
+    def start_clock(self) -> None:
+        """End this rank's set-up before its first batch, so that what follows counts as run time.
+
+        `read_clock`, `slowed` and `idle` end it too.
+        """
+        self._end_setup()
+
     def read_clock(self) -> float:
         """Return the run time for a decision that depends on it; a replayed run gets the recorded times."""
-        return self._times.decide(self._start_s + self._place.clock.now())
+        self.start_clock()
+        return self._times.decide(self.run_s)
+
+    def read_stopwatch(self) -> float:
+        """Return `worker.clock.now()` for a decision, as `read_clock` does, without ending the set-up."""
+        clock = self._place.clock
+        return self._times.decide(clock.setup_s + clock.now())
 
     def synchronize(self) -> None:
         """Synchronize this worker's device. Call it before reading the clock on an accelerator."""
@@ -39,6 +66,7 @@ class Timing:
         """
         self._check_thread("timing.slowed(...)")
         require(factor >= 1, "worker.timing.slowed", "must be given a factor >= 1", factor)
+        self.start_clock()
         if factor == 1:
             yield
             return
@@ -56,4 +84,5 @@ class Timing:
         """
         self._check_thread("timing.idle(...)")
         require(0 <= seconds < float("inf"), "worker.timing.idle", "must be given finite seconds >= 0", seconds)
+        self.start_clock()
         self._place.spend(seconds, idle=True)
