@@ -1,10 +1,11 @@
 """The command to try after a parallel run was slower than its baseline.
 
-The command changes the settings behind the largest cause. If no such setting is known, it trains sequentially, which
-was measured to be faster.
+The command changes the settings behind the largest cause. If no setting is known to remove it, the command trains
+sequentially, which was measured to be faster.
 """
 
 import json
+import math
 import re
 import shlex
 from collections.abc import Sequence
@@ -15,6 +16,7 @@ from typing import Any, Literal
 from algorithms.hogwild import Hogwild
 from algorithms.local_sgd import LocalSGD
 from harness.errors import UserError
+from harness.records.metrics import Summary
 from harness.runner.baseline import FOUND, sequential
 from harness.runner.loader_check import more_loaders, why_no_loaders
 from harness.runner.setup import Setup, changed
@@ -25,27 +27,48 @@ from harness.settings.options import option_files, with_parts
 from harness.terminal.commands import typed
 
 Kind = Literal[
-    "contention", "communication", "waiting", "data", "epochs", "overhead", "disturbance", "oversubscription"
+    "contention",
+    "communication",
+    "waiting",
+    "data",
+    "epochs",
+    "overhead",
+    "disturbance",
+    "oversubscription",
+    "exchange",
+    "stragglers",
+    "devices",
+    "checkpoints",
+    "faults",
 ]
 
 REPLICAS = 2  # the most replicas to suggest, since the summed changes of more can overshoot
 MERGED = 6  # how many parameters a replica can merge per sample at little cost
+AVERAGES = 3  # the fewest averages that a suggested period leaves before the target
+SHARDING_COST = 3.0  # sharding takes three collectives where replicas take one, so it explains no larger factor
+MICRO_BATCH_S = 2e-3  # a suggested micro-batch computes at least this long, which hides the fixed cost of a pass
+MICRO_BATCH_SAMPLES = 16  # and it has at least this many samples
 FAULTS = ("stragglers", "slowdowns", "deaths")  # the settings of simulated hardware that name ranks
 EARLIER_RUN = ("replay", "resume(?!=auto)", r"checkpoint\.resume_from")  # patterns of settings that name one run
 REPLICATED = ("algorithms.all_reduce.AllReduce", "algorithms.ddp.DDP")
 SHARDED = ("algorithms.fsdp", "algorithms.zero1")
 
 
-def remedy(kind: Kind, setup: Setup, reached: bool, is_faster_alone: bool) -> list[str]:
+def remedy(
+    kind: Kind, setup: Setup, reached: bool, is_faster_alone: bool, cost: float = 1.0, run: Summary | None = None
+) -> list[str]:
     """Return the overrides that address a cause of slowness; [] if nothing is known to be faster.
 
     Args:
         reached: False if the run missed a target that its baseline reached, which more throughput cannot fix.
         is_faster_alone: whether the same algorithm was faster with one worker.
+        cost: the speedup from removing the cause.
+        run: the summary of the slow run.
     """
     if kind == "disturbance":
         return []
-    return (reached and _in_parallel(kind, setup)) or _sequentially(setup, is_faster_alone)
+    found = _remove_delay(kind, setup) or (reached and _in_parallel(kind, setup, cost, run or {}))
+    return found or _sequentially(setup, is_faster_alone)
 
 
 def overrides(before: Sequence[str], settings: Sequence[str]) -> list[str]:
@@ -56,7 +79,7 @@ def overrides(before: Sequence[str], settings: Sequence[str]) -> list[str]:
     >>> overrides(["algorithm=fsdp", "+algorithm.prefetch=1", "seed=1", "replay=runs/a"], ["algorithm=ddp"])
     ['seed=1', 'algorithm=ddp']
     """
-    keys = "|".join([*EARLIER_RUN, *(re.escape(each.partition("=")[0]) for each in settings)])
+    keys = "|".join([*EARLIER_RUN, *(re.escape(each.partition("=")[0]).replace("/", "[/.]") for each in settings)])
     return [*(each for each in before if not of_hydra(each) and not re.match(rf"[+~]*({keys})\b", each)), *settings]
 
 
@@ -78,41 +101,82 @@ def _sequentially(setup: Setup, is_faster_alone: bool) -> list[str]:
 
 
 def _one_worker(setup: Setup) -> list[str]:
-    """Return the overrides for one worker, without the faults of other ranks; [] if the hardware refuses them."""
-    faults: dict[str, Any] = {
-        name: {} for name in FAULTS if min(getattr(setup.hardware.known_settings, name), default=0) > 0
-    }
+    """Return the overrides for one healthy worker; [] if the hardware refuses them."""
     try:
-        replace(setup.hardware, num_workers=1, **faults).check()
+        replace(setup.hardware.without_stragglers(), num_workers=1).check()
     except UserError:
         return []
+    healthy = [*_empty_mappings(setup, FAULTS), *_remove_delay("faults", setup)]
+    return ["hardware.num_workers=1", *healthy]
+
+
+def _empty_mappings(setup: Setup, names: Sequence[str]) -> list[str]:
+    """Return the overrides that empty these settings of the hardware."""
+    filled = [name for name in names if getattr(setup.hardware.known_settings, name)]
     # Hydra merges mappings, so one must be deleted before it can be emptied.
-    emptied = [each for name in faults for each in (f"~hardware.{name}", f"hardware.{name}={{}}")]
-    return ["hardware.num_workers=1", *emptied]
+    return [each for name in filled for each in (f"~hardware.{name}", f"hardware.{name}={{}}")]
 
 
-def _in_parallel(kind: Kind, setup: Setup) -> list[str]:
+def _remove_delay(kind: Kind, setup: Setup) -> list[str]:
+    """Return the overrides that remove a cause without changing the algorithm's steps; [] if there are none."""
+    if kind == "stragglers":
+        return _empty_mappings(setup, ("stragglers", "slowdowns"))
+    if kind == "devices":
+        return ["algorithm/devices=equal"]
+    if kind == "data" and not why_no_loaders(setup):
+        return [more_loaders(setup)]
+    if kind == "faults" and setup.settings.faults.is_on:
+        return ["faults.times_s=[]", "faults.mtbf_s=null"]
+    if kind == "checkpoints":  # a run with faults might never end without checkpoints
+        off = ["checkpoint.every_epochs=null", "checkpoint.every_s=null", "checkpoint.keep=0"]
+        return [*off, *_remove_delay("faults", setup)]
+    return []
+
+
+def _in_parallel(kind: Kind, setup: Setup, cost: float, run: Summary) -> list[str]:
     """Return overrides that raise the throughput of several workers.
 
     No override is known for a run that needs more epochs: linear scaling helps `digits_mlp`, but makes `cnn` miss its
     target.
     """
     algorithm, path = setup.algorithm, class_path(setup.algorithm)
-    if kind == "data":
-        return [] if why_no_loaders(setup) else [more_loaders(setup)]
     if isinstance(algorithm, Hogwild):
         return _replicas(setup, algorithm) if kind in ("contention", "waiting") else []
     if sequential(setup).algorithm.batch_size != algorithm.batch_size:  # the baseline is a native kernel
         return []
-    if kind == "communication" and path in REPLICATED and not algorithm.known_settings.linear_scaling:
-        return _switched(setup, "local_sgd")
-    if kind == "communication" and type(algorithm) is LocalSGD:
-        return _with(setup, period=2 * algorithm.period)
     if kind == "communication" and path.startswith(SHARDED):
-        return _switched(setup, "all_reduce")
+        return _switched(setup, "all_reduce") if cost <= SHARDING_COST else []
+    if kind == "communication":
+        return _average_less_often(setup, cost, run.get("stat/steps_to_target") or run.get("progress/update", math.inf))
+    if kind == "waiting" and "pipeline/bubble_frac" in run:
+        return _add_micro_batches(setup, run)
     if kind == "overhead" and algorithm.known_settings.micro_batches > setup.num_workers:
         return _with(setup, micro_batches=setup.num_workers)
     return []
+
+
+def _average_less_often(setup: Setup, cost: float, steps: float) -> list[str]:
+    """Return overrides for a period with which communication takes a fifth of the time; [] if `steps` are too few."""
+    algorithm = setup.algorithm
+    period = max(2, math.ceil(4 * (cost - 1))) * (algorithm.period if type(algorithm) is LocalSGD else 1)
+    if AVERAGES * period > steps:
+        return []
+    if type(algorithm) is LocalSGD:
+        return _with(setup, period=period)
+    if class_path(algorithm) not in REPLICATED or algorithm.known_settings.linear_scaling:
+        return []
+    switched = _switched(setup, "local_sgd")
+    return switched and [*switched, _override("period", period)]
+
+
+def _add_micro_batches(setup: Setup, run: Summary) -> list[str]:
+    """Return overrides for up to four micro-batches per worker; [] if they would be too small."""
+    known = setup.algorithm.known_settings
+    samples = setup.algorithm.batch_size // known.accumulate
+    compute_s = samples * setup.num_workers * run["perf/compute_frac"] / run["perf/samples_per_s"]
+    most = min(4 * setup.num_workers, samples // MICRO_BATCH_SAMPLES, int(compute_s / MICRO_BATCH_S))
+    count = max((each for each in range(2 * known.micro_batches, most + 1) if samples % each == 0), default=0)
+    return _with(setup, micro_batches=count) if count else []
 
 
 def _replicas(setup: Setup, algorithm: Hogwild) -> list[str]:

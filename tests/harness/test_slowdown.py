@@ -59,6 +59,50 @@ def test_the_largest_cause_of_a_slowdown_is_listed_first(measured, kind):
     assert causes(setup(*SPARSE.split()), run, alone, alone)[0].kind == kind
 
 
+ALONE = {"run/num_workers": 1, "perf/samples_per_s": 100, "stat/epochs_to_target": 1}
+INTERRUPTED = {"time/run_s": 10, "goodput/frac": 0.1}
+
+
+def summarize(comm=0.0, idle=0.0, longer=1.0):
+    """Return the summary of four workers that need three times the epochs of `ALONE`, and `longer` times its work."""
+    run = {"run/num_workers": 4, "run/tags": [], "target/reached": True, "progress/epoch": 3}
+    rate = 400 * (1 - comm - idle) / longer
+    return run | {"perf/comm_frac": comm, "perf/idle_frac": idle, "perf/samples_per_s": rate}
+
+
+@pytest.mark.parametrize(
+    ("settings", "run", "kind", "cost"),
+    [
+        ("", summarize(comm=0.5, idle=0.49), "communication", 51),
+        ("", summarize(comm=0.009, idle=0.99), "waiting", 100),
+        ("hardware.cores=2", summarize(comm=0.9, longer=2), "communication", 10),
+        ("hardware.cores=1", summarize(longer=4), "oversubscription", 4),
+        ("+hardware.stragglers={0:5.0}", summarize(idle=0.6, longer=2), "stragglers", 5),
+        ("+hardware.stragglers={0:5.0}", summarize(comm=0.9, idle=0.06, longer=2), "communication", 10),
+        ("", summarize(comm=0.9) | {"target/time_s": 5, "target/exchange_s": 4}, "exchange", 5),
+        ("", summarize(idle=0.9) | INTERRUPTED | {"goodput/save_s": 9}, "checkpoints", 10),
+        ("", summarize(comm=0.95) | INTERRUPTED | {"goodput/save_s": 0}, "faults", 10),
+        ("", summarize(comm=0.5), "epochs", 3),
+    ],
+)
+def test_a_cause_costs_the_speedup_from_removing_it(settings, run, kind, cost):
+    slow = setup(*f"{DIGITS} algorithm=all_reduce hardware.num_workers=4 {settings}".split())
+    first = causes(slow, run, ALONE, ALONE)[0]
+    assert (first.kind, first.cost) == (kind, pytest.approx(cost))
+
+
+@pytest.mark.parametrize(("steps", "advice"), [(1000, "algorithm.period=36"), (50, "algorithm=sgd")])
+def test_a_period_is_suggested_only_if_it_can_remove_the_communication(steps, advice):
+    slow = setup(*DIGITS.split(), "algorithm=all_reduce")
+    assert advice in remedy("communication", slow, True, False, cost=10, run={"stat/steps_to_target": steps})
+
+
+def test_equal_devices_replace_the_settings_of_slow_ones():
+    typed = ["algorithm=federated", "algorithm/devices=lognormal", "algorithm.devices.sigma=3"]
+    settings = remedy("devices", setup(*DIGITS.split(), *typed), reached=True, is_faster_alone=False)
+    assert overrides(typed, settings) == ["algorithm=federated", "algorithm/devices=equal"]
+
+
 def test_a_missed_target_counts_as_slower_once_the_baseline_would_have_finished():
     reached = {"target/time_s": 2, "time/run_s": 9, "perf/samples_per_s": 1}
     early, late = ({"time/run_s": time_s, "perf/samples_per_s": 5} for time_s in (1, 3))
