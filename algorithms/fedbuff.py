@@ -8,7 +8,8 @@
 tau is the staleness of the change: the server's steps since its client was sent x. In the paper a = 1/2 (section 5).
 The paper's concurrency is the number of workers, each of which trains one client at a time. All changes have the same
 weight, however many samples they come from. At the end of the budget the server takes a last step along what is in the
-buffer. If no client is available for a worker, the worker waits until one is.
+buffer. If no client is available for a worker, the server looks again when the next change arrives or, if no client is
+training, when one becomes available.
 """
 
 from collections.abc import Mapping
@@ -58,7 +59,7 @@ class FedBuff(WithClients):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         super().preflight(problem, num_workers, epochs)
-        rule = "must be false with algorithm=fedbuff: feedback needs per-client state, and a client may change workers"
+        rule = "must be false with algorithm=fedbuff: a client keeps no state between its rounds"
         remembers = self.compression.remembers
         require(not remembers, "algorithm.compression.error_feedback", rule, remembers)
         changes = epochs * self.num_clients / self.local_epochs  # assumes that all clients have equally many samples

@@ -11,11 +11,12 @@
     SCAFFOLD  d_k = (x - y_k) / (K eta_l) - c after K steps, c_k <- c_k + d_k, c their mean over all clients, by samples
               (Karimireddy et al., ICML 2020, Algorithm 1, option II); the paper weights clients equally
 
-A round's clients are assigned to the workers round-robin, and each worker trains its clients one after the other.
-Clients with state (c_k, compression errors) are always trained by the same worker. The server sums in the order of
-clients, so that the weights depend neither on the number of workers nor on which one was first. The changes x - y_k are
-compressed. The corrections d_k are sent uncompressed, and are computed from a client's exact change, not from its
-compressed message. A client that drops out is sent nothing. The last round ends where the budget does.
+On a simulated cluster each sampled client has a worker. Where workers are fewer, clients queue for them, the longest
+first. Any worker can train any client, since a client's state (c_k, compression errors) follows it at no cost. The
+server sums in the order of clients, so that the weights depend neither on the number of workers nor on which one was
+first. The changes x - y_k are compressed. The corrections d_k are sent uncompressed, and are computed from a client's
+exact change, not from its compressed message. A client that drops out is sent nothing. The last round ends where the
+budget does.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -29,8 +30,9 @@ from typing_extensions import override
 from algorithms.base import Preflight
 from algorithms.flat import flat_parameters
 from algorithms.parts.compression.bits import joined, split
+from algorithms.parts.federation.client_states import ClientStates
 from algorithms.parts.federation.clients import Clients, ClientTrainer, WithClients
-from algorithms.parts.federation.tasks import Task, answers, dismiss
+from algorithms.parts.federation.tasks import Task, answers, assign_tasks, dismiss
 from algorithms.parts.optimizers.built_in import FlatOptimizer
 from algorithms.parts.servers.buffers import SentBuffers
 from algorithms.parts.step.sums import round_into_, widened
@@ -38,7 +40,7 @@ from harness.core.contract.preflight import Rounds
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
-from harness.rules import BelowOne, Fraction
+from harness.rules import BelowOne, Fraction, optional
 from harness.state.parameters import layout_of
 from harness.state.stateful import Stateful
 
@@ -53,6 +55,7 @@ class Federated(WithClients):
         participation: the fraction of the clients that is sampled in a round; at least one client is.
         dropout: the probability that a sampled client drops out. At least one client always takes part.
         control_variates: whether clients correct their drift, as in SCAFFOLD. This needs a plain `optimizer`.
+        queue_clients: whether a simulated cluster keeps fewer workers than sampled clients, as a real machine does.
     """
 
     tracks_state: ClassVar[bool] = True
@@ -61,6 +64,7 @@ class Federated(WithClients):
     participation: Fraction
     dropout: BelowOne
     control_variates: bool
+    queue_clients: bool = optional(False)
 
     @property
     def sampled(self) -> int:
@@ -95,17 +99,19 @@ class Federated(WithClients):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         trainer = ClientTrainer(self, worker, problem, Clients(self, worker, problem))
-        controls: dict[int, torch.Tensor] = {}  # the control variate c_k of each client that has taken part
+        controls = ClientStates(worker, "control variate", self.num_clients if self.control_variates else 0)
 
         def train_client(sent: torch.Tensor, task: Task) -> torch.Tensor:
             if not self.control_variates:
                 return trainer.train(sent, task)[0]
             common, control = sent.chunk(2)
-            own = controls.get(task.client, torch.zeros_like(control))
+            own = controls.get(task.client)
+            if own is None:
+                own = torch.zeros_like(control)
             change, distance = trainer.train(common, task, drift=control - own)
             # with a learning rate of 0 a client has not moved, so its gradient cannot be estimated
             correction = (common - trainer.weights) / distance - control if distance else torch.zeros_like(control)
-            controls[task.client] = own + correction
+            controls.put(task.client, own + correction)
             return joined(change, correction)
 
         worker.state.track(controls=controls)
@@ -190,14 +196,18 @@ class Server(Stateful):
         """Yield the change and the correction of each client, in the order of tasks, and average their buffers."""
         compressor, like, corrections = self._algorithm.compressor, self.model[0], self.model[1:]
         change_bytes = compressor.num_bytes(like)
-        ranks = [self._rank_of(turn, task.client) for turn, task in enumerate(tasks)]
         sizes = self._clients.sizes[[task.client for task in tasks]]
-        received = answers(self.message(), tasks, ranks, change_bytes + corrections.nbytes + self._buffers.nbytes)
+        received = self._exchange(tasks, change_bytes + corrections.nbytes + self._buffers.nbytes)
         for answer, weight in zip(received, (sizes / sizes.cumsum()).tolist(), strict=True):
             change, correction = split(self._buffers.blend(answer, weight), change_bytes)
             yield compressor.decode(change, like), correction.view(like.dtype).view_as(corrections)
 
-    def _rank_of(self, turn: int, client: int) -> int:
-        """Return the worker that trains a client, which is the `turn`-th one of its round."""
-        remembers = self._algorithm.control_variates or self._algorithm.compression.remembers
-        return (client if remembers else turn) % self._worker.num_workers
+    def _exchange(self, tasks: Sequence[Task], answer_bytes: int) -> list[torch.Tensor]:
+        """Send the tasks to workers, wait for all answers, and return them in the order of tasks."""
+        costs = [task.samples * self._algorithm.devices.slowdown(task.client, self._worker.seed) for task in tasks]
+        num_workers = min(self._worker.num_workers, self._algorithm.sampled)
+        # Workers take turns at the longest task, so that no rank's speed or link matters more than another's.
+        ranks = assign_tasks(costs, num_workers, first_rank=tasks[0].number)
+        received = answers(self.message(), [tasks[index] for index in ranks], [*ranks.values()], answer_bytes)
+        by_index = dict(zip(ranks, received, strict=True))
+        return [by_index[index] for index in range(len(tasks))]

@@ -48,6 +48,7 @@ SETTINGS["dual_coordinate_descent"] = [*REGULARISED, "budget.epochs=20", *EXACT]
 SETTINGS["coordinate_descent"] = MANY + EXACT
 SETTINGS["sgld"] = [*MANY, *SINGLE, "algorithm.temperature=0.003"]  # the variance of the noise: below the target
 SETTINGS["federated"] = [*LONGER, *HALVES, "algorithm.num_clients=10", "algorithm.participation=0.5"]
+SETTINGS["federated"] += ["algorithm.queue_clients=true"]  # real and simulated runs have the same workers
 SETTINGS["fedbuff"] = [*LONGER, *HALVES, "algorithm.num_clients=10", "algorithm.buffer_size=5"]
 SETTINGS["diloco"] = [*LONGER, "algorithm.batch_size=1", "algorithm.learning_rate=0.03"]  # how far a step of Adam goes
 SETTINGS["streaming_diloco"] = SETTINGS["diloco"]

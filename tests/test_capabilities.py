@@ -138,6 +138,7 @@ def test_lockstep_is_as_declared(algorithm, monkeypatch):
     shorter = (
         [briefly(algorithm)] if algorithm.endswith("diloco") or "problem=digits_mlp" in settings(algorithm) else []
     )
+    shorter += ["algorithm/partition=dirichlet"] if algorithm == "federated" else []  # equal clients are dealt evenly
     composed, _, execution = run.__wrapped__(algorithm, hardware, 2, STRAGGLER, *shorter)  # which counts now
     finish_s = [worker.finish_s for worker in execution.workers[:2]]
     together = max(finish_s) < 1.5 * min(finish_s)

@@ -16,6 +16,7 @@ from harness.errors import UserError
 from harness.records.canonical import differences, plain
 from harness.records.record import Record
 from harness.runner.checkpoint_weights import COPIES
+from harness.runner.default_workers import WORKERS
 from harness.runner.layers_check import with_workers_for_layers
 from harness.runner.setup import Setup, compose_again, run_info
 from harness.settings.arguments import is_override
@@ -66,6 +67,9 @@ def as_it_was(config: DictConfig, setup: Setup, record: Record) -> tuple[Setup, 
     """
     manifest, notes = record.manifest(), []
     typed, stored = Typed(setup, manifest), manifest["config"]
+    if WORKERS in setup.suited:  # earlier versions added no workers for federated clients
+        config.hardware.num_workers = manifest["num_workers"]
+        setup = compose_again(config, setup)
     setup = replace(setup, suited=dict.fromkeys(manifest.get("suited", ()), ""))
     for group in (each for each in KEPT if each in stored and each in config):
         component = getattr(setup.settings if group in ("seed", "budget") else setup, group)

@@ -3,14 +3,20 @@
 import inspect
 import math
 from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import torch
 
 from algorithms.base import Algorithm
+from algorithms.federated import Federated
 from algorithms.parts.optimizers.built_in import Optimizer, PlainSGD
 from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer, optimizer_class
 from hardware.base import Hardware
+from harness.core.contract import interleaving
+from harness.errors import UserError
+from harness.runner.default_workers import WORKERS
 from harness.settings.defaults import Defaults, written
 from harness.settings.folders import CONF
 from harness.settings.options import plain
@@ -37,6 +43,8 @@ def suit_training_(defaults: Defaults, algorithm: Algorithm, hardware: Hardware,
     Args:
         workers: returns the number of workers. It is called only if needed, since it may look for devices.
     """
+    if isinstance(algorithm, Federated) and not algorithm.queue_clients and _is_simulated_cluster(hardware):
+        _add_workers_for_clients_(defaults, algorithm.sampled, hardware)
     name, optimizer = defaults.choices.get("algorithm"), algorithm.known_settings.optimizer
     if name in _entry(defaults).get("on_gpus", ()) and hardware.has_gpus and not hardware.runs_kernels:
         _replace_measured_(defaults, "on_gpus", "GPUs run no native kernel for single samples")
@@ -47,6 +55,30 @@ def suit_training_(defaults: Defaults, algorithm: Algorithm, hardware: Hardware,
         rate = _for_optimizer(defaults, algorithm, optimizer)
         if rate is not None and defaults.has(RATE):
             defaults.replace_(RATE, rate, "that suits the optimizer")
+
+
+def _is_simulated_cluster(hardware: Hardware) -> bool:
+    """Return whether further workers would be further simulated devices, which take no cores from the others."""
+    if hardware.kind != "simulated":
+        return False
+    has_cores = (hardware.shares_memory and not hardware.has_gpus) or hardware.known_settings.cores is not None
+    return not has_cores
+
+
+def _add_workers_for_clients_(defaults: Defaults, sampled: int, hardware: Hardware) -> None:
+    """Give each sampled client a worker. A single worker is a sequential run, and a replay keeps its recorded ranks."""
+    offered = hardware.workers_offered
+    replay = defaults.config.replay
+    if not 1 < offered < sampled or (replay and len(interleaving.read(Path(replay, interleaving.FILE))) <= sampled):
+        return
+    try:
+        replace(hardware, num_workers=sampled + 1).check(num_servers=1)
+    except UserError:
+        defaults.notes[WORKERS] = f"{sampled} sampled clients queue for {offered} workers: the network is too small"
+        return
+    defaults.config.hardware.num_workers = sampled
+    choice = f"with algorithm.queue_clients=true they queue for {offered}"
+    defaults.notes[WORKERS] = f"{WORKERS}={sampled}, so that the sampled clients work side by side; {choice}"
 
 
 def _suit_steps_(defaults: Defaults, algorithm: Algorithm, num_workers: int) -> None:

@@ -13,6 +13,7 @@ MLP = ["problem=digits_mlp", "problem.dtype=float64"]
 SQUARES = ["problem=least_squares", "problem.dtype=float64", "problem.samples=240", "problem.features=4"]
 SQUARES += ["problem.condition=4.0", "problem.noise=1.0"]
 SHORT = ["algorithm=federated", "tracking=none", "budget.observations=1", "algorithm.learning_rate=0.1"]
+SHORT += ["algorithm.queue_clients=true"]
 ALL = ["algorithm.participation=1", "algorithm.local_epochs=1"]
 EXACT = {"rtol": 1e-12, "atol": 1e-13}  # sums in another order; measured differences are below 1e-14
 
@@ -31,7 +32,7 @@ def final(*overrides):
 def test_one_client_per_worker_with_one_local_step_equals_all_reduce(hardware):
     whole = [*SQUARES, f"hardware={hardware}", "hardware.num_workers=2", "budget.epochs=5", "algorithm.batch_size=120"]
     federated = final(*whole, *ALL, "algorithm.num_clients=2")
-    all_reduce = execution("algorithm=all_reduce", *SHORT[1:], *whole).observations[-1].parameters
+    all_reduce = execution("algorithm=all_reduce", *SHORT[1:-1], *whole).observations[-1].parameters
     torch.testing.assert_close(federated, all_reduce, **EXACT)
 
 
@@ -222,7 +223,7 @@ def test_error_feedback_sends_the_compression_error_later(monkeypatch):
         message, distance = play(self, common, task, drift)
         meant[task.client] += common - self.weights
         said[task.client] += compressor.decode(message, common)
-        owed[task.client] = self._senders[task.client].feedback.residual.clone()
+        owed[task.client] = self._errors.get(task.client)["feedback"]["residual"].clone()
         return message, distance
 
     two = final(*chosen, "hardware.num_workers=2")

@@ -126,6 +126,7 @@ def test_asynchronous_workers_share_the_link_of_their_server(model_bytes):
 @pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["federated algorithm.participation=0.04", "fedbuff algorithm.buffer_size=4"])
 def test_a_round_sends_the_model_to_each_client_and_back(algorithm, model_bytes):
+    algorithm = algorithm.replace("federated", "federated algorithm.queue_clients=true")
     found = run(setup_of(*f"algorithm={algorithm}".split(), *SLOW, "algorithm.local_epochs=1", "problem.samples=200"))
     assert found["round_bytes"] == pytest.approx(2 * 4 * model_bytes, rel=0.01)  # memory is counted in blocks
     assert 4 < found["round_s"] / (model_bytes / BYTES_PER_S) < 9.2

@@ -200,7 +200,7 @@ def test_a_batch_larger_than_the_dataset_is_noted(size, noted):
 def test_federated_settings_without_effect_are_noted(chosen, number):
     algorithm, setting = chosen
     overrides = [f"algorithm={algorithm}", f"algorithm.{setting}", "budget.epochs=3", "hardware=sim_ethernet"]
-    _, notices = checked(*overrides, "problem=digits_mlp", "hardware.num_workers=2")
+    _, notices = checked(*overrides, "problem=digits_mlp", "hardware.num_workers=10")
     assert [lacks(each, f"algorithm.{setting}", number) for each in notices] == [[]] * (number is not None)
 
 

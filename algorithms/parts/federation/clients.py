@@ -20,8 +20,8 @@ from typing_extensions import override
 
 from algorithms.base import Preflight, Takes
 from algorithms.parts.compression.compressor import Compression, Compressor, messages
-from algorithms.parts.compression.error_feedback import Sender
 from algorithms.parts.federation.availability import Availability
+from algorithms.parts.federation.client_states import ClientStates
 from algorithms.parts.federation.devices import Devices
 from algorithms.parts.federation.tasks import Task, do_tasks
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
@@ -150,7 +150,7 @@ class ClientTrainer:
         self._model = FlatModel(algorithm, problem, problem.build_model(worker.device, worker.seed))
         self.weights, self.buffers = self._model.weights, SentBuffers(self._model.module)
         self._noise = torch.Generator()
-        self._senders: dict[int, Sender] = {}  # the encoder of each client trained here
+        self._errors = ClientStates(worker, "error feedback", algorithm.num_clients)
 
     def train(self, common: torch.Tensor, task: Task, drift: torch.Tensor | None = None) -> tuple[torch.Tensor, float]:
         """Train a client, starting from the server's model.
@@ -190,7 +190,7 @@ class ClientTrainer:
                 steps += 1
             entropy = np.random.SeedSequence((seed, _NOISE, task.number, task.client))
             self._noise.manual_seed(int(entropy.generate_state(1)[0]))
-            return self._sender(task.client).encode(common - self.weights), steps * learning_rate
+            return self._encode(task.client, common - self.weights), steps * learning_rate
 
     def serve_tasks(self, like: torch.Tensor, play: Callable[[torch.Tensor, Task], torch.Tensor]) -> None:
         """Run the server's tasks (`do_tasks`), with the model's buffers attached to the messages in both directions."""
@@ -203,15 +203,20 @@ class ClientTrainer:
             do_tasks(self._worker, self.buffers.attach(like), with_buffers)
 
     def state_dict(self) -> dict[int, Any]:
-        """Return the error feedback of this worker's clients. All other state arrives with each task."""
-        return {client: sender.state_dict() for client, sender in self._senders.items()}
+        """Return this worker's part of the clients' error feedback. All other state arrives with each task."""
+        return self._errors.state_dict() if self._algorithm.compression.remembers else {}
 
     def load_state_dict(self, state: dict[int, Any]) -> None:
         """Restore the result of `state_dict`."""
-        for client, saved in state.items():
-            self._sender(client).load_state_dict(saved)
+        if self._algorithm.compression.remembers:
+            self._errors.load_state_dict(state)
 
-    def _sender(self, client: int) -> Sender:
-        if client not in self._senders:
-            self._senders[client] = self._algorithm.compressor.sender(self._noise)
-        return self._senders[client]
+    def _encode(self, client: int, change: torch.Tensor) -> torch.Tensor:
+        sender = self._algorithm.compressor.sender(self._noise)
+        if not self._algorithm.compression.remembers:
+            return sender.encode(change)
+        if saved := self._errors.get(client):
+            sender.load_state_dict(saved)
+        encoded = sender.encode(change)
+        self._errors.put(client, sender.state_dict())
+        return encoded

@@ -7,6 +7,7 @@ Both messages are sent and counted for every client, as if devices kept nothing 
 client, it sends its last answer and receives its next task.
 """
 
+import heapq
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
@@ -61,6 +62,28 @@ def do_tasks(worker: Worker, like: torch.Tensor, play: Callable[[torch.Tensor, T
         worker.measure("comm/upload_bytes", float(answer.nbytes))
         wait(sending)
         sending = [dist.isend(answer, server)]
+
+
+def assign_tasks(costs: Sequence[float], num_workers: int, first_rank: int) -> dict[int, int]:
+    """Give the longest remaining task to the worker with the least work, until none is left.
+
+    Args:
+        costs: the relative duration of each task.
+        first_rank: the worker that gets the longest task, modulo `num_workers`.
+
+    Returns:
+        the rank for each task's index, in the order of assignment.
+
+    >>> assign_tasks([1.0, 5.0, 2.0], num_workers=2, first_rank=1)
+    {1: 1, 2: 0, 0: 0}
+    """
+    loads = [(0.0, turn) for turn in range(num_workers)]
+    ranks = {}
+    for index in sorted(range(len(costs)), key=lambda each: -costs[each]):
+        load, turn = loads[0]
+        heapq.heapreplace(loads, (load + costs[index], turn))
+        ranks[index] = (first_rank + turn) % num_workers
+    return ranks
 
 
 def answers(

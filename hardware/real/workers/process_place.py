@@ -11,6 +11,7 @@ from typing_extensions import override
 
 from hardware.real.cores.placement import apply_policy, prove, tensor_over
 from hardware.real.cores.segment import Segment
+from hardware.real.cores.shared_values import SharedValues
 from hardware.real.locks import SharedLocks
 from hardware.real.pauses import PauseFlag
 from hardware.real.timing.counters import SharedCounters
@@ -19,7 +20,6 @@ from hardware.real.workers.messages import Arrived, Line, Observed, Spooled
 from hardware.real.workers.parcel import Parcel
 from hardware.real.workers.rank_place import RankPlace, say_failed
 from hardware.real.workers.rendezvous import Rendezvous
-from hardware.real.workers.shared_values import SharedValues
 from hardware.real.workers.snapshot_log import SnapshotLog
 from harness.core.contract.codec import Decoder, encode
 from harness.core.contract.place import Observation

@@ -71,7 +71,14 @@ CASES = (
     Case("local updates", f"diloco algorithm.period=4 {_SMALL_STEPS}"),
     Case("gossip", "gossip", least_gpus=2),
     Case("parameter server", "parameter_server", least_gpus=2, servers=1),
-    Case("federated", f"federated {_CLIENTS}", "problem=digits_mlp budget.epochs=1", "", least_gpus=2, servers=1),
+    Case(
+        "federated",
+        f"federated {_CLIENTS} algorithm.queue_clients=true",
+        "problem=digits_mlp budget.epochs=1",
+        "",
+        least_gpus=2,
+        servers=1,
+    ),
     Case("shared model", "hogwild", _LOCKED, ""),
 )
 

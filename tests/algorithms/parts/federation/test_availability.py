@@ -15,7 +15,7 @@ from harness.errors import UserError
 CLIENTS = ["problem=least_squares", "problem.dtype=float64", "problem.samples=60", "problem.features=4"]
 CLIENTS += ["tracking=none", "algorithm.num_clients=6", "algorithm.local_epochs=1", "budget.observations=1"]
 CLIENTS += ["algorithm.batch_size=10", "budget.epochs=2"]
-ROUNDS = ["algorithm=federated", *CLIENTS, "algorithm.participation=1"]
+ROUNDS = ["algorithm=federated", *CLIENTS, "algorithm.participation=1", "algorithm.queue_clients=true"]
 BUFFERED = ["algorithm=fedbuff", *CLIENTS, "algorithm.buffer_size=2"]
 SIMULATED = ["hardware=sim_ethernet", "hardware.num_workers=2", "hardware/compute=fixed"]
 ALL = np.arange(6)

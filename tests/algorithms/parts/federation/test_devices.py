@@ -27,15 +27,15 @@ def test_a_client_twice_as_slow_takes_exactly_twice_the_virtual_time():
 
 def test_a_round_takes_as_long_as_its_slowest_client():
     chosen = [*ALONE, KINDS, "algorithm.devices.slowdowns=[1,8]", "algorithm.devices.shares=[0.5,0.5]"]
-    chosen += ["hardware.num_workers=6", "algorithm.num_clients=6"]
+    chosen += ["hardware.num_workers=6", "algorithm.num_clients=6", "hardware.compute.seconds_per_sample=1"]
     devices = setup(*chosen).algorithm.devices
     slowdowns = [devices.slowdown(client, seed=0) for client in range(6)]
     assert sorted(set(slowdowns)) == [1, 8]
     done = execution(*chosen)
-    for worker, slowdown in zip(done.workers[:6], slowdowns, strict=True):
-        share = worker.compute_s / max(each.compute_s for each in done.workers)
-        assert share == pytest.approx(slowdown / 8, rel=1e-9)
-        assert (worker.idle_s > 0.5 * done.run_s) == (slowdown == 1)
+    equal = execution(*chosen, "algorithm.devices.slowdowns=[1,1]")
+    assert done.run_s == pytest.approx(8 * equal.run_s, rel=1e-3)  # messages take microseconds
+    slow_s, equal_s = (sum(worker.compute_s for worker in each.workers) for each in (done, equal))
+    assert slow_s == pytest.approx(np.mean(slowdowns) * equal_s, rel=1e-9)
 
 
 def test_device_classes_have_the_given_fractions():
