@@ -22,7 +22,7 @@ stragglers: {}                         # slowdown factor of compute time, by ran
 slowdowns: {}                          # slowdown factors by rank and by the virtual time in s at which they start: {3: {10.0: 4.0, 18.0: 1.0}}
 deaths: {}                             # virtual time in s at which a rank dies: {3: 10.0}
 collapse: auto                         # with fake tensors, simulate one rank of each set of symmetric ranks; none: simulate every rank
-start_s: 0.0                           # s until a worker begins once the clock has started; assumed: none
+start_s: 0.0                           # s until a worker begins its set-up; assumed: none
 meeting_s: 0.0                         # s from the arrival of the last worker at a barrier until all continue; assumed: none
 values_on: 1                           # where tensors are really computed: a number of CPU threads, or cuda; virtual times stay the same
 replay_equal_work: true                # with fake tensors on GPUs, record equal blocks and micro-batches once and replay them; false runs each: the same times and memory, far more slowly

@@ -49,7 +49,7 @@ CORE = {  # fields of Roofline
 }
 MACHINE = {  # fields of Simulated itself
     "cores": "",
-    "start_s": "s until a worker begins once the clock has started",
+    "start_s": "s until a worker begins its set-up",
     "meeting_s": "s from the arrival of the last worker at a barrier until all continue",
 }
 UNITS = {  # the comment for each constant that `hardware=sim_here` needs

@@ -90,9 +90,9 @@ DYING = ["algorithm=hogwild", "hardware=sim_cpu", "budget.epochs=1", "problem.sy
 
 @pytest.mark.parametrize("sharing", ["shared", "replica_per_worker"])
 def test_the_summary_names_dead_ranks_and_unprocessed_samples(sharing):
-    chosen = [*DYING, "budget.observations=2", f"algorithm.sharing={sharing}", "hardware.deaths={1: 3e-4, 3: 9.0}"]
+    chosen = [*DYING, "budget.observations=2", f"algorithm.sharing={sharing}", "hardware.deaths={1: 3e-5, 3: 9.0}"]
     done = execution(*chosen)
-    assert done.failure is None and done.metrics["run/deaths"] == [{"rank": 1, "time_s": pytest.approx(3e-4)}]
+    assert done.failure is None and done.metrics["run/deaths"] == [{"rank": 1, "time_s": pytest.approx(3e-5)}]
     lost, last = done.metrics["run/lost_samples"], done.observations[-1]
     assert lost > 0 and last.samples + lost == 1800 and last.time_s == done.run_s
 
