@@ -21,11 +21,11 @@ import torch.distributed as dist
 
 from hardware.averaging import evaluates_average
 from hardware.real import namespaces
+from hardware.real.averaging import measure_averaging_s
 from hardware.real.cores import simd
 from hardware.real.faults import mortal
 from hardware.real.stragglers import Straggler
 from hardware.real.timing.aside import AsideGroup
-from hardware.real.timing.averaging import measure_averaging_s
 from hardware.real.timing.breakdown import Details, Ledger
 from hardware.real.timing.disturbance import CoreWatch
 from hardware.real.timing.host_clock import HostClock
