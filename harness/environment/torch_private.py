@@ -25,6 +25,7 @@ NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs 
     },
     "a large model": {"torch._C": "_swap_tensor_impl", "torch": "Tensor._make_subclass nn.Module._apply"},
     "a group of real processes": {
+        "torch": "autograd.Variable._execution_engine",
         _NATIVE: "ProcessGroup._start_coalescing ProcessGroup._end_coalescing ProcessGroup._register_backend "
         "Backend._allgather_base Backend._reduce_scatter_base "
         "ProcessGroup._set_default_backend ProcessGroupGloo._Options Work._source_rank",
@@ -78,7 +79,8 @@ NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs 
     },
     "the launcher": {_C10D: "_get_default_timeout _new_process_group_helper", "torch.cuda": "_lazy_init"},
     "a script under torchrun": {
-        "torch": "_C._dispatch_has_kernel_for_dispatch_key distributed.Work.unbox distributed.ProcessGroup.unbox"
+        "torch": "_C._dispatch_has_kernel_for_dispatch_key distributed.Work.unbox distributed.ProcessGroup.unbox "
+        "autograd.Variable._execution_engine ops._c10d_functional.wait_tensor.default._op_dk"
     },
     "a script with --fake": {"torch": "_C._get_dispatch_mode _C._TorchDispatchModeKey UntypedStorage._cdata"},
     "a script on simulated GPUs": {

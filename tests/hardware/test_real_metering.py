@@ -14,7 +14,7 @@ from hardware.real.cores.segment import Segment
 from hardware.real.timing.breakdown import Ledger, break_down, shares_of
 from hardware.real.timing.counters import LocalCounters, SharedCounters
 from hardware.real.timing.host_clock import HostClock, RunClock
-from hardware.real.timing.meter import ASIDE, NEVER, Meter
+from hardware.real.timing.meter import ASIDE, NEVER, STALLS, Meter
 from hardware.real.workers.fork_server import start_fork_server
 from hardware.real.workers.parcel import Parcel
 from harness.core.contract.place import COUNTERS, Observation
@@ -28,7 +28,7 @@ def broken_down(ledgers, alone=True):
     return break_down(ledgers, START_S, shares)
 
 
-def ledger(collectives, finish=10.0, busy=100.0, pauses=(), messages=(), waits=(), group="0"):
+def ledger(collectives, finish=10.0, busy=100.0, pauses=(), messages=(), waits=(), group="0", stalls=()):
     """Times on the run's clock, for a run that starts at START_S; NEVER and ASIDE stay what they are."""
 
     def table(rows):
@@ -36,7 +36,8 @@ def ledger(collectives, finish=10.0, busy=100.0, pauses=(), messages=(), waits=(
 
     shifted = [(begin + START_S, end + START_S) for begin, end in pauses]
     waited = np.array(waits, dtype=float).reshape(-1, 2) + START_S
-    return Ledger(START_S + finish, busy, shifted, {group: table(collectives)}, table(messages), waited, 8, None)
+    tables = {group: table(collectives), STALLS: table([(begin, begin, end, end) for begin, end in stalls])}
+    return Ledger(START_S + finish, busy, shifted, tables, table(messages), waited, 8, None)
 
 
 def test_waiting_for_the_last_rank_is_idle_time_and_the_rest_is_communication():
@@ -63,7 +64,25 @@ def test_communication_under_computation_is_hidden():
     both = [(1, 4, 5, 4.5)]  # called at 1, over at 4.5, waited for from 4 to 5
     breakdown = broken_down([ledger(both), ledger(both)])
     assert [(r.idle_s, r.comm_s) for r in breakdown.workers] == [pytest.approx((0, 1))] * 2
-    assert breakdown.overlap_frac == pytest.approx(1 - 1 / 3.5)
+    assert breakdown.overlap_frac == pytest.approx(3 / 4)  # hidden / (hidden + exposed), as in a simulation
+
+
+def test_buckets_are_exposed_only_while_computing_stalls_and_each_moment_counts_once():
+    buckets = [(1, ASIDE, NEVER, 3), (4, ASIDE, NEVER, 7), (5, ASIDE, NEVER, 8)]
+    breakdown = broken_down([ledger(buckets, stalls=[(6, 9)])])
+    assert (breakdown.workers[0].comm_s, breakdown.workers[0].compute_s) == pytest.approx((2, 8))
+    assert breakdown.overlap_frac == pytest.approx(4 / 6)
+
+
+def test_a_stall_is_idle_time_until_the_last_rank_calls():
+    early = ledger([(1, ASIDE, 6, 6)], stalls=[(2, 6)])
+    report = broken_down([early, ledger([(5, ASIDE, 6, 6)])]).workers[0]
+    assert (report.idle_s, report.comm_s) == pytest.approx((3, 1))
+
+
+def test_a_stall_for_a_message_of_a_side_stream_is_communication():
+    (report,) = broken_down([ledger([], messages=[(1, ASIDE, 5, 5)], stalls=[(3, 5), (7, 8)])]).workers
+    assert (report.comm_s, report.idle_s) == pytest.approx((2, 0))
 
 
 def test_a_wait_in_cpp_for_a_collective_is_counted_from_the_workers_last_call():

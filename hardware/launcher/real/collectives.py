@@ -1,8 +1,8 @@
 """Record the operations of a script's own process groups, which stay torch's, with the backend that it has chosen.
 
 Every collective and message passes torch's dispatcher as an operator of the namespace `c10d`, also those that C++
-calls, such as the all-reduces of DistributedDataParallel. The kernels of these operators are wrapped, and so is
-`Work.wait`. Payload is counted as in `metered_group.py`.
+calls, such as the all-reduces of DistributedDataParallel. The kernels of these operators are wrapped, and so are
+`Work.wait` and the wait of functional collectives. Payload is counted as in `metered_group.py`.
 """
 # mypy: disable-error-code="attr-defined, method-assign"
 
@@ -16,6 +16,7 @@ import torch
 import torch.distributed as dist
 
 from hardware.real.timing.meter import ANYONE, Log, Meter
+from hardware.real.timing.metered_work import record_stalls, stop_recording_stalls
 from harness.core.contract.periods import Group, SentLog
 
 OPERATORS = {  # torch's name -> the name in a timeline, and the position of the tensors that a rank gives
@@ -66,15 +67,21 @@ class Collectives:
     def attach(self) -> None:
         """Begin to record."""
         self._library = torch.library.Library("c10d", "IMPL")
+        self._functional = torch.library.Library("_c10d_functional", "IMPL")
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # torch warns of kernels that are replaced
             for name in OPERATORS:
                 self._wrap(name)
+            for key in ("CPU", "CUDA"):
+                self._wrap_functional_wait(key)
+        record_stalls(self._meter)
         dist.Work.wait = self._timed(self._wait)
 
     def detach(self) -> None:
         """Give torch its own kernels back."""
         self._library._destroy()
+        self._functional._destroy()
+        stop_recording_stalls()
         dist.Work.wait = self._wait
 
     def release(self) -> None:
@@ -87,6 +94,16 @@ class Collectives:
             if torch._C._dispatch_has_kernel_for_dispatch_key(operator.name(), key):
                 kernel = self._recorded(name, operator, torch.library.get_kernel(operator, key), "CUDA" in key)
                 self._library.impl(name, kernel, key, with_keyset=True, allow_override=True)
+
+    def _wrap_functional_wait(self, key: str) -> None:
+        operator = torch.ops._c10d_functional.wait_tensor.default
+
+        def wait(tensor: torch.Tensor) -> Any:
+            with self._meter.stalling():
+                # `call_boxed` would keep the GIL, which the callback of the awaited operation needs.
+                return operator._op_dk(torch._C.DispatchKey.CompositeExplicitAutograd, tensor)
+
+        self._functional.impl("wait_tensor", wait, key, allow_override=True)
 
     def _recorded(self, name: str, operator: Any, kernel: Any, is_on_gpu: bool) -> Callable[..., Any]:
         (kind, given), meter = OPERATORS[name], self._meter
@@ -119,6 +136,7 @@ class Collectives:
             self._entries[work] = log, place
             is_async = at_async is None or len(arguments) <= at_async or arguments[at_async]  # defaults are left out
             if is_async and log is not meter.messages:
+                meter.leave_running(log, place, kind)
                 with suppress(RuntimeError):  # some of gloo's operations have no future: they end when `wait` returns
                     work.get_future().add_done_callback(lambda _: meter.complete(log, place))
             return result

@@ -131,6 +131,8 @@ class Recorder:
                 gloo_threads.keep_quiet(self._job.everywhere, shared=self._job.shares_cores)
             self._cores = _Cores(os.sched_getaffinity(0))
             self._first = time.thread_time(), self._meter.sent_bytes
+        if self._stopwatch.device is not None:  # the stream of the optimizer is the one that computes
+            self._meter.stream = torch.cuda.current_stream(self._stopwatch.device)
         self._ends.append(self._stopwatch.now())
         self._last = time.thread_time(), self._meter.sent_bytes
         self._collectives.release()

@@ -7,18 +7,22 @@ can move before the last rank has called it. The time for which a worker is bloc
     communication   after that call
 
 Time for which a worker was not blocked, because it computed in the meantime, is neither: that communication is hidden.
+A stall (`metered_work.py`) blocks the worker while an operation is pending. As in a simulation, a moment counts once,
+however many operations are in flight.
 A point-to-point operation counts as communication as a whole, a wait for a barrier or a lock as idleness.
 """
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 
 import numpy as np
 
 from hardware.base import WorkerReport
 from hardware.real.timing.disturbance import CoreUsage
 from hardware.real.timing.host_clock import RunClock
-from hardware.real.timing.meter import BLOCKED, COMPLETED, RELEASED, STARTED, Call
+from hardware.real.timing.meter import BLOCKED, COMPLETED, RELEASED, STALLS, STARTED, Call
+from hardware.timeline import merged
 from harness.core.contract.place import Observation
 from harness.core.worker.program import Program
 
@@ -53,7 +57,7 @@ class Ledger:
             slowdowns (`worker.timing.slowed`). Infinite on a CUDA device, where all time counts in which the
             worker is not blocked.
         pauses: (begin, end) of every interval in which its clock was paused.
-        collectives: a table per group, see `meter.Log.table`.
+        collectives: a table per group and one of stalls, see `meter.Log.table`.
         messages: the table of its point-to-point operations.
         waits: begin and end of its waits for a barrier, a lock or data, shape (waits, 2).
         sent_bytes: the payload that it sent.
@@ -142,6 +146,7 @@ class Recorded:
         self.messages = clock.at(ledger.messages)
         self.waits = clock.at(ledger.waits)
         self.collectives = {name: clock.at(table) for name, table in ledger.collectives.items()}
+        self.stalls = self.collectives.pop(STALLS, np.zeros((0, 4)))[:, [BLOCKED, RELEASED]]
         tables = [*self.collectives.values(), self.messages]
         self.events = np.unique(
             np.concatenate([[0.0], *(table[:, [STARTED, RELEASED, COMPLETED]].ravel() for table in tables)])
@@ -153,8 +158,8 @@ class Recorded:
         waits_s, is_for_data = self.waits[:, 1] - self.waits[:, 0], self.ledger.is_for_data
         data_s = 0.0 if is_for_data is None else float(waits_s[is_for_data].sum())
         idle_s += max(0.0, float(waits_s.sum()) - data_s)
-        begin_s, end_s = self.blocked(self.messages)
-        comm_s = min(comm_s + float((end_s - begin_s).sum()), self.finish_s - idle_s - data_s)
+        messages_s = _sum_lengths_s(self.in_operations) - _sum_lengths_s(self._in_collectives)
+        comm_s = min(comm_s + max(0.0, messages_s), self.finish_s - idle_s - data_s)
         compute_s = min(self.ledger.busy_s, max(0.0, self.finish_s - idle_s - data_s - comm_s - self.paused_s))
         return WorkerReport(
             rank, self.finish_s, compute_s, comm_s, idle_s,
@@ -163,33 +168,77 @@ class Recorded:
 
     def split(self, arrivals: dict[str, np.ndarray]) -> tuple[float, float]:
         """Return the seconds blocked in collectives before the last rank's call (idle) and after it (communication)."""
-        idle_s = comm_s = 0.0
-        for name, table in self.collectives.items():
-            begin_s, end_s = self.blocked(table)
-            idle_s += float(np.maximum(np.minimum(arrivals[name][: len(table)], end_s) - begin_s, 0.0).sum())
-            comm_s += float(np.maximum(end_s - np.maximum(begin_s, arrivals[name][: len(table)]), 0.0).sum())
-        return idle_s, comm_s
+        comm_s = _sum_lengths_s(_intersect(self._in_collectives, self._find_communication(arrivals)))
+        return max(0.0, _sum_lengths_s(self._in_collectives) - comm_s), comm_s
 
     def communication_s(self, arrivals: dict[str, np.ndarray]) -> float:
         """Return the seconds for which collectives were in flight after the last rank's call, overlapped or not."""
-        spans = (
-            np.maximum(table[:, COMPLETED] - arrivals[name][: len(table)], 0.0)
-            for name, table in self.collectives.items()
-        )
-        return float(sum(np.nansum(span) for span in spans))
+        return _sum_lengths_s(self._find_communication(arrivals))
 
     def blocked(self, table: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the times at which each operation started and stopped blocking the worker.
 
-        If Python did not wait for an operation, C++ did (DDP): that wait began, at the earliest, at the worker's last
-        recorded event before the end of the operation.
+        If an operation was neither waited for in Python nor left running, C++ waited for it (DDP's broadcasts): from
+        the worker's last recorded event before the end of the operation.
         """
         begin_s, end_s = table[:, BLOCKED].copy(), table[:, RELEASED].copy()
         unseen = np.isnan(end_s)
         end_s[unseen] = np.where(np.isnan(table[unseen, COMPLETED]), table[unseen, STARTED], table[unseen, COMPLETED])
+        unseen = np.isnan(begin_s)
         before = np.maximum(np.searchsorted(self.events, end_s[unseen]) - 1, 0)
         begin_s[unseen] = np.maximum(self.events[before], table[unseen, STARTED])
         return np.minimum(begin_s, end_s), end_s
+
+    @cached_property
+    def in_operations(self) -> np.ndarray:
+        """The disjoint intervals in which collectives or messages blocked the worker, shape (intervals, 2)."""
+        aside = self.messages[self.messages[:, BLOCKED] > self.messages[:, RELEASED]]
+        return _unite([self._in_collectives, np.column_stack(self.blocked(self.messages)), self._find_stalls(aside)])
+
+    @cached_property
+    def _in_collectives(self) -> np.ndarray:
+        tables = self.collectives.values()
+        return _unite([*(np.column_stack(self.blocked(each)) for each in tables), *map(self._find_stalls, tables)])
+
+    def _find_stalls(self, table: np.ndarray) -> np.ndarray:
+        """Return the parts of the worker's stalls in which an operation of this table was pending."""
+        return _intersect(_unite([self.stalls]), _unite([np.column_stack([table[:, STARTED], self._find_ends(table)])]))
+
+    def _find_ends(self, table: np.ndarray) -> np.ndarray:
+        """Return when each operation completed. One without a future that was left running ends with the next stall."""
+        stalls_end_s = np.append(np.sort(self.stalls[:, 1]), np.nan)
+        next_s = stalls_end_s[np.searchsorted(stalls_end_s[:-1], table[:, STARTED])]
+        return np.where(np.isnan(table[:, COMPLETED]) & ~np.isnan(table[:, BLOCKED]), next_s, table[:, COMPLETED])
+
+    def _find_communication(self, arrivals: dict[str, np.ndarray]) -> np.ndarray:
+        """Return the intervals after the last rank's call in which a collective was in flight or was waited for."""
+        parts = []
+        for name, table in self.collectives.items():
+            arrived_s = arrivals[name][: len(table)]
+            begin_s, end_s = self.blocked(table)
+            parts.append(np.column_stack([arrived_s, self._find_ends(table)]))
+            parts.append(np.column_stack([np.maximum(arrived_s, begin_s), end_s]))
+        return _unite(parts)
+
+
+def _unite(parts: Sequence[np.ndarray]) -> np.ndarray:
+    """Return the union of intervals, without those that are empty or unknown, shape (intervals, 2)."""
+    intervals = np.concatenate([np.zeros((0, 2)), *parts])
+    return merged(intervals[intervals[:, 0] < intervals[:, 1]])
+
+
+def _intersect(first: np.ndarray, second: np.ndarray) -> np.ndarray:
+    """Return the intersection of two results of `_unite`.
+
+    >>> _intersect(np.array([[0.0, 2.0], [3.0, 6.0]]), np.array([[1.0, 4.0]])).tolist()
+    [[1.0, 2.0], [3.0, 4.0]]
+    """
+    begins_s, ends_s = np.sort(np.concatenate([first, second]), axis=0).T
+    return _unite([np.column_stack([begins_s[1:], ends_s[:-1]])])
+
+
+def _sum_lengths_s(intervals: np.ndarray) -> float:
+    return float(np.diff(intervals).sum())
 
 
 def _last_arrivals(clocks: Sequence[Recorded], name: str) -> np.ndarray:

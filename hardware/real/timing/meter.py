@@ -2,7 +2,8 @@
 
 import math
 from array import array
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from threading import Lock, get_ident
 from typing import Any
 
@@ -12,8 +13,9 @@ import torch
 from hardware.real.timing.stopwatch import HostStopwatch, Stopwatch
 
 STARTED, BLOCKED, RELEASED, COMPLETED = range(COLUMNS := 4)  # columns of a log: readings of a stopwatch
-NEVER = float("nan")  # Python never waited for the operation: a C++ caller such as DDP's reducer waits for the future
-ASIDE = float("inf")  # a background activity waited: the worker itself was not blocked
+NEVER = float("nan")  # no wait for the operation was recorded
+ASIDE = float("inf")  # computing went on: only a background activity or a side stream waited, if anything did
+STALLS = "stalls of computing"  # the name of the log of waits that name no operation
 
 Call = tuple[Any, ...]  # an operation's name and its bytes; for a message also group, tag, source, target
 ANYONE = -1  # the source of a message before its sender is determined
@@ -46,6 +48,8 @@ class Meter:
 
     Attributes:
         collectives: a log per group, by the group's name; the n-th entry is the same collective on every rank.
+            The log `STALLS` has the waits that name no operation.
+        stream: the CUDA stream that computes, if the readings are events on streams; otherwise None.
         messages: the log of point-to-point operations.
         sent_bytes: the payload that was sent.
         host_bytes: the part of `sent_bytes` that a worker on a GPU has sent through the host.
@@ -55,7 +59,10 @@ class Meter:
 
     def __init__(self, stopwatch: Stopwatch | None = None) -> None:
         self.stopwatch = stopwatch or HostStopwatch()
-        self.collectives: dict[str, Log] = {}
+        self.collectives: dict[str, Log] = {STALLS: Log()}
+        self.stream: torch.cuda.Stream | None = None
+        self._is_stalling = False
+        self._watched_pass = -1  # the last backward pass whose end is recorded
         self.messages = Log()
         self.sent_bytes = self.host_bytes = self.calls_left = 0
         self._distinct: dict[Call, Call] = {}  # one copy of each distinct call, so that repeated calls take no memory
@@ -100,7 +107,7 @@ class Meter:
         """Record that the caller was blocked from `blocked_s` until now."""
         now = self.stopwatch.now()
         times = log.times
-        times[place + BLOCKED] = blocked_s if self._holds_worker_up() else ASIDE
+        times[place + BLOCKED] = blocked_s if self._holds_worker_up() and not self.is_on_side_stream() else ASIDE
         times[place + RELEASED] = now
         if math.isnan(times[place + COMPLETED]):
             times[place + COMPLETED] = now
@@ -108,6 +115,58 @@ class Meter:
     def complete(self, log: Log, place: int) -> None:
         """Record that the operation has completed, whether or not anything waits for it."""
         log.times[place + COMPLETED] = self.stopwatch.now()
+
+    def leave_running(self, log: Log, place: int, name: str) -> None:
+        """Record that computing goes on during an asynchronous collective, until it waits for it or stalls.
+
+        DDP waits in C++: for its broadcasts at once, and for its buckets in a final callback of the backward pass. That
+        callback is queued after the last bucket has started, so it runs between the two that are queued here.
+        """
+        if name == "broadcast":
+            return
+        log.times[place + BLOCKED] = ASIDE
+        backward_pass = torch._C._current_graph_task_id()
+        if backward_pass in (-1, self._watched_pass):
+            return
+        self._watched_pass = backward_pass
+        queue_callback = torch.autograd.Variable._execution_engine.queue_callback
+
+        def begin_stall() -> None:
+            begin = self._read_computing_stream()
+            queue_callback(lambda: self._end_stall(begin))
+
+        queue_callback(begin_stall)
+
+    @contextmanager
+    def stalling(self) -> Iterator[None]:
+        """Record that computing waits until the context ends, for any of the pending operations."""
+        if self._is_stalling or not self._holds_worker_up() or self._is_capturing():
+            yield
+            return
+        begin = self._read_computing_stream()
+        self._is_stalling = True
+        try:
+            yield
+        finally:
+            self._is_stalling = False
+        self._end_stall(begin)
+
+    def is_on_side_stream(self) -> bool:
+        """Return whether the calling thread issues its work to another stream than the one that computes."""
+        return self.stream is not None and torch.cuda.current_stream() != self.stream
+
+    def _is_capturing(self) -> bool:
+        return self.stream is not None and torch.cuda.is_current_stream_capturing()
+
+    def _read_computing_stream(self) -> float:
+        if not self.is_on_side_stream():
+            return self.stopwatch.now()
+        with torch.cuda.stream(self.stream):
+            return self.stopwatch.now()
+
+    def _end_stall(self, begin: float) -> None:
+        end = self._read_computing_stream()
+        self.collectives[STALLS].times.extend((begin, begin, end, end))
 
     def _holds_worker_up(self) -> bool:
         """Return whether the calling thread is the worker's own thread or runs its backward pass.

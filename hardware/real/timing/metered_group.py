@@ -30,7 +30,7 @@ from hardware import routes
 from hardware.real.timing import staging
 from hardware.real.timing.libraries import Connections, Gloo, Nccl
 from hardware.real.timing.meter import ANYONE, Log, Meter
-from hardware.real.timing.metered_work import MeteredWork
+from hardware.real.timing.metered_work import MeteredWork, record_stalls
 from hardware.real.timing.stopwatch import stopwatch_of
 from hardware.real.workers import gloo_threads
 from harness.errors import UserError
@@ -241,6 +241,7 @@ class MeteredGroup(dist.ProcessGroup):
         call = library.collective(name)
         work = staging.collective(call, *arguments, opts) if staged else call(*arguments, opts)
         if opts.asyncOp and not staged:
+            meter.leave_running(log, place, name)
             _when_done(work, lambda _: meter.complete(log, place))
             return MeteredWork(work, meter, log, place)
         if work is not None:  # NCCL returns no handle for an operation on the caller's own stream
@@ -267,6 +268,9 @@ def init_metered_group(
 ) -> Meter:
     """Make a metered group the default process group, and meter later groups too; see `MeteredGroup`."""
     meter = Meter(stopwatch_of(device, name))
+    if device.type == "cuda" and name == "nccl":
+        meter.stream = torch.cuda.current_stream(device)
+    record_stalls(meter)
     routes.hand_batches_to_groups()
     # `MeteredGroup.barrier` chooses its device itself
     warnings.filterwarnings("ignore", r"barrier\(\): using the device under current context")

@@ -1,8 +1,15 @@
-"""The handle of an asynchronous operation, which records how long its caller waits."""
+"""Records how long computing waits for asynchronous operations: on their handles, or in stalls.
+
+FSDP runs its collectives on side streams, and lets the stream that computes wait for their events. Other code waits for
+a future, or synchronizes its device. None of these calls names an operation, so `breakdown.py` counts such a stall for
+as long as one was pending.
+"""
 # mypy: disable-error-code="attr-defined, override, call-arg"
 
 import math
+from collections.abc import Callable
 from datetime import timedelta
+from functools import wraps
 from typing import Any
 
 import torch
@@ -10,6 +17,8 @@ import torch.distributed as dist
 from torch import Tensor
 
 from hardware.real.timing.meter import RELEASED, Log, Meter
+
+_replaced: list[tuple[Any, str, Any]] = []  # the owner, the name and the original of each wrapped function
 
 
 class MeteredWork(dist.Work):
@@ -58,3 +67,46 @@ class MeteredWork(dist.Work):
         if self._log is self._meter.messages:
             self._meter.hear(self._place, source)
         return source
+
+
+def record_stalls(meter: Meter) -> None:
+    """Record the stalls of this process with this meter, in place of any earlier one."""
+    stop_recording_stalls()
+
+    def has_streams(*_: Any, **__: Any) -> bool:
+        return meter.stream is not None
+
+    def is_computing_stream(stream: Any, *_: Any, **__: Any) -> bool:
+        return meter.stream is not None and stream == meter.stream
+
+    def stops_computing_stream(event: Any, stream: Any = None) -> bool:
+        return meter.stream is not None and (stream or torch.cuda.current_stream()) == meter.stream
+
+    _wrap_wait(meter, torch._C.Future, "wait", lambda future: not meter.is_on_side_stream())
+    _wrap_wait(meter, torch.cuda.Stream, "wait_event", is_computing_stream)
+    _wrap_wait(meter, torch.cuda.Stream, "wait_stream", is_computing_stream)
+    _wrap_wait(meter, torch.cuda.Event, "wait", stops_computing_stream)
+    for owner in (torch.cuda, torch.accelerator, torch.cuda.Stream, torch.cuda.Event):
+        _wrap_wait(meter, owner, "synchronize", has_streams)
+
+
+def stop_recording_stalls() -> None:
+    """Give torch its own functions back."""
+    while _replaced:
+        setattr(*_replaced.pop())
+
+
+def _wrap_wait(meter: Meter, owner: Any, name: str, may_stall: Callable[..., bool]) -> None:
+    """Record as stalls the calls of a function for whose arguments `may_stall` is true."""
+    wait = getattr(owner, name)
+
+    @wraps(wait)
+    def record_wait(*arguments: Any, **options: Any) -> Any:
+        if torch.compiler.is_compiling() or not may_stall(*arguments, **options):
+            return wait(*arguments, **options)
+        with meter.stalling():
+            return wait(*arguments, **options)
+
+    vars(record_wait)["unmetered"] = wait
+    _replaced.append((owner, name, vars(owner).get(name, wait)))
+    setattr(owner, name, record_wait)

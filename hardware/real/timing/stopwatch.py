@@ -169,7 +169,8 @@ def stopwatch_of(device: torch.device, backend: str) -> Stopwatch:
         return HostStopwatch()
 
     def settle() -> None:
-        torch.cuda.synchronize(device)
+        synchronize = torch.cuda.synchronize
+        getattr(synchronize, "unmetered", synchronize)(device)  # a metered call would read this stopwatch
 
     if backend != "nccl":
         return SettledStopwatch(settle)

@@ -71,10 +71,7 @@ def _timeline(name: str, recorded: Recorded, exchanges: Sequence[Exchanged]) -> 
 
 def _between(recorded: Recorded, pauses: np.ndarray) -> np.ndarray:
     """Return the intervals in which nothing blocked the worker, shape (intervals, 2)."""
-    tables = (recorded.messages, *recorded.collectives.values())
-    held = merged(
-        np.concatenate([pauses, recorded.waits, *(np.column_stack(recorded.blocked(table)) for table in tables)])
-    )
+    held = merged(np.concatenate([pauses, recorded.waits, recorded.in_operations]))
     return np.column_stack([np.concatenate([[0.0], held[:, 1]]), np.concatenate([held[:, 0], [recorded.finish_s]])])
 
 

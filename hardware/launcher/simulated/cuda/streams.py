@@ -173,8 +173,8 @@ class Event:
             raise ValueError("Both events must be recorded before calculating elapsed time.")
         if not (self.query() and end_event.query()):
             raise RuntimeError("Both events must be completed before calculating elapsed time.")
-        self.synchronize()  # the rank learns their times
-        end_event.synchronize()
+        Stream.streams.device.block(self.signal)  # the rank learns their times
+        Stream.streams.device.block(end_event.signal)
         return (end_event.signal.at_s - self.signal.at_s) * 1e3
 
 
