@@ -1,14 +1,22 @@
-"""Describes the all-reduce that would give the workers of a decentralised run the average of their models.
+"""Times the all-reduce that would give the workers of a decentralised run the average of their models.
 
 That average is evaluated, but no worker has it. So both clocks time this all-reduce apart from the run, and the time to
 the target includes it. Each worker reduces its shard, uncompressed, with the holders of that shard in other replicas.
 """
 
+import statistics
+import time
+
+import torch
 import torch.distributed as dist
 
+from harness.core.contract.place import Place
 from harness.core.worker.program import Program
 from harness.problems.outline import shapes_of
 from harness.state.parameters import trainable
+
+MOST_BYTES = 32 << 20  # a larger shard counts as several buckets of this size, which needs less memory and time
+TIMINGS = 3
 
 
 def evaluates_average(program: Program, num_ranks: int) -> bool:
@@ -33,3 +41,19 @@ def join_shard_holders(program: Program, rank: int, num_ranks: int) -> dist.Proc
     size = program.preflight.replica_size
     holders = [*range(rank % size, program.workers(num_ranks), size)]
     return None if len(holders) == dist.get_world_size() else dist.new_group(holders, use_local_synchronization=True)
+
+
+def measure_averaging_s(program: Program, place: Place) -> float:
+    """Return the median wall seconds of the all-reduce. All real workers must call this function together."""
+    group = join_shard_holders(program, place.rank, place.num_workers)
+    shard_bytes = count_shard_bytes(program)
+    bucket = torch.zeros(-(-min(shard_bytes, MOST_BYTES) // 4), dtype=torch.float32, device=place.device)
+    dist.all_reduce(bucket[:1], group=group)  # this connects the workers, and lets them start together
+    place.settle()
+    seconds = []
+    for _ in range(TIMINGS):
+        begin_s = time.perf_counter()
+        dist.all_reduce(bucket, group=group)
+        place.settle()
+        seconds.append(time.perf_counter() - begin_s)
+    return statistics.median(seconds) * max(1.0, shard_bytes / MOST_BYTES)

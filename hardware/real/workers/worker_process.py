@@ -19,9 +19,8 @@ import numpy as np
 import torch
 import torch.distributed as dist
 
-from hardware.averaging import evaluates_average
+from hardware.averaging import evaluates_average, measure_averaging_s
 from hardware.real import namespaces
-from hardware.real.averaging import measure_averaging_s
 from hardware.real.cores import simd
 from hardware.real.faults import mortal
 from hardware.real.stragglers import Straggler
