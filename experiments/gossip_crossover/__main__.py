@@ -2,7 +2,7 @@
 
 All methods here are in lockstep, without jitter: every step takes the same time, whatever its values, and values do not
 depend on the network. So whole runs measure the epochs to the target, short ones the samples per second, and the time
-to the target is their quotient (docs/reference/metrics.md).
+to the target is their quotient, plus the final average of the models (docs/reference/metrics.md).
 """
 
 import sys
@@ -12,10 +12,11 @@ from pathlib import Path
 
 import plotly.graph_objects as go
 
-from experiments.sweeping import SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short
+from experiments.sweeping import SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short, where
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
 from harness.compare.plots.style import BLUE, GREY, ORANGE, Axis, bits_per_s, seconds
+from harness.target import EXCHANGE
 
 LATENCIES_S = (1e-6, 1e-5, 5e-5, 2e-4, 1e-3, 5e-3)
 BANDWIDTHS = (1.25e9, 1.25e8, 5e7, 2.5e7, 1.25e7, 5e6, 1.25e6)  # bytes/s of a port
@@ -44,6 +45,7 @@ CASES = [
     Case(
         {"method": method, "latency_s": latency_s, "bandwidth_bytes_per_s": bandwidth},
         (*settings, *COMMON, *SHORT, *network(latency_s, bandwidth)),
+        keys=(EXCHANGE,),
     )
     for method, settings in METHODS.items()
     for latency_s, bandwidth in NETWORKS
@@ -63,8 +65,13 @@ def epochs(rows: Sequence[Row], method: str) -> float:
 def speedup(rows: Sequence[Row], method: str, latency_s: float, bandwidth: float) -> float:
     """Return the speedup in time to the target over all-reduce."""
     place = {"latency_s": latency_s, "bandwidth_bytes_per_s": bandwidth}
-    rates = [mean(rows, "perf/samples_per_s", method=name, **place) for name in (method, "all-reduce")]
-    return rates[0] / rates[1] * epochs(rows, "all-reduce") / epochs(rows, method)
+    return _compute_time_s(rows, "all-reduce", place) / _compute_time_s(rows, method, place)
+
+
+def _compute_time_s(rows: Sequence[Row], method: str, place: Row) -> float:
+    """Return the time to the target on one network, with the all-reduce that averages the workers' own models."""
+    (timed,) = where(rows, method=method, **place)
+    return timed["perf/time_per_epoch_s"] * epochs(rows, method) + timed.get(EXCHANGE, 0.0)
 
 
 def crossings(places: Sequence[float], gains: Sequence[float]) -> list[float]:

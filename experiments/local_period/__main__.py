@@ -1,18 +1,19 @@
 """python -m experiments.local_period: shows how many local steps pay, by bandwidth.
 
 Workers are in lockstep, without jitter, and values do not depend on the network: as in `gossip_crossover`, whole runs
-measure the epochs to the target, short ones the seconds per epoch, and the time to the target is their product. Each
-period uses its best learning rate.
+measure the steps to the target, and short ones the seconds of a step and of an average. Each period uses
+its best learning rate.
 """
 
 import math
 import sys
 from collections.abc import Sequence
 from pathlib import Path
+from statistics import fmean
 
 import plotly.graph_objects as go
 
-from experiments.sweeping import SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short
+from experiments.sweeping import SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short, where
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, Axis, bits_per_s
 
@@ -53,9 +54,14 @@ def by_step(rows: Sequence[Row], period: int) -> dict[float, float]:
 
 
 def time_s(rows: Sequence[Row], bandwidth: float, period: int) -> float:
-    """Return the seconds to the target."""
-    epoch_s = mean(rows, "perf/time_per_epoch_s", bandwidth_bytes_per_s=bandwidth, period=period)
-    return epoch_s * min(by_step(rows, period).values())
+    """Return the seconds to the target. The last average counts whole, even if its period is cut short."""
+    (timed,) = where(rows, bandwidth_bytes_per_s=bandwidth, period=period)
+    step_s = timed["perf/time_per_epoch_s"] * timed["progress/epoch"] / timed["progress/update"]
+    average_s = period * step_s * timed["perf/comm_frac"]
+    epochs = by_step(rows, period)
+    best = where(rows, period=period, learning_rate=min(epochs, key=epochs.__getitem__))
+    steps = [row["stat/steps_to_target"] for row in best]
+    return fmean(each * (step_s - average_s / period) + math.ceil(each / period) * average_s for each in steps)
 
 
 def figures(rows: Sequence[Row]) -> Figures:

@@ -64,7 +64,7 @@ class Simulated(Hardware):
         deaths: virtual time in seconds at which a rank dies, by rank.
         collapse: "auto" simulates one rank for each set of symmetric ranks, if tensors are fake; "none"
             simulates all.
-        start_s: time until a worker begins after the clock has started.
+        start_s: time until a worker begins its set-up.
         meeting_s: time from the arrival of the last worker at a barrier until all continue.
         cores: the number of cores if workers take turns on them, else None. With k workers on the fullest core, all
             compute k times as long, even while some of them wait.

@@ -85,6 +85,7 @@ class Live(Monitor):
             self._probe_row,
             self.evaluator.look_ahead,
             must_hold=setup.stop_epochs < math.inf or setup.settings.baseline == "tuned",
+            is_smooth=bool(grid) and setup.algorithm.releases_gil(setup.problem),
         )
         self._probing: ThreadPoolExecutor | None = None
 

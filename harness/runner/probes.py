@@ -32,6 +32,7 @@ class Probes:
         row_of: builds a row from a snapshot and its metrics.
         look_ahead: is told which probes may be evaluated next, in their order.
         must_hold: whether probes continue beyond the target, until they confirm that the run holds it.
+        is_smooth: whether probes are many updates apart, so that the slope of their curve shows how far the target is.
 
     Attributes:
         rows: the evaluated probes, with the same keys as the rows of a history.
@@ -48,8 +49,10 @@ class Probes:
         row_of: Callable[[Observation, Metrics], Row],
         look_ahead: Callable[[Sequence[Point]], None] = lambda coming: None,
         must_hold: bool = False,
+        is_smooth: bool = False,
     ) -> None:
         self._must_hold = must_hold
+        self._is_smooth = is_smooth
         self._look_ahead = look_ahead
         self._target, self._grid, self._num_workers = target, grid, num_workers
         self._evaluate, self._initial, self._row_of = evaluate, initial, row_of
@@ -109,4 +112,7 @@ class Probes:
             return samples + 1
         if gap <= 0 or whole <= 0:
             return math.inf
+        earlier = [self._target.gap(row) for row in self.rows if row["progress/sample"] <= samples / 2]
+        if self._is_smooth and earlier and min(earlier) > gap:  # only the gain of the later half counts then
+            whole = min(whole, min(earlier) - gap)
         return samples + max(1.0, samples * SKIPPED * (gap / whole if gap < whole else 1.0))

@@ -36,6 +36,10 @@ def show(console: Console, title: str, summary: dict[str, Any], files: str, trac
         ("deaths", _deaths(summary)),
         ("goodput", goodput(summary, seconds)),
         ("hardware", _hardware(summary)),
+        (
+            "set-up",
+            f"{seconds(summary['time/setup_s'], summary)}, off the clock" if summary.get("time/setup_s") else "",
+        ),
         ("data", summary.get("data/advice", "")),
         ("sim error", summary.get("sim/accuracy", "")),
         ("network", _network(summary)),
@@ -211,8 +215,7 @@ def _conflicts(summary: dict[str, Any]) -> str:
         frac = summary["async/conflict_frac"]
         parts.append(f"{_percent(frac, 'update')} wrote coordinates that had changed since they were read")
     if "async/lost_frac" in summary:
-        frac = summary["async/lost_frac"]
-        parts.append(f"{'at most ' if frac else ''}{_percent(frac, 'addition')} lost")
+        parts.append(f"{_percent(summary['async/lost_frac'], 'addition')} lost")
     return "; ".join(parts)
 
 

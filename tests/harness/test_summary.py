@@ -32,7 +32,7 @@ MET = "wrote coordinates that had changed since they were read"
 @pytest.mark.parametrize(
     ("found", "line"),
     [
-        (KNOWN, f"staleness 1.5 updates (mean); 25% of updates {MET}; at most 3.1% of additions lost"),
+        (KNOWN, f"staleness 1.5 updates (mean); 25% of updates {MET}; 3.1% of additions lost"),
         (LOCKED, f"staleness 0 updates (mean); no update {MET}; no addition lost"),
         ({"async/lost_frac": 0.0}, "no addition lost"),
         ({}, None),
