@@ -208,6 +208,8 @@ class Server(Stateful):
         num_workers = min(self._worker.num_workers, self._algorithm.sampled)
         # Workers take turns at the longest task, so that no rank's speed or link matters more than another's.
         ranks = assign_tasks(costs, num_workers, first_rank=tasks[0].number)
+        if not self._worker.memory.shares_values:  # on such hardware a client's state cannot follow it
+            ranks = {index: task.client % self._worker.num_workers for index, task in enumerate(tasks)}
         received = answers(self.message(), [tasks[index] for index in ranks], [*ranks.values()], answer_bytes)
         by_index = dict(zip(ranks, received, strict=True))
         return [by_index[index] for index in range(len(tasks))]

@@ -18,7 +18,7 @@ from harness.compare.quantities import quantity, value
 from harness.compare.references import ID, OWN_ID, own_id, references
 from harness.compare.runs import Run
 from harness.errors import UserError
-from harness.records.metrics import COMMON_KEYS, compare, compare_at_common_value
+from harness.records.metrics import COMMON_KEYS, TIMING_FACTOR, compare, compare_at_common_value
 
 TUNED = "speedup/baseline_tuned"
 LIMIT = "speedup/baseline_limit"
@@ -97,7 +97,8 @@ def depends_on_baseline(key: str) -> bool:
 def _compared(run: Run, best: Baseline | None) -> Run:
     if best is None or _is_named(run) or is_its_own_measure(run):
         return against(run, run.own_baseline)
-    found = against(run, best.of_seed(run.seed))
+    is_timed_beside = TIMING_FACTOR in run.summary and best.is_that_of(run)
+    found = against(run, run.own_baseline if is_timed_beside else best.of_seed(run.seed))
     if found.baseline is None:
         return found
     kept = {key: each for key, each in found.summary.items() if not (best.is_tuned and key == "speedup/tune_command")}

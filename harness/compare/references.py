@@ -9,7 +9,7 @@ from harness.compare.runs import Run, read_run
 from harness.compare.targets import retargeted
 from harness.errors import UserError
 from harness.records.index import RunIndex
-from harness.records.metrics import compare
+from harness.records.metrics import TIMING_FACTOR, compare
 
 ID = "speedup/baseline_id"
 OWN_ID = "speedup/own_baseline_id"  # the key of a run's original baseline, if another one has replaced it
@@ -66,12 +66,13 @@ def _implied(run: Run) -> Run | None:
         summary = {"run/id": own[ID], "run/name": name, "run/kind": run.kind, "run/num_workers": 1}
         summary |= {"run/status": "finished", "time/clock": run.clock, "time/run_s": own.get("speedup/baseline_s", 0.0)}
         summary |= {key: own[key] for key in ("target/value", "target/metric", "target/mode") if key in own}
-        summary["perf/samples_per_s"] = own["perf/samples_per_s"] / own["speedup/throughput"]
+        factor = own.get(TIMING_FACTOR, 1.0)
+        summary["perf/samples_per_s"] = factor * own["perf/samples_per_s"] / own["speedup/throughput"]
         summary["perf/disturbed_frac"] = own.get("speedup/baseline_disturbed_frac", 0.0)
         if "speedup/time_to_target" in own:
-            summary["target/time_s"] = own["target/time_s"] * own["speedup/time_to_target"]
+            summary["target/time_s"] = own["target/time_s"] * own["speedup/time_to_target"] / factor
             summary["stat/epochs_to_target"] = own["stat/epochs_to_target"] * own["stat/efficiency_ratio"]
-            rate = own["target/samples_per_s"] / own["speedup/throughput"]
+            rate = factor * own["target/samples_per_s"] / own["speedup/throughput"]
             summary |= {"target/samples_per_s": rate, "perf/samples_per_s": rate}
         option = name.partition("-")[2].partition("-")[0].partition("(")[0]
         workers = int(match[1]) if (match := re.search(r"-w(\d+)-s\d+$", name)) else 1

@@ -10,7 +10,7 @@ from typing import Literal
 
 from harness.compare.runs import Run, Skipped, distinguished, with_readable_rows
 from harness.errors import UserError
-from harness.records.metrics import COMMON_KEYS, retarget
+from harness.records.metrics import COMMON_KEYS, TIMING_KEYS, retarget
 from harness.target import Target
 
 Wanted = Target | str | float  # a target, a text such as "eval/accuracy>=0.9", or a value of each run's own metric
@@ -20,7 +20,7 @@ _TYPED = re.compile(r"(?:([^<>=]+?)\s*(<=|>=|<|>|=)\s*)?([^<>=]+)")
 _MODES: dict[str, Literal["auto", "min", "max"]] = {"<": "min", ">": "max", "=": "auto"}
 _AT_TARGET = {"speedup/time_to_target", "stat/efficiency_ratio", "speedup/parallel_efficiency", "speedup/baseline_s"}
 _AT_TARGET |= {"speedup/throughput", "speedup/throughput_over", "speedup/self", "speedup/self_over"}
-_AT_TARGET |= {"speedup/cause", "speedup/command", "speedup/advice", *COMMON_KEYS}
+_AT_TARGET |= {"speedup/cause", "speedup/command", "speedup/advice", *COMMON_KEYS, *TIMING_KEYS}
 
 
 def with_target(runs: Sequence[Run], wanted: Wanted, option: str) -> tuple[list[Run], list[Skipped]]:

@@ -28,6 +28,8 @@ Summary = dict[str, Any]
 
 TARGET_KEYS = KEYS
 TIMING_FACTOR = "speedup/timing_factor"  # the median speedup of repeated timings, divided by that of the recorded times
+TIMING_KEYS: tuple[str, ...] = (TIMING_FACTOR, "speedup/timings", "speedup/timed_once")
+TIMING_KEYS += ("speedup/throughput_min", "speedup/throughput_max")
 COMMON_KEYS: tuple[str, ...] = ("speedup/time_to_common_value", "stat/efficiency_at_common_value")
 COMMON_KEYS += ("target/common_value", "target/common_uncertainty_frac")
 

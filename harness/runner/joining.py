@@ -10,6 +10,7 @@ from omegaconf import DictConfig, OmegaConf
 from algorithms.parts.context.chunks import Chunks
 from algorithms.parts.context.plan import ContextPlan
 from algorithms.parts.context.trial import Sizes
+from algorithms.parts.fsdp.inputs import InputPlan
 from algorithms.parts.split_models.trace import Trace
 from hardware.real.world.job import COMPONENTS, Job
 from harness.core.contract.codec import Decoder
@@ -27,7 +28,9 @@ from harness.runner.setup import Setup
 from harness.runner.stored_settings import as_it_was
 from harness.state.parameters import Slot
 
-TRIAL_RESULTS = Decoder(ModelFacts, TrialWay, Traits, LossTerms, Trace, Outline, Slot, ContextPlan, Chunks, Sizes)
+TRIAL_RESULTS = Decoder(
+    ModelFacts, TrialWay, Traits, LossTerms, Trace, Outline, Slot, ContextPlan, Chunks, Sizes, InputPlan
+)
 
 
 def as_recorded(config: DictConfig, setup: Setup, job: Job) -> Setup:

@@ -22,6 +22,7 @@ from harness.runner.evaluation import points, stamp_of
 from harness.runner.references import Reference
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
+from twinclock_imports.users_modules import is_ours
 
 SHORT_S = 2.0  # a run that trains for longer is timed once
 MOST_PAIRS = 5
@@ -47,33 +48,52 @@ class _Span:
 
     Args:
         seconds: their recorded time.
+        run_s: the recorded time of the whole run.
         exchange_s: the part of that time which averaging the workers' models takes.
     """
 
     setup: Setup
     samples: float
     seconds: float
+    run_s: float
     exchange_s: float = 0.0
 
     @classmethod
     def of(cls, setup: Setup, summary: Summary, over: str) -> "_Span":
         """Return the span up to the target, or the whole run, as `speedup/throughput_over` says."""
+        run_s = summary["time/run_s"]
         if over == "run":
-            return cls(setup, summary["progress/sample"], summary["time/run_s"])
+            return cls(setup, summary["progress/sample"], run_s, run_s)
         seconds = summary["target/time_s"]
-        return cls(setup, summary["target/samples_per_s"] * seconds, seconds, summary.get("target/exchange_s", 0.0))
+        samples = summary["target/samples_per_s"] * seconds
+        return cls(setup, samples, seconds, run_s, summary.get("target/exchange_s", 0.0))
+
+    @property
+    def needs_whole_budget(self) -> bool:
+        """Whether a repetition must not end early. A user's `train` may end by writing its results to a file."""
+        algorithm = self.setup.algorithm
+        return algorithm.plans_by_budget or not is_ours(type(algorithm).train.__module__)
+
+    @property
+    def is_short(self) -> bool:
+        """Whether a repetition takes little time."""
+        if self.needs_whole_budget:
+            return self.run_s <= SHORT_S and not self.setup.settings.budget.may_end_early
+        return self.seconds <= SHORT_S
 
     def measure_slowdown(self) -> float:
         """Train on these samples again, and return the new time divided by the recorded one; 1 for a long span."""
-        if self.seconds > SHORT_S:
+        if not self.is_short:
             return 1.0
         setup = self.setup
         program = setup.program(probes=True)
         end = math.ceil(round(self.samples, 6))
         budget = program.budget_samples
-        if not setup.algorithm.plans_by_budget:  # all workers must still have whole batches at the end of the span
-            budget = min(budget, end + setup.num_workers * setup.stride)
-        milestones = sorted({each for each in (end - setup.stride, end, budget) if 0 < each <= budget})
+        rounds = setup.preflight.rounds
+        stride = setup.stride if rounds is None else math.ceil(rounds.report_samples * rounds.reports)
+        if not self.needs_whole_budget:  # all workers must still have whole batches at the end of the span
+            budget = min(budget, end + (setup.num_workers + 1) * stride)
+        milestones = sorted({each for each in (end - stride, end, budget) if 0 < each <= budget})
         program = replace(
             program, budget_samples=budget, milestones=milestones, ending=None, evaluates_on_workers=False
         )
@@ -105,10 +125,13 @@ def time_again(setup: Setup, summary: Summary, baseline: Reference, tuned: Setup
         return {}
     own = _Span.of(setup, summary, first["speedup/throughput_over"])
     other = _Span.of(tuned or sequential(setup), recorded, first["speedup/throughput_over"])
-    if min(own.seconds, other.seconds) > SHORT_S:
+    if not (own.is_short or other.is_short):
         return {}
     factors = _time_pairs(own, other, progress)
-    return baseline_entries(recorded) | {
+    once = {} if own.is_short and other.is_short else {"speedup/timed_once": "baseline" if own.is_short else "run"}
+    return {
+        **baseline_entries(recorded),
+        **once,
         TIMING_FACTOR: statistics.median(factors),
         "speedup/timings": len(factors),
         "speedup/throughput_min": first["speedup/throughput"] * min(factors),

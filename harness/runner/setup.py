@@ -245,6 +245,7 @@ def run_info(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo
     components = (setup.algorithm, setup.problem, setup.data, setup.data.at_hand())
     algorithm, problem, data, at_hand = ([type(each).__qualname__, given_settings(each)] for each in components)
     problem += setup.settings.weights.version()
+    cast(dict, algorithm[1]).pop("queue_clients", None)  # it only decides the number of workers, and twins differ in it
     kind, choices, seed = setup.hardware.kind, setup.choices, setup.settings.seed
     varied = setup.invocation.varied if group else {}
     own, machine, more = _name_details(setup, varied)

@@ -12,7 +12,7 @@ from statistics import fmean
 from typing import NamedTuple
 
 from algorithms.parts.federation.clients import WithClients
-from harness.records.metrics import Summary, retarget
+from harness.records.metrics import TIMING_FACTOR, Summary, retarget
 from harness.runner.references import References
 from harness.runner.remedies import Kind, command, remedy
 from harness.runner.setup import Setup
@@ -56,7 +56,8 @@ def explained(setup: Setup, summary: Summary, references: References) -> Summary
         return {}
     target = setup.settings.target
     baseline, alone = (retarget(each.summary, each.rows, target) for each in (references.baseline, references.alone))
-    if not is_slower(summary, baseline) or not all(each.get("perf/samples_per_s") for each in (summary, alone)):
+    has_lost = is_slower(summary, baseline, summary.get(TIMING_FACTOR, 1.0))
+    if not has_lost or not all(each.get("perf/samples_per_s") for each in (summary, alone)):
         return {}
     first, *others = causes(setup, summary, baseline, alone)
     named = [first, *(each for each in others if each.cost >= NOTABLE)]
@@ -67,11 +68,16 @@ def explained(setup: Setup, summary: Summary, references: References) -> Summary
     return found | ({"speedup/command": command(setup, settings)} if settings else {})
 
 
-def is_slower(run: Summary, other: Summary) -> bool:
-    """Return whether a run took longer than another to the target or, if neither reached it, per sample."""
+def is_slower(run: Summary, other: Summary, factor: float = 1.0) -> bool:
+    """Return whether a run took longer than another to the target or, if neither reached it, per sample.
+
+    Args:
+        factor: how many times as fast the run was in repeated timings of the two as in their records.
+    """
     if other.get("target/time_s"):
-        return run.get("target/time_s", run["time/run_s"]) > other["target/time_s"]
-    return not run.get("target/time_s") and run.get("perf/samples_per_s", 0) < other.get("perf/samples_per_s", 0)
+        return run.get("target/time_s", run["time/run_s"]) > factor * other["target/time_s"]
+    rate = factor * run.get("perf/samples_per_s", 0)
+    return not run.get("target/time_s") and rate < other.get("perf/samples_per_s", 0)
 
 
 def causes(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -> list[Cause]:

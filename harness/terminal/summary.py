@@ -290,8 +290,9 @@ def _spread(summary: dict[str, Any]) -> str:
     throughput = summary["speedup/throughput"]
     speedup = summary.get("speedup/time_to_target", summary.get("speedup/time_to_common_value", throughput))
     low, high = (speedup * summary[f"speedup/throughput_{end}"] / throughput for end in ("min", "max"))
-    timings = f"{summary['speedup/timings']} timings, in turns with the baseline"
-    return f"{low:.3g}x to {high:.3g}x in {timings}; the speedup is their median"
+    once = summary.get("speedup/timed_once")
+    how = f"against one timing of the {once}" if once else "in turns with the baseline"
+    return f"{low:.3g}x to {high:.3g}x in {summary['speedup/timings']} timings, {how}; the speedup is their median"
 
 
 def _at_common_value(summary: dict[str, Any]) -> str:

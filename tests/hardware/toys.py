@@ -476,6 +476,7 @@ class Meets(Wild):
 
     def train(self, worker, problem):
         rounds = worker.memory.shared("rounds", torch.zeros(worker.num_workers, dtype=torch.float64))
+        worker.timing.start_clock()
         for number in range(1, self.rounds + 1):
             time.sleep(0.02 * (worker.rank == 1))
             rounds[worker.rank] = number

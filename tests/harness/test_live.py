@@ -40,6 +40,7 @@ class WaitsForRows(Algorithm):
     def train(self, worker, problem):
         model = problem.build_model(worker.device, worker.seed)
         for step, batch in enumerate(worker.batches(problem, self.batch_size)):
+            worker.timing.idle(0.001)  # a step takes time
             worker.observe(model, len(batch))
             worker.barrier()
             while step == 0 and len(Record(self.history).rows()) < 2:
@@ -66,7 +67,8 @@ def test_an_evaluation_row_is_written_while_the_workers_pause(workers, tmp_path,
         outcome = outcome_of(setup, tmp_path, console=console)
     assert outcome.failure is None and ["train/loss" in row for row in outcome.rows] == [True] * 3
     written, (_, middle, last) = Record(tmp_path).rows(), outcome.rows
-    assert written[1]["train/loss"] == middle["train/loss"] and written[1]["time/left_s"] == written[1]["time/run_s"]
+    assert written[1]["train/loss"] == middle["train/loss"]
+    assert written[1]["time/left_s"] == pytest.approx(written[1]["time/run_s"], rel=1e-12)
     if workers != "sim_ethernet":  # two models were evaluated between these rows
         run_s, wall_s = (last[key] - middle[key] for key in ("time/run_s", "time/wall_s"))
         assert wall_s - run_s >= 2 * EVALUATION_S

@@ -1,6 +1,7 @@
 """Short runs and their baselines are timed again. Virtual time, which repeats exactly, is the judge of the method."""
 
 import io
+import shutil
 
 import pytest
 from composed import setup
@@ -35,7 +36,13 @@ def _any_clock(monkeypatch):
 @pytest.mark.ci
 @pytest.mark.usefixtures("_any_clock")
 @pytest.mark.parametrize(
-    "chosen", ["algorithm=all_reduce target.loss=null", "algorithm=local_sgd", "algorithm=parameter_server"]
+    "chosen",
+    [
+        "algorithm=all_reduce target.loss=null",
+        "algorithm=local_sgd",
+        "algorithm=parameter_server",
+        "algorithm=federated budget.steps=200 algorithm.local_epochs=1 target.loss=2.25",
+    ],
 )
 def test_a_repetition_times_the_same_work_as_the_run(tmp_path, chosen):
     summary = train(tmp_path, *SIMULATED, *chosen.split()).summary
@@ -54,6 +61,9 @@ def test_the_speedup_is_the_median_of_the_pairs_also_in_a_comparison(tmp_path, m
     assert summary["speedup/throughput_max"] / summary["speedup/throughput_min"] == pytest.approx(9 / 1.5)
     (compared,), _ = shared(read_runs([tmp_path])[0])
     assert compared.summary["speedup/time_to_target"] == summary["speedup/time_to_target"]
+    shutil.rmtree(tmp_path / "baselines")
+    (compared,), _ = shared(read_runs([tmp_path])[0])
+    assert compared.summary["speedup/time_to_target"] == pytest.approx(summary["speedup/time_to_target"])
 
 
 @pytest.mark.usefixtures("_any_clock")

@@ -11,7 +11,7 @@ the worker's time is stretched, for real or in virtual time. A client's connecti
 from abc import ABC
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, ClassVar
 
 import numpy as np
@@ -19,7 +19,7 @@ import torch
 from typing_extensions import override
 
 from algorithms.base import Preflight, Takes
-from algorithms.parts.compression.compressor import Compression, Compressor, messages
+from algorithms.parts.compression.compressor import Compression, Compressor, Sender, messages
 from algorithms.parts.federation.availability import Availability
 from algorithms.parts.federation.client_states import ClientStates
 from algorithms.parts.federation.devices import Devices
@@ -204,16 +204,22 @@ class ClientTrainer:
 
     def state_dict(self) -> dict[int, Any]:
         """Return this worker's part of the clients' error feedback. All other state arrives with each task."""
-        return self._errors.state_dict() if self._algorithm.compression.remembers else {}
+        return self._errors.state_dict() if self._has_sender_state else {}
 
     def load_state_dict(self, state: dict[int, Any]) -> None:
         """Restore the result of `state_dict`."""
-        if self._algorithm.compression.remembers:
+        if self._has_sender_state:
             self._errors.load_state_dict(state)
+
+    @cached_property
+    def _has_sender_state(self) -> bool:
+        """Whether a client's compression keeps state. A user's compressor may have a sender of its own that does."""
+        sender = self._algorithm.compressor.sender(self._noise)
+        return type(sender) is not Sender or sender.feedback is not None
 
     def _encode(self, client: int, change: torch.Tensor) -> torch.Tensor:
         sender = self._algorithm.compressor.sender(self._noise)
-        if not self._algorithm.compression.remembers:
+        if not self._has_sender_state:
             return sender.encode(change)
         if saved := self._errors.get(client):
             sender.load_state_dict(saved)

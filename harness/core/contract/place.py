@@ -145,11 +145,16 @@ class Place(ABC):
 
     def put_value(self, key: str, value: Any) -> None:
         """Store a value that any rank can get, off the clock; see `worker.memory.put`."""
-        raise NotImplementedError(f"{type(self).__name__} has no method `put_value`")
+        vars(self).setdefault("_own_values", {})[key] = value
 
     def get_value(self, key: str) -> Any:
         """Return the last value of `put_value` with its tensors on this rank's device; None if there is none."""
-        return None
+        return vars(self).get("_own_values", {}).get(key)
+
+    @property
+    def shares_values(self) -> bool:
+        """Whether other ranks see the values of `put_value`. Unless a subclass overrides that method, they do not."""
+        return type(self).put_value is not Place.put_value
 
     @abstractmethod
     def shared(self, name: str, tensor: torch.Tensor, node: int | None) -> torch.Tensor:

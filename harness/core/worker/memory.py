@@ -43,6 +43,11 @@ class SharedMemory:
         self._shared.add(name)
         return self._place.shared(name, tensor, node)
 
+    @property
+    def shares_values(self) -> bool:
+        """Whether other ranks can `get` what this one has `put`, as they can on all built-in hardware."""
+        return self._place.shares_values
+
     def put(self, key: str, value: Any) -> None:
         """Store the state of a device that workers emulate in turn, such as a federated client.
 

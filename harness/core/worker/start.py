@@ -22,12 +22,12 @@ PATIENCE_SETUPS = 3
 
 
 class Start:
-    """Ends the set-up of one rank. A resumed run has none: all that it does again counts as its restart."""
+    """Ends the set-up of one rank. A resumed or restarted run has none: all that it does again stays on the clock."""
 
     def __init__(self, place: Place, program: Program) -> None:
         self._place = place
         self._algorithm = program.algorithm
-        self._is_pending = program.attempt.start is None
+        self._is_pending = program.attempt.start is None and not program.attempt.spent.faults
         # Only the servers of an algorithm that tracks its state are known to call `state.intervals`.
         servers = self._algorithm.servers() if self._algorithm.tracks_state else 0
         self._num_ranks = program.workers(place.num_workers) + servers

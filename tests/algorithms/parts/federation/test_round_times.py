@@ -7,6 +7,8 @@ from composed import checked, execution, setup
 
 from hardware.real.cores.segment import Segment
 from hardware.real.cores.shared_values import SharedValues
+from hardware.simulated.memory_place import MemoryPlace
+from harness.runner.setup import run_info
 from harness.sampling.splits import IID
 
 SMALL = ["algorithm=federated", "problem=least_squares", "problem.dtype=float64", "problem.samples=60"]
@@ -59,6 +61,18 @@ def test_state_follows_clients_between_real_workers():
     alone = execution(*TIMED, *STATE, "hardware.num_workers=1")
     assert real.failure is None
     torch.testing.assert_close(real.observations[-1].parameters, alone.observations[-1].parameters, rtol=1e-12, atol=0)
+
+
+def test_clients_keep_their_state_on_hardware_whose_ranks_share_no_values(monkeypatch):
+    expected = execution(*TIMED, *STATE, TWO).observations[-1].parameters
+    monkeypatch.delattr(MemoryPlace, "put_value")
+    monkeypatch.delattr(MemoryPlace, "get_value")
+    assert torch.equal(execution(*TIMED, *STATE, TWO).observations[-1].parameters, expected)
+
+
+def test_a_simulated_run_with_queues_is_the_twin_of_a_real_one():
+    twins = setup(*SMALL, "hardware=cpu", TWO), setup(*TIMED, TWO, QUEUE)
+    assert len({run_info(each, {}, None).pair_id for each in twins}) == 1
 
 
 def test_shared_values_grow_only_when_a_length_changes():

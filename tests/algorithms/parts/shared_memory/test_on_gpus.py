@@ -50,7 +50,7 @@ def test_batch_size_one_on_gpus_uses_autograd_with_a_note():
 @pytest.mark.parametrize(
     ("words", "sentence"),
     [
-        ("algorithm=hogwild", "across hosts: set hardware.num_workers=8"),
+        ("algorithm=hogwild hardware.num_workers=24", "across hosts: set hardware.num_workers=8"),
         ("algorithm=hogwild hardware.num_workers=2 algorithm.sharing=hot_replica", "needs a native kernel.*on CPUs"),
         ("algorithm=coordinate_descent", "only for CPUs.*algorithm=svrg.*hardware=sim_cpu"),
         ("algorithm=dual_coordinate_descent hardware=gpus", "only for CPUs.*algorithm=svrg.*hardware=cpu"),

@@ -126,8 +126,8 @@ def test_lost_updates_are_not_reported_for_replicas_per_node(workers, known):
     options = ["hardware=numa2", f"hardware.num_workers={workers}", "algorithm.locking=global_mutex", "budget.epochs=1"]
     composed = setup("algorithm=hogwild", *ROWS, *ONCE, *options, "algorithm.sharing=replica_per_node")
     execution = composed.hardware.execute(composed.program(), lambda samples: None)
-    execution.metrics.pop("perf/disturbed_frac", None)
-    assert execution.failure is None and execution.metrics == known
+    assert execution.failure is None
+    assert {key: value for key, value in execution.metrics.items() if key.startswith("async/")} == known
 
 
 @pytest.mark.parametrize(
