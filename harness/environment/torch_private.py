@@ -72,6 +72,7 @@ NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs 
     },
     "a model of fake tensors": {
         "torch": "_C._get_default_device UntypedStorage._cdata distributed.Reducer._rebuild_buckets",
+        "torch.distributed": "_compute_bucket_assignment_by_size",
         "torch._subclasses.fake_tensor": "FakeTensor FakeTensorMode FakeTensorMode._cache_key _BypassDispatchCache "
         "_CacheKeyState _DispatchCacheValidEntry in_kernel_invocation_manager unset_fake_temporarily",
         "torch.distributed.fsdp._fully_shard": "_fsdp_param _fsdp_param._chunk_with_empty",

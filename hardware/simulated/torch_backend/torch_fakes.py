@@ -2,13 +2,14 @@
 
 The tensors that say where each rank is, and those by which the stages of a pipeline agree at first, keep their values.
 Optimizers treat fake tensors like those of a device. FSDP2 makes only its own chunk of a parameter, not those of all
-ranks. DistributedDataParallel keeps its first buckets, with layers from the last to the first: after a step it would
-rebuild them in the order in which gradients arrived, which rank 0 sends to all others as values.
+ranks. DistributedDataParallel would begin with one bucket, and rebuild its buckets in the order in which gradients
+arrived, which rank 0 sends to all others as values. It gets these buckets at once, with the last parameters first.
 
 Replaced: methods of `DeviceMesh` and of `torch.distributed.pipelining`, `_foreach_supported_types` of optimizers,
-`_chunk_with_empty` of FSDP2 and `_rebuild_buckets` of DistributedDataParallel's reducer; restored on exit.
+`_chunk_with_empty` of FSDP2, and `__init__` and `_rebuild_buckets` of DDP's reducer; restored on exit.
 """
 
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import wraps
@@ -37,6 +38,7 @@ def adapted() -> Iterator[None]:
         _replace(stack, optimizers.MODULE, "_foreach_supported_types", [*_FOREACH, FakeTensor])
         _replace(stack, _fsdp_param, "_chunk_with_empty", _Chunks)
         _replace(stack, dist.Reducer, "_rebuild_buckets", lambda _: False)
+        _replace(stack, dist.Reducer, "__init__", _start_with_rebuilt_buckets(dist.Reducer.__init__))
         for owner, names in _METHODS.items():
             for name in vars(owner).keys() & names:
                 method = vars(owner)[name]
@@ -49,6 +51,20 @@ def adapted() -> Iterator[None]:
 def _replace(stack: ExitStack, owner: Any, name: str, value: Any) -> None:
     stack.callback(setattr, owner, name, vars(owner)[name])
     setattr(owner, name, value)
+
+
+def _start_with_rebuilt_buckets(initialize: Callable[..., None]) -> Callable[..., None]:
+    """Wrap the constructor of DDP's reducer, so that it gets buckets of limited size in place of unlimited ones."""
+
+    def call(reducer: Any, parameters: list, buckets: list, limits: list, *rest: Any, **options: Any) -> None:
+        if sys.maxsize in limits:
+            _, are_sparse, bucket_bytes, _, _, _, first_bytes, *_ = rest
+            order = [*reversed(range(len(parameters)))]
+            sizes = [first_bytes, bucket_bytes]
+            buckets, limits = dist._compute_bucket_assignment_by_size(parameters[::-1], sizes, are_sparse, order)
+        initialize(reducer, parameters, buckets, limits, *rest, **options)
+
+    return call
 
 
 class _Chunks:
