@@ -88,7 +88,7 @@ def test_two_threads_of_one_core_beat_two_cores_that_contend_for_cache_lines():
         return 1 / execution("algorithm=hogwild", "tracking=none", *placed, *tiny, *problem).run_s
 
     assert throughput("siblings") > 1.5 * throughput("fill")
-    apart = ["problem.synthetic_popularity=uniform", "problem.synthetic_features=200000"]
+    apart = ["problem.synthetic_popularity=uniform", "problem.synthetic_features=4000000"]
     assert throughput("siblings", *apart) < throughput("fill", *apart)
 
 
