@@ -128,7 +128,8 @@ def _rate(line: Line, unit: str) -> str:
 def _speedup(line: Line) -> str:
     speedup = line.speedups.get("time_to_target")
     about = "about " if line.has_rough_speedup else ""
-    return f"{about}{factor(speedup.value)} as fast as its baseline" if speedup else ""
+    again = " in repeated timings" if any("speedup/timings" in run.summary for run in line.cell.runs) else ""
+    return f"{about}{factor(speedup.value)} as fast as its baseline{again}" if speedup else ""
 
 
 def _baseline(table: Table, baseline: Baseline) -> str:

@@ -93,7 +93,7 @@ class _Span:
         stride = setup.stride if rounds is None else math.ceil(rounds.report_samples * rounds.reports)
         if not self.needs_whole_budget:  # all workers must still have whole batches at the end of the span
             budget = min(budget, end + (setup.num_workers + 1) * stride)
-        milestones = sorted({each for each in (end - stride, end, budget) if 0 < each <= budget})
+        milestones = sorted({each for each in (max(stride, end - stride), end, budget) if each <= budget})
         program = replace(
             program, budget_samples=budget, milestones=milestones, ending=None, evaluates_on_workers=False
         )

@@ -249,9 +249,7 @@ def test_every_shared_memory_setting_changes_the_simulated_time():
         how = [f"algorithm.locking={lockings.get(name.removeprefix('memory.'), 'none')}"]
         how += ["data.order=storage"] * (name == "memory.sequential_rows")
         how += ["hardware.memory.cache_bytes=4096"] * ("cache" in name)  # which holds no model
-        how += ["hardware.memory.shared_cache_bytes=0"] * name.endswith(
-            "_memory_s"
-        )  # the set-up leaves the model there
+        how += ["hardware.memory.shared_cache_bytes=64"] * name.endswith("_memory_s")  # else it holds the model
         slow = name == "memory.local_bytes_per_s"  # of which rows of another socket are slower by the difference
         how += ["hardware.memory.remote_bytes_per_s=1e7"] * slow
         how += ["hardware.memory.spin_s=1e-7"] * (name == "memory.yield_s")

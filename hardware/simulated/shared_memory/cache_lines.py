@@ -318,10 +318,12 @@ class CacheLines:
         return first
 
     def warm_up(self) -> None:
-        """Move the lines that lie in memory to their socket's shared cache, where writing them has left them."""
+        """Move the lines that lie in memory to their socket's shared cache, where writing leaves them if they fit."""
         owners = self.native.state["owner"]
         for socket, core in self._core_of_socket.items():
-            owners[owners == len(self.native.cached) + socket] = core
+            at_home = owners == len(self.native.cached) + socket
+            if at_home.sum() * self._memory.line_bytes <= (self._memory.shared_cache_bytes or np.inf):
+                owners[at_home] = core
 
     def read_s(self, rank: int, ranges: Sequence[tuple[int, int]], now_s: float) -> float:
         """Let a rank hold the lines from first to stop - 1 of each range; return the stall in seconds."""

@@ -1,6 +1,7 @@
 """Figures side by side or in two columns, as one figure for a paper."""
 
 import math
+import re
 from typing import Any
 
 import plotly.graph_objects as go
@@ -80,10 +81,15 @@ def _share_legend(panels: list[list[dict[str, Any]]]) -> list[dict[str, Any]]:
     listed: set[str] = set()
     for number, own in enumerate(panels):
         entries = {trace["legendgroup"]: trace["name"] for trace in own if trace["showlegend"]}
+        short = {group: re.sub(r", \d+ workers?$", "", name) for group, name in entries.items()}
+        if len({*short.values()}) == len(short):  # each algorithm has one line, which an earlier panel may have named
+            entries |= {group: name for group, name in short.items() if name in listed}
         axes = {"xaxis": f"x{_suffix(number)}", "yaxis": f"y{_suffix(number)}"}
         for trace in own:
-            entry = {"legendgroup": entries.get(trace["legendgroup"], "")}
-            traces.append(trace | axes | entry | {"showlegend": trace["showlegend"] and trace["name"] not in listed})
+            name = entries.get(trace["legendgroup"], "")
+            traces.append(
+                trace | axes | {"legendgroup": name, "showlegend": trace["showlegend"] and name not in listed}
+            )
         listed |= {*entries.values()}
     return traces
 
