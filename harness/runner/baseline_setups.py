@@ -31,7 +31,8 @@ def sequential(setup: Setup) -> Setup:
         best = SGD(own.learning_rate, own.batch_size, accumulate=_passes(setup), optimizer=optimizer, schedule=schedule)
         if isinstance(own, GradientAlgorithm):
             best = replace(best, max_grad_norm=own.max_grad_norm, autocast=own.autocast)
-    return replace(in_sequence(setup), algorithm=best, choices=setup.choices | {"algorithm": "sgd"})
+    # Equal baselines have one name, whichever defaults of their runs have given way.
+    return replace(in_sequence(setup), algorithm=best, choices=setup.choices | {"algorithm": "sgd"}, suited={})
 
 
 def _passes(setup: Setup) -> int:
