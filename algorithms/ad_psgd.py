@@ -35,7 +35,9 @@ from harness.problems.base import Problem
 from harness.rules import optional
 from harness.state.watched_parameters import Kind
 
-REQUEST, ANSWER = 1, 2  # message tags
+# message tags
+REQUEST = 1
+ANSWER = 2
 
 
 @dataclass(frozen=True)
@@ -71,7 +73,8 @@ class ADPSGD(GradientAlgorithm):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed))
-        known, gradient = model.weights, model.gradient
+        known = model.weights
+        gradient = model.gradient
         pair = Averager(worker, known.clone(), self.mixing)
         flat_optimizer = FlatOptimizer(self.optimizer, pair.weights, gradient, self.learning_rate)
         worker.state.track(weights=pair.weights, known=known, optimizer=flat_optimizer)
@@ -102,7 +105,8 @@ class Averager:
     """
 
     def __init__(self, worker: Worker, weights: torch.Tensor, mixing: Mixing) -> None:
-        self.weights, self._worker = weights, worker
+        self.weights = weights
+        self._worker = worker
         (matrix,) = mixing.matrices(worker.num_workers)
         side = sides(matrix)
         others = [int(rank) for rank in np.flatnonzero(matrix[worker.rank]) if side[rank] != side[worker.rank]]

@@ -36,7 +36,8 @@ class AllReduce(DataParallel):
         if type(self).averaged is not DataParallel.averaged:  # a subclass averages in its own way
             return super().train(worker, problem)
         model, flat_optimizer = self.model_and_optimizer(worker, problem)
-        compressed, learning_rate = self.compression.averaging(model.module, worker), self.scaled_learning_rate(worker)
+        compressed = self.compression.averaging(model.module, worker)
+        learning_rate = self.scaled_learning_rate(worker)
         model.track(worker, flat_optimizer)
         worker.state.track(averaging=compressed)
         for batch in worker.batches(problem, self.batch_size):

@@ -70,18 +70,24 @@ class AsyncDiLoCo(OuterAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        replica, server = self.replica(worker, problem), worker.num_workers
-        compressor, buffers = messages(self.compression, "async_diloco"), SentBuffers(replica.module)
-        common, sender = replica.gather(replica.weights.read()).clone(), compressor.sender(worker.generator)
+        replica = self.replica(worker, problem)
+        server = worker.num_workers
+        compressor = messages(self.compression, "async_diloco")
+        buffers = SentBuffers(replica.module)
+        common = replica.gather(replica.weights.read()).clone()
+        sender = compressor.sender(worker.generator)
         worker.state.track(sender=sender)
         for _ in worker.state.intervals():
-            batches, leaves = replica.batches(), False
+            batches = replica.batches()
+            leaves = False
             while not leaves:
                 steps = samples = 0
                 for batch in islice(batches, self.period):
                     replica.train(batch)
-                    steps, samples = steps + 1, samples + replica.samples(batch)
-                weights, leaves = replica.gather(replica.weights.read()), steps < self.period
+                    steps = steps + 1
+                    samples = samples + replica.samples(batch)
+                weights = replica.gather(replica.weights.read())
+                leaves = steps < self.period
                 if replica.is_leader:
                     nothing = partial(common.new_zeros, compressor.num_bytes(common), dtype=torch.uint8)
                     payload = sender.encode(common - weights) if samples else nothing()
@@ -96,11 +102,17 @@ class AsyncDiLoCo(OuterAlgorithm):
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
-        model, leaders = problem.build_model(worker.device, worker.seed), self.leaders(worker.num_workers)
-        common, buffers = flat_parameters(model), self.buffers_at_server(model, worker.num_workers)
+        model = problem.build_model(worker.device, worker.seed)
+        leaders = self.leaders(worker.num_workers)
+        common = flat_parameters(model)
+        buffers = self.buffers_at_server(model, worker.num_workers)
         total = widened(common)  # float32 at least, since each replica's update is small
-        momentum, mean, size = torch.zeros_like(total), torch.zeros_like(total), self.buffer_size or len(leaders)
-        compressor, done, pulled = messages(self.compression, "async_diloco"), {"updates": 0}, dict.fromkeys(leaders, 0)
+        momentum = torch.zeros_like(total)
+        mean = torch.zeros_like(total)
+        size = self.buffer_size or len(leaders)
+        compressor = messages(self.compression, "async_diloco")
+        done = {"updates": 0}
+        pulled = dict.fromkeys(leaders, 0)
         num_bytes = HEADER_BYTES + compressor.num_bytes(common) + buffers.nbytes
         replicas = Correspondence(worker, common.new_empty(num_bytes, dtype=torch.uint8))
         worker.state.track(common=total, momentum=momentum, mean=mean, buffers=buffers, done=done, pulled=pulled)

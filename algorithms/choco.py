@@ -63,7 +63,8 @@ class ChocoSGD(GradientAlgorithm):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed))
-        weights, gradient = model.weights, model.gradient
+        weights = model.weights
+        gradient = model.gradient
         flat_optimizer = FlatOptimizer(self.optimizer, weights, gradient, self.learning_rate)
         (row,) = self.mixing.rows(worker.num_workers, worker.rank)
         compressor = of_differences(self.compression, "choco_sgd")

@@ -85,10 +85,8 @@ class CoordinateDescent(SharedModelAlgorithm):
     def train(self, worker: Worker, problem: Problem) -> None:
         linear = _linear(problem)
         start = torch.zeros_like(flat_parameters(problem.build_model(worker.device, worker.seed)))
-        weights, margins = (
-            worker.memory.shared("weights", start),
-            worker.memory.shared("margins", torch.zeros_like(linear.labels)),
-        )
+        weights = worker.memory.shared("weights", start)
+        margins = worker.memory.shared("margins", torch.zeros_like(linear.labels))
         kernel = PrimalKernel(linear, weights)
         access = self.access(worker, kernel)
         if worker.rank == 0:
@@ -101,7 +99,8 @@ class CoordinateDescent(SharedModelAlgorithm):
 
     @override
     def warm_up(self, problem: Problem) -> None:
-        linear, (weights, access) = _linear(problem), self.example(problem)
+        linear = _linear(problem)
+        weights, access = self.example(problem)
         assert isinstance(weights, torch.Tensor)
         PrimalKernel(linear, weights).warm_up(torch.zeros_like(linear.labels), access)
 
@@ -144,8 +143,10 @@ def _check(algorithm: SharedModelAlgorithm, problem: Problem, svm: str = "proble
             "coordinate descent needs a linear model on rows: use problem=logistic_regression, problem=least_squares "
             f"or {svm}, or algorithm=hogwild"
         )
-    rule, layout = "must be as_given: coordinate descent runs a kernel of its own", algorithm.layout
+    rule = "must be as_given: coordinate descent runs a kernel of its own"
+    layout = algorithm.layout
     require(layout == "as_given", "algorithm.layout", rule, layout)
-    step, size = algorithm.learning_rate, algorithm.batch_size
+    step = algorithm.learning_rate
+    size = algorithm.batch_size
     require(step <= 1, "algorithm.learning_rate", "must be in (0, 1]: it is a fraction of the exact step", step)
     require(size == 1, "algorithm.batch_size", "must be 1: coordinates are visited one by one", size)

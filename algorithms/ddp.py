@@ -62,7 +62,8 @@ class DDP(DataParallel, Float8Settings):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         model, flat_optimizer = self.model_and_optimizer(worker, problem)
-        parallel, learning_rate = self.average_of(model, worker, problem), self.scaled_learning_rate(worker)
+        parallel = self.average_of(model, worker, problem)
+        learning_rate = self.scaled_learning_rate(worker)
         model.track(worker, flat_optimizer)
         for batch in worker.batches(problem, self.batch_size):
             model.backward_by(parallel, batch)  # DDP all-reduces each gradient bucket as it fills

@@ -81,8 +81,11 @@ class ElasticAveraging(OuterAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        replica, centre = self.replica(worker, problem), worker.num_workers
-        weights, buffers, done = replica.weights, SentBuffers(replica.module), {"steps": 0}
+        replica = self.replica(worker, problem)
+        centre = worker.num_workers
+        weights = replica.weights
+        buffers = SentBuffers(replica.module)
+        done = {"steps": 0}
         sent = known(of_differences(self.compression, "elastic_averaging"), replica.gather(weights.read()))
         pull = torch.zeros_like(sent.vector)
         worker.state.track(known=sent, done=done)
@@ -107,16 +110,21 @@ class ElasticAveraging(OuterAlgorithm):
                     sent.pulled(pull)
                     replica.step()
                     samples = 0
-                done["steps"], samples = done["steps"] + 1, samples + replica.samples(batch)
+                done["steps"] = done["steps"] + 1
+                samples = samples + replica.samples(batch)
             send_weights(samples, leaves=True)
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
-        model, leaders = problem.build_model(worker.device, worker.seed), self.leaders(worker.num_workers)
-        centre, buffers = flat_parameters(model), self.buffers_at_server(model, worker.num_workers)
-        compressor, alpha = of_differences(self.compression, "elastic_averaging"), self.elasticity / len(leaders)
+        model = problem.build_model(worker.device, worker.seed)
+        leaders = self.leaders(worker.num_workers)
+        centre = flat_parameters(model)
+        buffers = self.buffers_at_server(model, worker.num_workers)
+        compressor = of_differences(self.compression, "elastic_averaging")
+        alpha = self.elasticity / len(leaders)
         received = {rank: known(compressor, centre) for rank in leaders}
-        header_bytes, payload_bytes = 2 * wide(centre.dtype).itemsize, compressor.num_bytes(centre)
+        header_bytes = 2 * wide(centre.dtype).itemsize
+        payload_bytes = compressor.num_bytes(centre)
         workers = Correspondence(
             worker, centre.new_empty(header_bytes + payload_bytes + buffers.nbytes, dtype=torch.uint8)
         )

@@ -102,10 +102,14 @@ class Member(Stateful):
     stateful = ("_flat_optimizer", "_done", "_random")
 
     def __init__(self, ensemble: Ensemble, worker: Worker, problem: Problem, member: int) -> None:
-        self._ensemble, self._worker, self._problem, self._member = ensemble, worker, problem, member
+        self._ensemble = ensemble
+        self._worker = worker
+        self._problem = problem
+        self._member = member
         self.model = problem.build_model(worker.device, ensemble.seeds(worker.seed)[member])
         first, end = (worker.sampler.budget * number // ensemble.members for number in (member, member + 1))
-        self._samples, self._done = end - first, 0
+        self._samples = end - first
+        self._done = 0
         self._random = RandomStream(worker.seed, _ORDER, member)
 
     def begin(self, weights: torch.Tensor) -> None:
@@ -117,12 +121,15 @@ class Member(Stateful):
 
     def batches(self) -> Iterator[torch.Tensor]:
         """Yield this member's remaining batches, shuffled independently. All members get equally many samples."""
-        left, (epoch, start) = self._samples - self._done, divmod(self._done, self._problem.num_samples)
+        left = self._samples - self._done
+        epoch, start = divmod(self._done, self._problem.num_samples)
         while left:
             random = np.random.default_rng([self._worker.seed, _ORDER, self._member, epoch])
             order = random.permutation(self._problem.num_samples).astype(np.int32)[start : start + left]
             yield from self._worker.sampler.batches_of(torch.from_numpy(order), self._ensemble.batch_size)
-            left, epoch, start = left - len(order), epoch + 1, 0
+            left = left - len(order)
+            epoch = epoch + 1
+            start = 0
 
     def step(self, batch: torch.Tensor) -> None:
         """Take a step along the gradient of a batch."""

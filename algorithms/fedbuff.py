@@ -102,9 +102,13 @@ class Server(Stateful):
         clients: Clients,
         module: nn.Module | None = None,
     ) -> None:
-        self._algorithm, self._worker, self._weights, self._clients = algorithm, worker, weights, clients
+        self._algorithm = algorithm
+        self._worker = worker
+        self._weights = weights
+        self._clients = clients
         self._mean = torch.zeros_like(weights)
-        self._buffer, self._buffered = widened(self._mean), 0
+        self._buffer = widened(self._mean)
+        self._buffered = 0
         self._model_buffers = SentBuffers(nn.Module() if module is None else module)
         layout = None if module is None else layout_of(module)
         self._flat_optimizer = FlatOptimizer(
@@ -114,7 +118,9 @@ class Server(Stateful):
         change = torch.empty(change_bytes, dtype=torch.uint8, device=weights.device)
         self._workers = Correspondence(worker, change)
         # Samples left in the budget; tasks handed out; server steps taken.
-        self._left, self._number, self._version = worker.sampler.budget, 0, 0
+        self._left = worker.sampler.budget
+        self._number = 0
+        self._version = 0
         # each busy rank's task, and the version of the model that it was sent
         self._training: dict[int, tuple[Task, int]] = {}
 
@@ -152,7 +158,8 @@ class Server(Stateful):
         random = np.random.default_rng([self._worker.seed, _SAMPLING, self._number])
         client = int(random.choice(clients))
         task = Task(self._number, client, min(self._left, self._clients.work(client)), self._left)
-        self._left, self._number = self._left - task.samples, self._number + 1
+        self._left = self._left - task.samples
+        self._number = self._number + 1
         self._training[rank] = task, self._version
         self._workers.send(rank, message(self._model_buffers.attach(self._weights), task))
         self._workers.expect()
@@ -161,7 +168,8 @@ class Server(Stateful):
     def _free(self) -> np.ndarray:
         """Return the clients that are available and not being trained."""
         busy = [task.client for task, _ in self._training.values()]
-        clients, timetable = self._clients.owners, self._clients.timetable
+        clients = self._clients.owners
+        timetable = self._clients.timetable
         clients = clients[~contained(clients, busy)]
         return clients if timetable is None else timetable.among(clients, self._worker.timing.read_clock())
 
@@ -180,5 +188,6 @@ class Server(Stateful):
             self._flat_optimizer.step()
             self._model_buffers.commit()
             self._buffer.zero_()
-            self._buffered, self._version = 0, self._version + 1
+            self._buffered = 0
+            self._version = self._version + 1
         self._worker.observe(self._weights, task.samples, updates=int(steps))

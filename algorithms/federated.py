@@ -119,7 +119,8 @@ class Federated(WithClients):
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
-        server, done = Server(self, worker, problem), {"rounds": 0, "samples": 0}
+        server = Server(self, worker, problem)
+        done = {"rounds": 0, "samples": 0}
         worker.state.track(server=server, done=done)
         for _ in worker.state.intervals():
             while (left := worker.sampler.budget - done["samples"]) and not worker.state.is_due():
@@ -139,13 +140,18 @@ class Server(Stateful):
     stateful = ("model", "_flat_optimizer", "_buffers")
 
     def __init__(self, algorithm: Federated, worker: Worker, problem: Problem) -> None:
-        self._algorithm, self._worker, self._clients = algorithm, worker, Clients(algorithm, worker, problem)
+        self._algorithm = algorithm
+        self._worker = worker
+        self._clients = Clients(algorithm, worker, problem)
         module = problem.build_model(worker.device, worker.seed)
-        weights, layout, self._buffers = flat_parameters(module), layout_of(module), SentBuffers(module)
+        weights = flat_parameters(module)
+        layout = layout_of(module)
+        self._buffers = SentBuffers(module)
         self.model = weights.new_zeros(1 + algorithm.control_variates, len(weights))
         self.model[0] = weights
         self._means = torch.zeros_like(self.model)  # row 0 has the updates, row 1 the corrections
-        self._sums, self._control = widened(self._means), widened(self.model[1:])
+        self._sums = widened(self._means)
+        self._control = widened(self.model[1:])
         self._flat_optimizer = FlatOptimizer(
             algorithm.server, self.model[0], self._means[0], algorithm.server_learning_rate, layout
         )
@@ -170,7 +176,9 @@ class Server(Stateful):
             number: the index of the round.
             left: the number of samples that remain in the budget.
         """
-        tasks, unspent, available = list[Task](), left, self._clients.owners
+        tasks = list[Task]()
+        unspent = left
+        available = self._clients.owners
         if (timetable := self._clients.timetable) is not None:
             available = timetable.among(available, timetable.wait(self._worker, available))
         for client in self._algorithm.sample(available, number, self._worker.seed):
@@ -180,7 +188,8 @@ class Server(Stateful):
 
     def take(self, tasks: Sequence[Task]) -> None:
         """Run one round: send the tasks to the workers, and take a step on the mean of the clients' updates."""
-        sizes, all_samples = [int(self._clients.sizes[task.client]) for task in tasks], int(self._clients.sizes.sum())
+        sizes = [int(self._clients.sizes[task.client]) for task in tasks]
+        all_samples = int(self._clients.sizes.sum())
         self._sums.zero_()
         for size, (change, correction) in zip(sizes, self._answers(tasks), strict=True):
             self._sums[0].add_(change, alpha=size / sum(sizes))
@@ -194,7 +203,9 @@ class Server(Stateful):
 
     def _answers(self, tasks: Sequence[Task]) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         """Yield the change and the correction of each client, in the order of tasks, and average their buffers."""
-        compressor, like, corrections = self._algorithm.compressor, self.model[0], self.model[1:]
+        compressor = self._algorithm.compressor
+        like = self.model[0]
+        corrections = self.model[1:]
         change_bytes = compressor.num_bytes(like)
         sizes = self._clients.sizes[[task.client for task in tasks]]
         received = self._exchange(tasks, change_bytes + corrections.nbytes + self._buffers.nbytes)

@@ -159,7 +159,8 @@ class FSDP(GradientAlgorithm, Float8Settings):
         """Build the model, and shard it along `axes` of a mesh that may have further axes."""
         with worker.clock.paused():
             model = (built := Unfilled(problem, worker)).model
-            parameters, sharding = local_parameters(model), self._sharding(mesh, worker, paths_differ(problem))
+            parameters = local_parameters(model)
+            sharding = self._sharding(mesh, worker, paths_differ(problem))
             (float8 := Float8Layers(problem, self.float8_recipe, self.float8_skip)).convert_(model)
             called, blocks = in_blocks(model, problem)
             root = LossRoot(called, self.loss_of(problem, called))
@@ -179,7 +180,8 @@ class FSDP(GradientAlgorithm, Float8Settings):
 
     def sharded(self, model: nn.Sequential, worker: Worker) -> nn.Module:
         """Return an `nn.Sequential` with its layers sharded, for a custom training loop."""
-        grouped, mesh = nn.Sequential(*units(model)), WorkerMesh(self.axes(worker.num_workers), worker.rank)
+        grouped = nn.Sequential(*units(model))
+        mesh = WorkerMesh(self.axes(worker.num_workers), worker.rank)
         self._shard_(grouped, grouped, [*grouped], self._sharding(mesh, worker, False), Trace())
         return grouped
 

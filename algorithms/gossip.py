@@ -133,9 +133,11 @@ class StochasticGradientPush(GradientAlgorithm):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed))
-        ratio, gradient = model.weights, model.gradient
+        ratio = model.weights
+        gradient = model.gradient
         pushed = torch.cat([ratio, ratio.new_ones(1)])
-        total, weight = pushed[:-1], pushed[-1]
+        total = pushed[:-1]
+        weight = pushed[-1]
         flat_optimizer = FlatOptimizer(self.optimizer, total, gradient, self.learning_rate)
         begin_mixing = self._mixer(pushed, worker)
         worker.state.track(weights=ratio, pushed=pushed, optimizer=flat_optimizer)
@@ -169,7 +171,8 @@ class _Rows(Stateful):
     stateful = ("_step",)
 
     def __init__(self, rows: list[Row]) -> None:
-        self._rows, self._step = rows, -1
+        self._rows = rows
+        self._step = -1
 
     def next(self) -> Row:
         self._step += 1

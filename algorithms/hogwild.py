@@ -36,7 +36,8 @@ class Hogwild(SharedModelAlgorithm, GradientAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        module, layout = problem.build_model(worker.device, worker.seed), self.laid_out(worker, problem)
+        module = problem.build_model(worker.device, worker.seed)
+        layout = self.laid_out(worker, problem)
         replica = self.replica(worker, problem, flat_parameters(module), layout)
         worker.state.track(replica=replica)
         if layout is not None:  # the same loop in native code, which touches only the nonzeros of each sample

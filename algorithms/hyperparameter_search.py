@@ -101,7 +101,8 @@ class HyperparameterSearch(GradientAlgorithm):
         searched = {name: values for name, values in self.space.items() if values}
         for name, values in searched.items():
             unused[name if name in OWN else f"optimizer.{name}"] = f"algorithm.space.{name}={values}"
-        notes, chosen = [], f"{strategy} with algorithm.reduction={self.reduction}"
+        notes = []
+        chosen = f"{strategy} with algorithm.reduction={self.reduction}"
         if self.strategy == "successive_halving" and self.trials <= self.reduction:
             notes = [f"{chosen} and algorithm.trials={self.trials} has one rung: it is random search"]
         if self.strategy == "asha" and self.min_epochs * self.reduction > self.max_epochs * (1 + ROUNDING):
@@ -114,7 +115,8 @@ class HyperparameterSearch(GradientAlgorithm):
         require(bool(self._ranges()), "algorithm.space", "must name a setting to search", self.space)
         numbers = [name for name, value in vars(self.optimizer).items() if isinstance(value, float)]
         for name, values in self._ranges():
-            field, text = f"algorithm.space.{name}", self.space[name]
+            field = f"algorithm.space.{name}"
+            text = self.space[name]
             if name not in (*OWN, *numbers):
                 rule = f"must name settings of a trial ({', '.join([*OWN, *numbers])}), got {name!r}"
                 raise UserError(f"algorithm.space {rule}: set {field}=null", "algorithm.space")
@@ -137,8 +139,10 @@ class HyperparameterSearch(GradientAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        trainer, server = Trainer(self, worker, problem), worker.num_workers
-        result, job = torch.tensor([0.0, 0.0], dtype=torch.float64), torch.zeros(3, dtype=torch.int64)
+        trainer = Trainer(self, worker, problem)
+        server = worker.num_workers
+        result = torch.tensor([0.0, 0.0], dtype=torch.float64)
+        job = torch.zeros(3, dtype=torch.int64)
         for _ in worker.state.intervals():
             dist.send(result, server)
             while True:
@@ -155,11 +159,10 @@ class HyperparameterSearch(GradientAlgorithm):
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
-        model, jobs = (
-            problem.build_model(worker.device, worker.seed),
-            self.jobs(worker.sampler.budget, problem.num_samples),
-        )
-        weights, buffers = flat_parameters(model), SentBuffers(model)
+        model = problem.build_model(worker.device, worker.seed)
+        jobs = self.jobs(worker.sampler.budget, problem.num_samples)
+        weights = flat_parameters(model)
+        buffers = SentBuffers(model)
         server = SearchServer(worker, jobs, buffers.attach(weights), partial(buffers.load, dtype=weights.dtype))
         server.run(partial(self.settings, worker.seed))
 

@@ -97,7 +97,8 @@ class LocalSGD(OuterAlgorithm):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         replica = self.replica(worker, problem)
-        weights, group = replica.weights, self._group(replica)
+        weights = replica.weights
+        group = self._group(replica)
         common = weights.read().clone()
         pseudogradient = torch.zeros_like(common)
         outer = FlatOptimizer(self.outer, common, pseudogradient, self.outer_learning_rate, weights.layout)
@@ -139,7 +140,9 @@ class LocalSGD(OuterAlgorithm):
 
     def _notes(self, problem: Problem, num_workers: int, epochs: float) -> list[str]:
         """Return warnings about uneven groups, and about a budget that ends before the first average."""
-        notes, size, count = [], f"algorithm.group_size={self.group_size}", self.num_replicas(num_workers)
+        notes = []
+        size = f"algorithm.group_size={self.group_size}"
+        count = self.num_replicas(num_workers)
         members = f"{count} {'workers' if count == num_workers else 'replicas'}"
         if self.group_size >= count > 1:
             notes.append(f"{size} makes one group of all {members}")

@@ -140,7 +140,8 @@ class Parallel3D(GradientAlgorithm, Float8Settings):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         check_costs(problem, self.balance)
-        shape, schedule = self.mesh.shape(num_workers), self.pipeline_schedule
+        shape = self.mesh.shape(num_workers)
+        schedule = self.pipeline_schedule
         notes = check_mesh(self, problem, shape) + without_effect(self, problem, shape)
         if problem.is_fake and shape.pipeline > 1 and schedule.holds_more:
             notes.append(schedule.holds_more)
@@ -171,9 +172,11 @@ class Parallel3D(GradientAlgorithm, Float8Settings):
         shape = self.mesh.shape(len(mesh.ranks(*AXES)))
         with worker.clock.paused():
             sequence_parallel = self.uses_sequence_parallel(problem, shape)
-            tensor, data = mesh.group_or_none("tensor"), mesh.group_or_none("data", "context")
+            tensor = mesh.group_or_none("tensor")
+            data = mesh.group_or_none("data", "context")
             pipeline = mesh.group_or_none("pipeline")
-            layers, sharding = LayerSplit(problem, tensor, sequence_parallel, worker.device, self.pieces(shape)), None
+            layers = LayerSplit(problem, tensor, sequence_parallel, worker.device, self.pieces(shape))
+            sharding = None
             if data is not None and self.shard_data:  # a pipeline keeps blocks gathered until its schedule is over
                 sharding = self._sharding(problem, mesh_of(data, worker.device), reshard=pipeline is None)
             layers.then.append((float8 := Float8Layers(problem, self.float8_recipe, self.float8_skip)).convert_)
@@ -241,7 +244,8 @@ class Parallel3D(GradientAlgorithm, Float8Settings):
         return PIECES if self.tensor_overlap == "all" else 1
 
     def _sharding(self, problem: Problem, mesh: Any, reshard: bool) -> Sharding:
-        dtype, given = getattr(torch, problem.dtype), (mesh, reshard, paths_differ(problem), self.shard_frozen)
+        dtype = getattr(torch, problem.dtype)
+        given = (mesh, reshard, paths_differ(problem), self.shard_frozen)
         master_dtype, gradient_dtype = self._precision.dtypes(dtype)
         if master_dtype == gradient_dtype == dtype:
             return Sharding(*given)
@@ -259,7 +263,8 @@ class Parallel3D(GradientAlgorithm, Float8Settings):
         mesh: WorkerMesh,
     ) -> _Held:
         """Build the model of a rank without a pipeline. Each micro-batch goes forward and then backward."""
-        model, blocks = (built := Unfilled(problem, worker)).model, list[nn.Module]()
+        model = (built := Unfilled(problem, worker)).model
+        blocks = list[nn.Module]()
         with worker.clock.paused():
             parameters = local_parameters(model)
             if context:
@@ -303,7 +308,8 @@ class Parallel3D(GradientAlgorithm, Float8Settings):
             self._wrap_(problem, stage, [*stage], sharding)
             return stage
 
-        schedule, depth = self.pipeline_schedule, mesh.size("pipeline")
+        schedule = self.pipeline_schedule
+        depth = mesh.size("pipeline")
         stages = schedule.stages_per_worker * depth, schedule.held(mesh.index("pipeline"), depth)
         held = hold_stages(
             problem,

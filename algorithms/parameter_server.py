@@ -134,8 +134,10 @@ class ParameterServer(OuterAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        replica, compressor = self.replica(worker, problem, steps=False), messages(self.compression, "parameter_server")
-        weights, layout = replica.gather(replica.weights.read()), replica.whole_layout
+        replica = self.replica(worker, problem, steps=False)
+        compressor = messages(self.compression, "parameter_server")
+        weights = replica.gather(replica.weights.read())
+        layout = replica.whole_layout
         shards = self._shards_in_run(layout, worker)
         servers = Client(worker, compressor, weights, layout, shards if replica.is_leader else [])
         for _ in worker.state.intervals():
@@ -144,7 +146,8 @@ class ParameterServer(OuterAlgorithm):
                 gradient, unused = replica.gradient()
                 if not self.by_rounds:
                     clip_flat_(gradient, self.max_grad_norm)
-                pulls, pushes = servers.pull(), servers.push(gradient, unused)
+                pulls = servers.pull()
+                pushes = servers.push(gradient, unused)
                 replica.zero_grad()
                 wait(pushes + pulls)
                 replica.weights.write(replica.scatter(weights))
@@ -155,7 +158,8 @@ class ParameterServer(OuterAlgorithm):
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
-        model, number = problem.build_model(worker.device, worker.seed), worker.rank - worker.num_workers
+        model = problem.build_model(worker.device, worker.seed)
+        number = worker.rank - worker.num_workers
         shards = self._shards_in_run(layout_of(model), worker)
         if number < len(shards):
             weights = flat_parameters(model)[shards[number]].clone()

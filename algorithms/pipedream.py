@@ -81,7 +81,8 @@ class PipeDream(GradientAlgorithm):
         check_chain(problem, self.optimizer, num_workers, self.autocast)
         no_ties = "which algorithm=pipedream updates at different times: untie or freeze it, or use algorithm=pipeline"
         check_cuts(problem, self.balance, self.batch_size, num_workers, no_ties)
-        metrics, notes = {"pipeline/bubble_frac": 0.0}, notes_of_stages(self.optimizer, num_workers)
+        metrics = {"pipeline/bubble_frac": 0.0}
+        notes = notes_of_stages(self.optimizer, num_workers)
         return Preflight([Axis(num_workers, own_batches=False)], metrics, notes, direct_pairs=ring_pairs(num_workers))
 
     @override
@@ -93,7 +94,8 @@ class PipeDream(GradientAlgorithm):
         )
         local = FlatParameters(self, worker, Groups(pipeline=world_group(worker)), held.parameters)
         stage = StashingStage(problem, held, local.gradient, worker, partial(self.autocasting, worker.device))
-        steps, dropped = 0, list[int]()
+        steps = 0
+        dropped = list[int]()
         worker.state.track_model(local.named, stage=local)
         for _ in worker.state.intervals():  # the pipeline drains before each checkpoint
             for forward, batch in one_f_one_b(self._expected(worker, problem, stage, dropped), stage.depth):

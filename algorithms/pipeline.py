@@ -81,7 +81,8 @@ class Pipeline(GradientAlgorithm):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         problem = check_layered(problem)
-        schedule, samples = self.pipeline_schedule, self._micro_batch_size
+        schedule = self.pipeline_schedule
+        samples = self._micro_batch_size
         num_stages = schedule.stages_per_worker * worker.num_workers
         numbers = schedule.held(worker.rank, worker.num_workers)
         held = hold_stages(

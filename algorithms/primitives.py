@@ -43,7 +43,8 @@ class Buffers:
     """
 
     def __init__(self, worker: Worker, size_bytes: int) -> None:
-        length, self.others = size_bytes // 4, range(1, worker.num_workers)
+        length = size_bytes // 4
+        self.others = range(1, worker.num_workers)
         part = -(-length // worker.num_workers)
         self.message, self.part, self.whole, self.all, self.questions = (
             torch.zeros(n, device=worker.device)
@@ -155,7 +156,8 @@ class Primitives(Algorithm):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         for size, primitive in self._chosen(worker.num_workers):
-            buffers, key = Buffers(worker, size), f"primitives/{primitive.__name__}/{size}_bytes"
+            buffers = Buffers(worker, size)
+            key = f"primitives/{primitive.__name__}/{size}_bytes"
             times = [timed(worker, primitive, buffers) for _ in range(UNTIMED + self.repetitions)][UNTIMED:]
             for name in times[0]:
                 worker.measure(f"{key}/{name}", median(each[name] for each in times))

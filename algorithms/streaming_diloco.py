@@ -79,7 +79,8 @@ class StreamingDiLoCo(OuterAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        replica, done = self.replica(worker, problem), {"steps": 0}
+        replica = self.replica(worker, problem)
+        done = {"steps": 0}
         names = fragments_of([slot.name for slot in replica.whole_layout], self.fragments, self.strided)
         fragments = [_Fragment(self, replica, replica.weights.select(each), worker) for each in names]
         worker.state.track(done=done, **{f"fragment{number}": each for number, each in enumerate(fragments)})
@@ -100,7 +101,8 @@ class StreamingDiLoCo(OuterAlgorithm):
 
     @override
     def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        notes, count = [], len(fragments_of([slot.name for slot in whole_layout(problem)], self.fragments, True))
+        notes = []
+        count = len(fragments_of([slot.name for slot in whole_layout(problem)], self.fragments, True))
         if count < self.fragments:
             notes.append(f"algorithm.fragments={self.fragments}: the model has only {count} blocks, each a fragment")
         if (steps := self.steps_of_replica(problem, num_workers, epochs)) < self.period and not problem.is_fake:
@@ -119,7 +121,10 @@ class _Fragment(Stateful):
     stateful = ("common", "has_begun", "_pseudogradient", "_outer", "_averaging")
 
     def __init__(self, algorithm: StreamingDiLoCo, replica: Replica, weights: Weights, worker: Worker) -> None:
-        self.weights, self.common, self.has_begun, self._alpha = weights, weights.read(), False, algorithm.mixing
+        self.weights = weights
+        self.common = weights.read()
+        self.has_begun = False
+        self._alpha = algorithm.mixing
         self._pseudogradient = torch.zeros_like(self.common)
         self._outer = FlatOptimizer(
             algorithm.outer, self.common, self._pseudogradient, algorithm.outer_learning_rate, weights.layout
@@ -129,7 +134,8 @@ class _Fragment(Stateful):
 
     def begin_average(self) -> None:
         torch.sub(self.common, self.weights.read(), out=self._pseudogradient)
-        self._finish, self.has_begun = self._averaging.begin(self._pseudogradient), True
+        self._finish = self._averaging.begin(self._pseudogradient)
+        self.has_begun = True
 
     def wait(self) -> None:
         if self._finish is not None:

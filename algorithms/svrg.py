@@ -58,7 +58,8 @@ class SVRG(SharedModelAlgorithm, GradientAlgorithm):
             gradients: Gradients = ByKernel(worker, problem, replica, start)
             chunk = chunk_of(worker, replica)
         else:
-            gradients, chunk = _ByTorch(self, worker, problem, replica, start), self.batch_size
+            gradients = _ByTorch(self, worker, problem, replica, start)
+            chunk = self.batch_size
         worker.state.track(replica=replica, gradients=gradients)
         for epoch, batches in worker.sampler.epochs(problem, chunk):
             if epoch % (1 + self.inner_epochs) == 0:
@@ -111,7 +112,8 @@ class _ByTorch(Gradients):
         self.weights = replica.vector(worker)
         self.model = FlatModel(svrg, problem, problem.build_model(worker.device, worker.seed), self.weights.local)
         self.snapshot = FlatModel(svrg, problem, problem.build_model(worker.device, worker.seed))
-        self._snapshot_weights, self._local_mean = self.snapshot.weights, self.mean.local
+        self._snapshot_weights = self.snapshot.weights
+        self._local_mean = self.mean.local
         self.stateful = ("common", "_snapshot_weights", "_local_mean")
 
     @override
@@ -128,7 +130,8 @@ class _ByTorch(Gradients):
 
     @override
     def descend(self, samples: torch.Tensor, step: float) -> int:
-        model, snapshot = self.model, self.snapshot
+        model = self.model
+        snapshot = self.snapshot
         with self.replica.locked(self.worker):
             self.weights.pull()
             with forked_generators() if self.problem.traits.is_random else nullcontext():

@@ -66,14 +66,17 @@ class TensorParallel(GradientAlgorithm):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         assert isinstance(problem, Layered)
-        model, groups = (built := Unfilled(problem, worker)).model, Groups(tensor=world_group(worker))
+        model = (built := Unfilled(problem, worker)).model
+        groups = Groups(tensor=world_group(worker))
         with worker.clock.paused():
             split = LayerSplit(problem, groups.tensor, self.sequence_parallel, worker.device)
             parameters = local_parameters(model)
             split.split_(model, [*parameters, *built.slots])  # from here on the layers all-reduce in their passes
             built.fill_(model)
-        local, loss = FlatParameters(self, worker, groups, parameters), split.loss_of(self, model)
-        part, weighing = observed_part(parameters, worker), weighing_of(problem, model)
+        local = FlatParameters(self, worker, groups, parameters)
+        loss = split.loss_of(self, model)
+        part = observed_part(parameters, worker)
+        weighing = weighing_of(problem, model)
         worker.state.track_model(local.named, shards=local)
         with stream_of_tensor_group(problem, worker, worker.num_workers):
             for batch in worker.batches(problem, self.batch_size):

@@ -62,7 +62,8 @@ class Zero1(ShardedOptimizerState):
         if takes_whole_model(self.optimizer, worker):
             return self.train_unsharded(worker, problem)
         model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed), worker=worker)
-        parameters, learning_rate = trainable(model.module), self.scaled_learning_rate(worker)
+        parameters = trainable(model.module)
+        learning_rate = self.scaled_learning_rate(worker)
 
         def local_optimizer(groups: list[dict[str, Any]]) -> SimpleNamespace:
             """Return this worker's optimizer, in the minimal form that `ZeroRedundancyOptimizer` needs."""

@@ -51,7 +51,8 @@ class PlainZero1(ShardedOptimizerState):
             return self.train_unsharded(worker, problem)
         module = problem.build_model(worker.device, worker.seed)
         model = FlatModel(self, problem, module, *padded(module, self.optimizer, worker.num_workers), worker=worker)
-        own, learning_rate = OptimizerShard(self, model, worker), self.scaled_learning_rate(worker)
+        own = OptimizerShard(self, model, worker)
+        learning_rate = self.scaled_learning_rate(worker)
         without_padding = model.weights[: model.layout[-1].stop] if self.optimizer.is_elementwise else module
         worker.state.track_model(own.named, weights=model.weights, shard=own.weights, optimizer=own.optimizer)
         for batch in worker.batches(problem, self.batch_size):

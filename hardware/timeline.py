@@ -20,7 +20,10 @@ import numpy as np
 FILE = "timeline.pt.trace.json.gz"  # the timeline's name in the folder of a run
 MAX_EVENTS = 50_000  # the limit per run, including the events that name workers and lanes
 # the categories of slices, and lane names
-STEP, COMPUTE, COMMUNICATION, WAIT = "step", "compute", "communication", "wait"
+STEP = "step"
+COMPUTE = "compute"
+COMMUNICATION = "communication"
+WAIT = "wait"
 LANES = (STEP, COMPUTE, COMMUNICATION, WAIT)  # the lanes from top to bottom
 MEETING, LOCK, IDLE, PAUSE = "wait for a meeting", "wait for a lock", "idle", "pause"  # names of waits
 DATA = "wait for data"
@@ -111,7 +114,8 @@ def write(path: Path, clock: str, workers: Mapping[int, WorkerTimeline]) -> Writ
     # sort a parent slice before its children
     slices.sort(key=lambda each: (each["ts"], each["name"] != "send", -each["dur"]))
     names = [*_names({rank: worker.name for rank, worker in workers.items()}), *_name_lanes(slices)]
-    until, room = until_s * 1e9, max(0, MAX_EVENTS - len(names) - 1)
+    until = until_s * 1e9
+    room = max(0, MAX_EVENTS - len(names) - 1)
     if len(slices) > room:
         until = min(until, slices[room]["ts"])
     slices = [each for each in slices if each["ts"] < until]
@@ -167,7 +171,8 @@ def exposed(intervals: Iterable[tuple[float, float]], busy: np.ndarray) -> Itera
     >>> list(exposed([(0.0, 4.0), (3.0, 6.0)], np.array([[1.0, 2.0]])))
     [(0, 0.0, 1.0), (0, 2.0, 4.0), (1, 4.0, 6.0)]
     """
-    gap_begins, gap_ends = [-inf, *busy[:, 1].tolist()], [*busy[:, 0].tolist(), inf]
+    gap_begins = [-inf, *busy[:, 1].tolist()]
+    gap_ends = [*busy[:, 0].tolist(), inf]
     free_s = -inf
     for place, (begin, end) in enumerate(intervals):
         if begin == end:
@@ -227,7 +232,9 @@ def _waits(
 
 
 def _slice(rank: int, category: str, row: int, name: str, begin_s: float, end_s: float) -> Event:
-    begin, end, lane = max(0, round(begin_s * 1e9)), max(0, round(end_s * 1e9)), (category, row)
+    begin = max(0, round(begin_s * 1e9))
+    end = max(0, round(end_s * 1e9))
+    lane = (category, row)
     return {"ph": "X", "cat": category, "name": name, "pid": rank, "tid": lane, "ts": begin, "dur": end - begin}
 
 

@@ -67,7 +67,9 @@ class OldNameFinder:
     """
 
     def __init__(self, rows: dict[str, str], root: str, packages: set[str]) -> None:
-        self._table, self._root, self._packages = Table(rows), root, packages
+        self._table = Table(rows)
+        self._root = root
+        self._packages = packages
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         """Return how to load a module that the table mentions, and None for any other."""
@@ -94,7 +96,8 @@ class _Alias:
     """Loads an old module name as an alias of the new module, so that classes and state exist only once."""
 
     def __init__(self, new: Any, table: Table) -> None:
-        self._new, self._table = new, table
+        self._new = new
+        self._table = table
 
     def create_module(self, spec: ModuleSpec) -> None:
         return None
@@ -156,7 +159,8 @@ class _OldAttribute:
     """An old method or attribute of a class."""
 
     def __init__(self, old: str, new: str) -> None:
-        self._old, self._new = old, new
+        self._old = old
+        self._new = new
 
     def __get__(self, instance: Any, owner: type) -> Any:
         if all(name.isidentifier() for name in self._new.split(".")):

@@ -149,7 +149,8 @@ def check(value: Any, hint: Any, field: str, words: str = "must be {}") -> None:
     Raises:
         UserError: naming the field, the rule and the value.
     """
-    kind, parts = get_origin(hint), get_args(hint)
+    kind = get_origin(hint)
+    parts = get_args(hint)
     if kind is Annotated:
         words += "".join(f": {why}" for why in parts[1:] if isinstance(why, Why))
         check(value, parts[0], field, words)

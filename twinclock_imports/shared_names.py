@@ -168,7 +168,8 @@ def _join(package: str) -> ModuleType:
 
 
 def _load(spec: ModuleSpec, attributes: dict[str, Any] | None = None) -> None:
-    before, module = sys.modules.get(spec.name), module_from_spec(spec)
+    before = sys.modules.get(spec.name)
+    module = module_from_spec(spec)
     vars(module).update(attributes or {})
     sys.modules[spec.name] = module
     try:

@@ -42,7 +42,8 @@ def users_module(name: str) -> ModuleSpec | None:
     package, _, rest = name.partition(".")
     folders = (spec.submodule_search_locations if rest and (spec := users_package(package)) else None) or ()
     for folder in map(Path, folders):
-        path, child = folder / rest.partition(".")[0], f"{package}.{rest.partition('.')[0]}"
+        path = folder / rest.partition(".")[0]
+        child = f"{package}.{rest.partition('.')[0]}"
         if path.is_dir() and not (path / "__init__.py").exists() and not path.with_suffix(".py").exists():
             if any(path.rglob("*.py")):  # PathFinder cannot describe a namespace package before its parent is imported
                 spec = ModuleSpec(child, None, is_package=True)
@@ -108,7 +109,8 @@ def refuse_hidden(name: str) -> None:
     """
     if not (has_ours(name) and (users := users_module(name))):
         return
-    folders, inner = users.submodule_search_locations, name.split(".")[2:3]
+    folders = users.submodule_search_locations
+    inner = name.split(".")[2:3]
     paths = (Path(folder, *inner) for folder in folders or ())
     is_in_package = any(path.is_dir() or path.with_suffix(".py").exists() for path in paths)
     if folders is None or is_in_package or may_define(users, inner[0]):

@@ -20,8 +20,11 @@ from contextlib import suppress
 DEVICE = "/dev/net/tun"
 NAME = "delay"  # the name of the network interface
 TUNSETIFF, TUNSETOFFLOAD = 0x400454CA, 0x400454D0  # ioctls, flags and offloads of linux/if_tun.h
-IFF_TUN, IFF_NO_PI, IFF_VNET_HDR = 0x0001, 0x1000, 0x4000
-TUN_F_CSUM, TUN_F_TSO4 = 0x01, 0x02
+IFF_TUN = 0x0001
+IFF_NO_PI = 0x1000
+IFF_VNET_HDR = 0x4000
+TUN_F_CSUM = 0x01
+TUN_F_TSO4 = 0x02
 PACKET_BYTES = 65_536 + 10  # the largest packet, plus the virtio header that controls segmentation
 AT_ONCE = 32  # the most packets that are read before due packets are written back
 

@@ -16,7 +16,8 @@ def mortal(attempt: Attempt, rank: int, clock: HostClock, die: Callable[[], None
     if attempt.fault is None or attempt.fault.rank != rank:
         yield
         return
-    due_s, over = attempt.fault.time_s - attempt.before(clock.start_s).total_s, threading.Event()
+    due_s = attempt.fault.time_s - attempt.before(clock.start_s).total_s
+    over = threading.Event()
 
     def watch() -> None:
         while clock.is_held or clock.is_paused or clock.now() < due_s:

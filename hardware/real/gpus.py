@@ -65,7 +65,8 @@ class Gpus(Hardware):
         Raises:
             UserError: if NCCL is missing, or has fewer GPUs than workers.
         """
-        count, workers = len(self._devices), self.workers_offered
+        count = len(self._devices)
+        workers = self.workers_offered
         notices = [] if workers <= count else [_sharing(workers, num_servers, count)]
         if self.backend == "gloo":
             return notices
@@ -103,7 +104,8 @@ class Gpus(Hardware):
 
     @property
     def _crew(self) -> Crew:
-        workers, anywhere = self.workers_offered, tuple(sorted(allowed_cpus()))
+        workers = self.workers_offered
+        anywhere = tuple(sorted(allowed_cpus()))
         return Crew(
             cpus=[anywhere] * workers,
             nodes=[0] * workers,

@@ -122,7 +122,8 @@ class LinkedHosts(Hardware):
         )
 
     def _oversubscription(self, num_servers: int = 0) -> str:
-        workers, cores = self.workers_offered, self._topology.num_cores
+        workers = self.workers_offered
+        cores = self._topology.num_cores
         if workers <= cores:
             return ""
         return (

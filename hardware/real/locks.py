@@ -67,7 +67,8 @@ class LocalLocks:
     """
 
     def __init__(self, timeout_s: float, look: Callable[[], None]) -> None:
-        self._timeout_s, self._look = timeout_s, look
+        self._timeout_s = timeout_s
+        self._look = look
         self._locks: dict[str, threading.Lock] = {}
 
     def try_acquire(self, name: str) -> bool:
@@ -102,7 +103,8 @@ class SharedLocks:
     """
 
     def __init__(self, segment: Segment, timeout_s: float, tell: Callable[[WorkerFailed], None]) -> None:
-        self._timeout_s, self._tell = timeout_s, tell
+        self._timeout_s = timeout_s
+        self._tell = tell
         self._bytes = _ThreadsBytes(segment) if is_linux() else _ProcessBytes(segment)
         # by thread: the start of its wait, the worker's name, the lock's name
         self._waiting: dict[int, tuple[float, str, str]] = {}

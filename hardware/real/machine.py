@@ -145,7 +145,8 @@ class RealMachine(Hardware):
         anywhere = tuple(sorted({cpu for core in self.topology.cores for cpu in core.cpus}))
         sockets = sorted({seat.socket for seat in self._seats})  # sockets with workers
         place = {socket: node for node, socket in enumerate(sockets)}
-        workers, numa_nodes = self.workers_offered, self._numa_nodes
+        workers = self.workers_offered
+        numa_nodes = self._numa_nodes
         return Crew(
             cpus=[seat.cpus for seat in self._seats] if self._pins else [anywhere] * workers,
             nodes=[place[seat.socket] for seat in self._seats] if self._pins else [0] * workers,
@@ -162,7 +163,8 @@ class RealMachine(Hardware):
     def _virtual_sockets(self) -> str:
         if not self.topology.virtual:
             return ""
-        cores, sockets = self.topology.num_cores, self.num_nodes
+        cores = self.topology.num_cores
+        sockets = self.num_nodes
         has = f"hardware.num_nodes={sockets}: this machine has {_count(len(self._numa_nodes), 'NUMA node')}"
         if cores >= len({core.socket for core in self.topology.cores}):
             return f"{has}; its {cores} cores are split into {sockets} virtual sockets"
@@ -178,11 +180,9 @@ class RealMachine(Hardware):
         return f"hardware.pin_policy={self.pin_policy} has no effect: hardware.pinning=false binds no worker to a core"
 
     def _oversubscription(self, num_servers: int = 0) -> str:
-        workers, threads, places = (
-            self.workers_offered,
-            self.intra_op_threads,
-            self.topology.num_places(self.pin_policy),
-        )
+        workers = self.workers_offered
+        threads = self.intra_op_threads
+        places = self.topology.num_places(self.pin_policy)
         if workers * threads <= min(places, self._quota):
             return ""
         each = f" with {threads} threads each" if threads > 1 else ""

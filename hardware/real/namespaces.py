@@ -25,7 +25,8 @@ from harness.rules import Component, NonNegative, Positive
 
 CLONE_NEWNET = 0x40000000  # flag of unshare(2) and setns(2)
 # a full Ethernet frame: the size that tc counts, and the size with preamble, checksum and gap
-FRAME_BYTES, WIRE_BYTES = 1514, 1538
+FRAME_BYTES = 1514
+WIRE_BYTES = 1538
 LARGEST_BYTES = 2**16  # the largest packet that a host can send
 QUEUE_BYTES = 2**26  # the queue of a link, long enough never to drop packets
 BURST_S = 3e-4  # an idle link may send this many seconds of traffic in one burst, to catch up when the kernel is late
@@ -104,7 +105,8 @@ def connected(num_hosts: int, links: Links) -> Iterator[list[str]]:
 
 def _connect(router: str, host: int, namespace: str, links: Links) -> None:
     """Connect a host with the router."""
-    port, own = f"port{host}", address(host)
+    port = f"port{host}"
+    own = address(host)
     gateway = f"{own[:-1]}1"
     _configure(router, "ip", [f"link add {port} type veth peer name eth0 netns {namespace}"])
     _configure(router, "ip", [f"address add {gateway}/24 dev {port}", f"link set {port} up"])

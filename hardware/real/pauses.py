@@ -96,9 +96,13 @@ class Pauses:
         has_more: Callable[[], bool] = bool,
         hand_over: Callable[[], None] = lambda: None,
     ) -> None:
-        self._has_more, self._hand_over = has_more, hand_over
-        self._flag, self._counters, self._monitor = flag, counters, monitor
-        self._num_workers, self._timeout_s = num_workers, timeout_s
+        self._has_more = has_more
+        self._hand_over = hand_over
+        self._flag = flag
+        self._counters = counters
+        self._monitor = monitor
+        self._num_workers = num_workers
+        self._timeout_s = timeout_s
         self.spans: list[tuple[float, float]] = []
         self._before = self._stopped = 0  # the "paused" counter when the flag was raised; the workers stopped since
         self._raised_s = self._last_stop_s = self._deadline_s = 0.0
@@ -109,12 +113,15 @@ class Pauses:
         if not self._flag.is_raised:
             if not (self._monitor.wants_pause() or (self._monitor.is_due() and self._has_more())):
                 return LOOK_S
-            self._before, self._stopped, self._raised_s = self._counters.value("paused"), 0, now_s
+            self._before = self._counters.value("paused")
+            self._stopped = 0
+            self._raised_s = now_s
             self._flag.raise_()
         if (stopped := self._counters.value("paused") - self._before) > self._stopped:
             if not self._stopped:  # the wait for the first worker shows how long steps are
                 self._deadline_s = now_s + min(PATIENCE_S + 2 * (now_s - self._raised_s), self._timeout_s / 4)
-            self._stopped, self._last_stop_s = stopped, now_s
+            self._stopped = stopped
+            self._last_stop_s = now_s
         if not stopped or (stopped < self._num_workers and now_s < self._deadline_s):
             return WAIT_S
         self._evaluate()

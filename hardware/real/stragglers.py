@@ -27,8 +27,11 @@ class Straggler:
     """
 
     def __init__(self, factor: float, clock: HostClock, spend: Callable[[float], None]) -> None:
-        self._factor, self._clock, self._spend = factor, clock, spend
-        self._thread, self._paid_s = threading.get_ident(), self._computed_s()
+        self._factor = factor
+        self._clock = clock
+        self._spend = spend
+        self._thread = threading.get_ident()
+        self._paid_s = self._computed_s()
 
     def lag(self) -> None:
         """Sleep in proportion to the CPU time since the last call. Background activities are not slowed."""

@@ -43,14 +43,17 @@ class ThreadPlace(HostPlace):
     """Provides shared tensors, barriers, locks and time to a worker that runs as a thread."""
 
     def __init__(self, rank: int, run: "_Run") -> None:
-        self.rank, self.num_workers = rank, run.crew.num_workers
-        self.node, self.num_nodes = run.crew.nodes[rank], run.crew.num_nodes
+        self.rank = rank
+        self.num_workers = run.crew.num_workers
+        self.node = run.crew.nodes[rank]
+        self.num_nodes = run.crew.num_nodes
         self.num_memories = len(run.crew.numa_nodes)
         self.device = torch.device("cpu")
         self.kernel_s = 0.0
         self.waits = Waits(run.crew.events_kept)
         # host times of the first batches; host times at which kernel calls begin and end
-        self.steps, self.kernels = array("d"), array("d")
+        self.steps = array("d")
+        self.kernels = array("d")
         self._events_kept = run.crew.events_kept
         self._run = run
         self._num_shared = 0
@@ -85,7 +88,8 @@ class ThreadPlace(HostPlace):
 
     def shared(self, name: str, tensor: torch.Tensor, node: int | None) -> torch.Tensor:
         """Return a tensor that all threads share, placed on `node` or by the policy, and initialised by rank 0."""
-        run, crew = self._run, self._run.crew
+        run = self._run
+        crew = self._run.crew
         if self.rank == 0:
             common, policy = allocate(tensor.shape, tensor.dtype, crew.policy(node), crew.numa_nodes)
             run.shared.append(PlacedTensor(name, common.copy_(tensor.detach()), crew.placed(node, policy)))

@@ -46,7 +46,8 @@ def run_in_threads(crew: Crew, program: Program, progress: Callable[[int], None]
     """Run a program on one thread per worker; see `Hardware.execute`."""
     interruptible(program.warm_up)
     torch_threads = torch.get_num_threads()
-    run, wait_s = _Run(crew, program, Monitor.of(progress)), PROGRESS_S
+    run = _Run(crew, program, Monitor.of(progress))
+    wait_s = PROGRESS_S
     try:
         progress(0)
         run.start()
@@ -70,8 +71,11 @@ class _Run:
     """The threads of one run, and their shared state."""
 
     def __init__(self, crew: Crew, program: Program, monitor: Monitor) -> None:
-        self.crew, self.program, self.monitor = crew, program, monitor
-        self.counters, self.flag = LocalCounters(), PauseFlag()
+        self.crew = crew
+        self.program = program
+        self.monitor = monitor
+        self.counters = LocalCounters()
+        self.flag = PauseFlag()
         self.pauses = Pauses(self.flag, self.counters, monitor, crew.num_workers, crew.timeout_s)
         self.over = threading.Event()
         self.stopping = False

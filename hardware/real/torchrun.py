@@ -103,7 +103,8 @@ class Torchrun(Hardware):
 
     def check_size(self) -> None:
         """Refuse a world size that differs from the number of ranks that the run needs."""
-        world, needed = self._world, self.workers_offered
+        world = self._world
+        needed = self.workers_offered
         if needed != world.size:
             raise UserError(
                 f"hardware=torchrun: {world.launcher} has started {_ranks(world.size)}, and this run has "
@@ -242,7 +243,9 @@ class Torchrun(Hardware):
         return ""
 
     def _facts(self) -> dict[str, Any]:
-        cards, crew, world = self._cards, self._crew, self._world
+        cards = self._cards
+        crew = self._crew
+        world = self._world
         hosts = [{"name": cards[ranks[0]].host, "ranks": ranks} for ranks in together(card.machine for card in cards)]
         facts: dict[str, Any] = {
             "launcher": world.launcher,

@@ -53,7 +53,8 @@ class Account:
     def __init__(self) -> None:
         self.communicating = Intervals()
         self.computing = Intervals()
-        self.issuing, self.waiting = Intervals(), Intervals()
+        self.issuing = Intervals()
+        self.waiting = Intervals()
         self.streams = [self.computing]
         self.exchanges: list[Exchanged] = []
         self.waits: list[Waited] = []
@@ -68,13 +69,15 @@ class Account:
 
     def exchanged(self, part: Part) -> None:
         """Record a finished collective or send/recv. An operation that was aborted before it began took no time."""
-        exchange, end_s = part.exchange, part.ended.at_s
+        exchange = part.exchange
+        end_s = part.ended.at_s
         if exchange is None or exchange.began_s > end_s:
             return
         begin_s = exchange.began_s
         self.communicating.add(begin_s, end_s)
         if len(self.exchanges) < self.events_kept:
-            came_s, call = min(part.arrived_s, begin_s), part.description
+            came_s = min(part.arrived_s, begin_s)
+            call = part.description
             self.exchanges.append(Exchanged(part.name, exchange.number, part.size_bytes, came_s, begin_s, end_s, call))
 
     def waited(self, name: str, begin_s: float, end_s: float) -> None:
@@ -98,7 +101,8 @@ class Account:
         """
         computing = np.concatenate([self.on_run_clock(stream, finish_s) for stream in self.streams])
         communicating = self.on_run_clock(self.communicating, finish_s)
-        compute_s, communicate_s = _covered_s(computing), _covered_s(communicating)
+        compute_s = _covered_s(computing)
+        communicate_s = _covered_s(communicating)
         busy_s = _covered_s(np.concatenate([computing, communicating]))
         held = np.concatenate([computing, communicating, self.on_run_clock(self.waiting, finish_s)])
         issuing_s = _covered_s(np.concatenate([held, self.on_run_clock(self.issuing, finish_s)])) - _covered_s(held)
@@ -113,16 +117,19 @@ class Intervals:
     """Intervals of time, which may overlap. An interval that begins where the last one ended extends it."""
 
     def __init__(self) -> None:
-        self._begin_s, self._end_s = array("d"), array("d")
+        self._begin_s = array("d")
+        self._end_s = array("d")
         # the last interval, which is faster to read here than in the arrays
-        self._last_begin_s, self._last_end_s = inf, -inf
+        self._last_begin_s = inf
+        self._last_end_s = -inf
 
     def add(self, begin_s: float, end_s: float) -> None:
         """Add an interval."""
         if not self._last_begin_s <= begin_s <= self._last_end_s:
             self._begin_s.append(begin_s)
             self._end_s.append(end_s)
-            self._last_begin_s, self._last_end_s = begin_s, end_s
+            self._last_begin_s = begin_s
+            self._last_end_s = end_s
         elif end_s > self._last_end_s:
             self._end_s[-1] = self._last_end_s = end_s
 

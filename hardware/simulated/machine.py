@@ -222,7 +222,8 @@ class Simulated(Hardware):
         self, program: Program, progress: Callable[[int], None], replay: Replay, follower: Follower
     ) -> Execution:
         repeats = Repeats(() if program.problem.is_fake else self.devices)
-        execution, begin_s = Execution(), time.perf_counter()
+        execution = Execution()
+        begin_s = time.perf_counter()
         workers: list[Worker] = []
         fake = FakeTensors() if program.problem.is_fake else None
 
@@ -238,7 +239,8 @@ class Simulated(Hardware):
 
         named = cache(partial(program.name_of, num_ranks=self.workers_offered, worker="rank"))
         num_servers = program.algorithm.servers() + program.data.servers()
-        symmetry, hardware = self._symmetry(program), since(self, program.attempt.spent.total_s)
+        symmetry = self._symmetry(program)
+        hardware = since(self, program.attempt.spent.total_s)
         simulation = hardware.simulation(program.seed, named, symmetry, num_servers, replay.applies)
         ignore_statistics([place.steps for place in simulation.places], program)
         follower.begin(simulation)
@@ -246,7 +248,8 @@ class Simulated(Hardware):
         machine.fake, machine.monitor = fake is not None, Monitor.of(progress)
         machine.is_asynchronous = not program.algorithm.synchronous
         machine.has_rounds = machine.fake and program.preflight.rounds is not None
-        machine.values, machine.repeats = RealValues(1 if machine.fake else self.values_on), repeats
+        machine.values = RealValues(1 if machine.fake else self.values_on)
+        machine.repeats = repeats
         if machine.values.num_threads > 1:
             machine.engine.use_all_cores()
             machine.engine.after_turn = release_threads
@@ -290,7 +293,8 @@ class Simulated(Hardware):
 
     def _facts(self, simulation: Simulation) -> dict[str, Any]:
         """Return the placement of workers and shared tensors, and the traffic of each link, for the manifest."""
-        machine, facts = simulation.machine, dict[str, Any]()
+        machine = simulation.machine
+        facts = dict[str, Any]()
         if self.memory is not None:
             facts["sockets"] = [self.memory.socket(rank) for rank in range(machine.num_ranks)]
         if placement := {name: machine.placed(each.node) for name, each in machine.tensors.items()} | machine.placement:
@@ -347,7 +351,8 @@ class Simulated(Hardware):
         """
         one_by_one = self.workers_offered // (symmetry.size if symmetry else 1)
         SIMULATED_RANKS.check(one_by_one, "hardware.num_workers", "lower it, or keep the ranks symmetric")
-        engine, num_ranks = Engine(self.deaths, self.network.breaks, named), self.workers_offered
+        engine = Engine(self.deaths, self.network.breaks, named)
+        num_ranks = self.workers_offered
         fabric = Fabric(engine, self.network, self.protocol.crowded(self._workers_per_core), num_ranks, symmetry)
         paces = {rank: self._pace(rank, seed, num_servers) for rank in fabric.simulated(np.arange(num_ranks)).tolist()}
         models = None
@@ -363,7 +368,8 @@ class Simulated(Hardware):
         return 1 if self.cores is None else -(-self.workers_offered // self.cores)
 
     def _pace(self, rank: int, seed: int, num_servers: int) -> Pace:
-        factor, slowdowns = self._workers_per_core * self.stragglers.get(rank, 1.0), self.slowdowns.get(rank)
+        factor = self._workers_per_core * self.stragglers.get(rank, 1.0)
+        slowdowns = self.slowdowns.get(rank)
         if self.memory is not None:
             factor *= self.memory.crowding(rank, self.workers_offered)
             if self.cores is None:
@@ -372,7 +378,8 @@ class Simulated(Hardware):
 
 
 def _metrics(simulation: Simulation, run_s: float, host_s: float) -> dict[str, Any]:
-    machine, overlap_frac = simulation.machine, simulation.overlap_frac()
+    machine = simulation.machine
+    overlap_frac = simulation.overlap_frac()
     metrics: dict[str, Any] = {"sim/events_per_s": machine.engine.events / host_s}
     if overlap_frac is not None:
         metrics["perf/overlap_frac"] = overlap_frac

@@ -81,7 +81,8 @@ class MemoryPlace(Place):
 
         Rows without an explicit node lie where hardware.memory.memory_policy says.
         """
-        machine, data = self._machine, kernel.row_data
+        machine = self._machine
+        data = kernel.row_data
         if data is None or machine.models is None:
             return Rows(kernel, share.first)
         machine.models.lay_rows(self.rank, share.node, sequential)
@@ -96,14 +97,16 @@ class MemoryPlace(Place):
 
     def gather(self, source: Rows, target: Rows, rows: torch.Tensor, begin: int, end: int) -> None:
         """Copy rows, and charge the time to read and write their bytes."""
-        machine, data = self._machine, source.kernel.row_data
+        machine = self._machine
+        data = source.kernel.row_data
         assert data is not None and machine.models is not None and machine.memory is not None
         with machine.engine.uncharged():
             super().gather(source, target, rows, begin, end)
             nonzeros = source.kernel.nonzeros(rows[begin:end])
         extra_s, nonzero_extra_s = machine.models.remote_row_s(self.rank, source.kernel)
         local_s = 1 / machine.memory.local_bytes_per_s
-        row_s, nonzero_s = extra_s + data.sample_bytes * local_s, nonzero_extra_s + data.nonzero_bytes * local_s
+        row_s = extra_s + data.sample_bytes * local_s
+        nonzero_s = nonzero_extra_s + data.nonzero_bytes * local_s
         self.timelines.charge(0.0, 2 * ((end - begin) * row_s + nonzeros * nonzero_s))
 
     def run(
@@ -121,7 +124,8 @@ class MemoryPlace(Place):
             UserError: if the hardware has no cost of kernels, or the model is a view into a shared one.
         """
         whole = model.cold if isinstance(model, SplitModel) else model
-        machine, cost = self._machine, self._machine.compute.kernel
+        machine = self._machine
+        cost = self._machine.compute.kernel
         if cost is None:
             raise UserError(
                 "hardware.compute must have the cost of native kernels (nonzero_s): choose a hardware/compute that has "
@@ -154,7 +158,8 @@ class MemoryPlace(Place):
             row_s, row_nonzero_s = machine.models.row_s(self.rank, kernel, samples, whole.nbytes)
             stall_s = machine.models.forgotten_s(self.rank, kernel, whole, samples)
         own = cost.of(kernel)
-        each_s, nonzero_s = own.sample_s + access.delay_s + row_s, own.nonzero_s + row_nonzero_s
+        each_s = own.sample_s + access.delay_s + row_s
+        nonzero_s = own.nonzero_s + row_nonzero_s
         self.timelines.charge(0.0, len(samples) * each_s + nonzeros * nonzero_s + stall_s)
 
     def merge(self, model: torch.Tensor, known: torch.Tensor, common: torch.Tensor, share: float) -> None:
@@ -163,7 +168,8 @@ class MemoryPlace(Place):
         Tensors that fit into the core's cache cost as much per parameter as in a kernel. Larger ones, or all if no
         kernel's cost is known, are read and written at the bandwidth of the socket's memory.
         """
-        engine, models = self._machine.engine, self._machine.models
+        engine = self._machine.engine
+        models = self._machine.models
         if isinstance(self.host_memory, SimulatedHostMemory):
             self.host_memory.stream(6 * model.nbytes)
             with engine.uncharged():
@@ -180,7 +186,8 @@ class MemoryPlace(Place):
 
     def _pass_s(self, model: torch.Tensor) -> float:
         """Return the seconds in which a core reads and writes three tensors like `model`."""
-        memory, cost = self._machine.memory, self._machine.compute.kernel
+        memory = self._machine.memory
+        cost = self._machine.compute.kernel
         assert memory is not None
         if cost is None or 3 * model.nbytes > memory.cache_bytes:
             return 6 * model.nbytes / memory.local_bytes_per_s

@@ -33,19 +33,24 @@ class SimulatedPlace(MemoryPlace):
     """One rank of a simulated machine."""
 
     def __init__(self, machine: Machine, rank: int, device: Device) -> None:
-        self.rank, self.num_workers = rank, machine.num_ranks
+        self.rank = rank
+        self.num_workers = machine.num_ranks
         if machine.memory is not None:
-            self.node, self.num_nodes = machine.memory.socket(rank), machine.memory.num_sockets(machine.num_ranks)
+            self.node = machine.memory.socket(rank)
+            self.num_nodes = machine.memory.num_sockets(machine.num_ranks)
             self.num_memories = machine.memory.sockets
-        self.device, self.on_gpu = torch.device("cpu"), device.streams
+        self.device = torch.device("cpu")
+        self.on_gpu = device.streams
         self.clock = VirtualClock(machine.engine)
         self._machine = machine
         self.finish_s = 0.0  # when the body of `live` ended, also after an error
         self._world = torch_world.RankWorld(machine.fabric, device)
-        self.timelines, self.steps = device, Steps(device, machine.fabric.sent[rank])
+        self.timelines = device
+        self.steps = Steps(device, machine.fabric.sent[rank])
         self._helpers: list[Signal] = []
         self.on_batch: Callable[[int], None] | None = None  # is called with the samples of each batch
-        gpu, hosts = getattr(machine.compute_of(rank), "gpu", None), machine.fabric.hosts
+        gpu = getattr(machine.compute_of(rank), "gpu", None)
+        hosts = machine.fabric.hosts
         if isinstance(device, StreamDevice) and gpu and machine.memory is None and (hosts == hosts[0]).all():
             self.host_memory = SimulatedHostMemory(machine.engine, device, gpu.host_memory_bytes_per_s)
 
@@ -55,7 +60,8 @@ class SimulatedPlace(MemoryPlace):
         Args:
             num_peers: how many first ranks get a default process group, which lasts until their background work ends.
         """
-        engine, store = self._machine.engine, self._machine.store
+        engine = self._machine.engine
+        store = self._machine.store
         group: AbstractContextManager[None] = nullcontext()
         if self.rank < num_peers:
             group = torch_world.default_group(BACKEND, self.rank, num_peers, store)
@@ -80,7 +86,8 @@ class SimulatedPlace(MemoryPlace):
     @property
     @override
     def nodes(self) -> tuple[int, ...]:
-        memory, ranks = self._machine.memory, range(self.num_workers)
+        memory = self._machine.memory
+        ranks = range(self.num_workers)
         return super().nodes if memory is None else tuple(memory.socket(rank) for rank in ranks)
 
     @property
@@ -101,7 +108,8 @@ class SimulatedPlace(MemoryPlace):
 
     @override
     def totals(self) -> dict[str, Any]:
-        fabric, models = self._machine.fabric, self._machine.models
+        fabric = self._machine.fabric
+        models = self._machine.models
         own = {SENT: fabric.sent_bytes[self.rank], THROUGH_HOST: fabric.host_bytes[self.rank]}
         return {key: int(size) for key, size in own.items()} | (models.totals() if models and not self.rank else {})
 
@@ -126,7 +134,8 @@ class SimulatedPlace(MemoryPlace):
     @override
     def background(self, activity: Callable[[], None]) -> None:
         engine = self._machine.engine
-        ended, worker = Signal(), engine.current
+        ended = Signal()
+        worker = engine.current
         self._helpers.append(ended)
 
         def body() -> None:
@@ -254,12 +263,14 @@ class SimulatedPlace(MemoryPlace):
     @contextmanager
     def _computing(self) -> Iterator[None]:
         """Charge this block's torch operators to the current activity. Operators on shared models run in turn."""
-        activity, models = self._machine.engine.current, self._machine.models
+        activity = self._machine.engine.current
+        models = self._machine.models
         activity.pay = spend = partial(self.timelines.charge, 0.0)
         compute = self._machine.compute_of(self.rank)
         activity.measure = compute.meter()
         landing = nullcontext() if models is None else Landing(self._machine.engine, models, self.rank, spend)
-        device, made = self.timelines, self.timelines.memory.seen if self._machine.fake else None
+        device = self.timelines
+        made = self.timelines.memory.seen if self._machine.fake else None
         meter = compute.watch(device.charge, device.read, lambda: activity.uncharged > 0, made)
         can_time_passes = compute.kernel is not None or activity.measure is not None
         passes = allowing_passes(can_time_passes and not compute.streams)

@@ -62,7 +62,10 @@ class Comparison:
     def __init__(
         self, runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str], keeps_alive: object = None
     ) -> None:
-        self._runs, self._skipped, self._metrics, self._kept_alive = runs, skipped, metrics, keeps_alive
+        self._runs = runs
+        self._skipped = skipped
+        self._metrics = metrics
+        self._kept_alive = keeps_alive
 
     @cached_property
     def figures(self) -> dict[str, go.Figure]:

@@ -84,7 +84,8 @@ class _Server:
         code = f"{BEGIN}; from harness.api.server import serve; serve({theirs.fileno()})"
         silent: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
         with theirs:
-            command, kept = [sys.executable, "-u", "-c", code, request], [theirs.fileno()]
+            command = [sys.executable, "-u", "-c", code, request]
+            kept = [theirs.fileno()]
             self._process = subprocess.Popen(command, env=environment, pass_fds=kept, start_new_session=True, **silent)
 
     def end(self) -> None:
@@ -99,7 +100,8 @@ class Forked:
     def __init__(self, connection: Connection, request: str) -> None:
         self._connection = connection
         self.returncode: int | None = None
-        (their_input, our_input), (our_output, their_output) = os.pipe(), os.pipe()
+        their_input, our_input = os.pipe()
+        our_output, their_output = os.pipe()
         self.stdin: IO[bytes] = os.fdopen(our_input, "wb")
         self.stdout: IO[bytes] = os.fdopen(our_output, "rb")
         try:

@@ -65,7 +65,8 @@ def usual_loss(outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
     """Return the mean squared error for floating-point targets, and the cross entropy for classes."""
     loss = nn.functional.mse_loss if targets.is_floating_point() else nn.functional.cross_entropy
     if outputs.dim() > 2 and outputs.shape[:-1] == targets.shape != outputs[:, 0].shape:  # (batch, tokens, classes)
-        outputs, targets = outputs.flatten(0, -2), targets.flatten()
+        outputs = outputs.flatten(0, -2)
+        targets = targets.flatten()
     return loss(outputs, targets)
 
 

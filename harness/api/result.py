@@ -49,9 +49,12 @@ class Result:
 
     def __init__(self, folder: Path, config_dir: str | Path | None = None, keeps_alive: object = None) -> None:
         record = Record(folder)
-        self.folder, self.summary, self.history = folder, record.summary(), record.rows()
+        self.folder = folder
+        self.summary = record.summary()
+        self.history = record.rows()
         self.config: dict[str, Any] = record.manifest().get("config", {})
-        self._config_dir, self._kept_alive = config_dir and str(Path(config_dir).absolute()), keeps_alive
+        self._config_dir = config_dir and str(Path(config_dir).absolute())
+        self._kept_alive = keeps_alive
 
     @cached_property
     def model(self) -> nn.Module:
@@ -83,7 +86,8 @@ class Result:
         return str(self.folder)
 
     def __repr__(self) -> str:
-        name, status = self.summary.get("run/name", self.folder.name), self.summary.get("run/status")
+        name = self.summary.get("run/name", self.folder.name)
+        status = self.summary.get("run/status")
         if status != "finished":
             return f"{name}: {status}, with {len(self.history)} rows in {self.folder}"
         text = io.StringIO()

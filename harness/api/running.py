@@ -62,7 +62,8 @@ def run(
     """
     for each in settings:
         require(isinstance(each, str) and each[:1] != "-", "twinclock.run", 'takes settings such as "seed=1"', each)
-    arguments, temporary = list(settings), None
+    arguments = list(settings)
+    temporary = None
     if _value(settings, "tracking") == "none":  # write to a temporary folder, which lives as long as the result
         temporary = _Temporary()
         arguments += ["tracking=files", f"runs_dir={temporary.name}"]
@@ -96,7 +97,8 @@ def _value(settings: Sequence[str], key: str) -> str | None:
 def in_own_process(task: str, arguments: Sequence[str], quiet: bool) -> dict[str, Any]:
     """Let `harness.api.process` do a "run" or a "tuning" in a new process. Return its result, or raise its error."""
     with TemporaryDirectory(prefix="twinclock-") as folder:
-        file, path = Path(folder, "answer.json"), [os.path.abspath(each) for each in sys.path]
+        file = Path(folder, "answer.json")
+        path = [os.path.abspath(each) for each in sys.path]
         stamp = forking.surroundings(path) if task == "run" else ""
         request = {"task": task, "arguments": arguments, "path": path, "answer": str(file)}
         with _started(json.dumps(request), stamp) as process:
@@ -145,7 +147,8 @@ def _waited_for(process: Process, quiet: bool) -> tuple[int, str]:
 def _relayed(process: Process, quiet: bool) -> str:
     """Print a process's output until the process has ended, and return the end of that output."""
     assert process.stdout is not None
-    decoder, end = codecs.getincrementaldecoder("utf-8")("replace"), ""
+    decoder = codecs.getincrementaldecoder("utf-8")("replace")
+    end = ""
     while chunk := os.read(process.stdout.fileno(), 2**16):
         text = decoder.decode(chunk)
         end = (end + text)[-4000:]

@@ -26,7 +26,8 @@ def serve(descriptor: int) -> NoReturn:
             sys.argv[1] = connection.recv()
             # Ignore Python's warning about forking with threads, which are only numpy's idle ones.
             with as_socket(connection) as line, warnings.catch_warnings(action="ignore"):
-                streams, pid = socket.recv_fds(line, 1, 2)[1], os.fork()
+                streams = socket.recv_fds(line, 1, 2)[1]
+                pid = os.fork()
             if pid == 0:
                 connection.close()
                 _run(*streams)

@@ -41,14 +41,17 @@ def _cached(cpu: int, size: int, name: str) -> Iterator[Constant]:
 def _negative_s(length: int) -> float:
     """Return the seconds to negate a tensor with this many elements."""
     torch.set_num_threads(1)
-    numbers, times = torch.ones(length), min(1000, -(-AT_LEAST // length))
+    numbers = torch.ones(length)
+    times = min(1000, -(-AT_LEAST // length))
     result = torch.empty_like(numbers)
     return warm_s(lambda: [torch.neg(numbers, out=result) for _ in range(times)]) / times
 
 
 def _together(cpus: Sequence[int]) -> Iterator[Constant]:
     """Measure the memory bandwidth of all cores at once, each on its own tensor."""
-    length, barrier, rates = max(AT_LEAST, LARGE // len(cpus)), Barrier(len(cpus)), list[float]()
+    length = max(AT_LEAST, LARGE // len(cpus))
+    barrier = Barrier(len(cpus))
+    rates = list[float]()
 
     def body() -> None:
         torch.set_num_threads(1)

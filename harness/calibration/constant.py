@@ -58,7 +58,9 @@ class Repetitions:
     """Repeats a measurement, and drops repetitions that raise UserError for an impossible result."""
 
     def __init__(self, measure: Callable[[], Iterable[Constant]]) -> None:
-        self._measure, self._rounds, self._refused = measure, list[list[Constant]](), list[UserError]()
+        self._measure = measure
+        self._rounds = list[list[Constant]]()
+        self._refused = list[UserError]()
 
     def add(self) -> None:
         """Measure once more."""

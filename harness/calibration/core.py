@@ -21,7 +21,8 @@ from harness.problems.synthetic import sparse_rows
 SAMPLES, FEATURES, NONZEROS = 200_000, 47_236, 75.0  # rows of 120 MB, a model of 189 KB
 FEWER = 40_000  # the number of samples for models that are larger than a cache
 CHUNK = 8192  # samples per kernel call, as in a usual run
-TRIALS, REPETITIONS = 3, 15
+TRIALS = 3
+REPETITIONS = 15
 SIDE = 1024  # rows and columns of the matrices whose matmul is timed
 LITTLE, LITTLES = 8, 2000  # the elements of the smallest operator; the number of its calls that are timed
 LARGE = 1 << 25  # elements of the largest operator that is timed
@@ -99,7 +100,8 @@ def _passes(kernel: SparseLinearKernel, cases: dict[str, tuple[torch.Tensor, Acc
 def throughput_together(cpus: Sequence[int]) -> float:
     """Return the throughput of a core's two hardware threads together, relative to one thread alone."""
     kernel, cases = _cases()
-    order, times = cases["random"][0], np.zeros((3, TRIALS + 1))
+    order = cases["random"][0]
+    times = np.zeros((3, TRIALS + 1))
     probes.on_cores(cpus[:1], [partial(_time_passes, kernel, order, times[0])])
     probes.on_cores(cpus, [partial(_time_passes, kernel, order, each) for each in times[1:]])
     alone_s, *together_s = np.quantile(times[:, 1:], LOW, axis=1)
@@ -113,7 +115,8 @@ def forgotten_s(cpu: int, cache_bytes: int, line_bytes: int) -> float:
         cache_bytes: the size of that cache. Two models are timed: an eighth of this size, and twice this size.
     """
     order = torch.from_numpy(np.random.default_rng(0).permutation(FEWER).astype(np.int32))
-    seconds, misses = [], []
+    seconds = []
+    misses = []
     for num_features in (cache_bytes // 8 // 4, 2 * cache_bytes // 4):
         kernel = uniform_kernel(FEWER, num_features)
         times = np.zeros(TRIALS + 1)

@@ -22,8 +22,10 @@ VARIABLE = "TWINCLOCK_CALIBRATION_PATIENCE"  # this environment variable multipl
 FIRST_S = 90.0  # the longest measurement takes about 10 s
 FIT_S = 600.0  # the longest fit takes about 30 s with two cores; it simulates more workers if there are more
 # the limit and the usual time for importing torch, which shows how slow this machine is
-START_S, USUAL_START_S = 300.0, 8.0
-LEAST_S, MARGIN = 20.0, 5.0
+START_S = 300.0
+USUAL_START_S = 8.0
+LEAST_S = 20.0
+MARGIN = 5.0
 LOOK_S = 0.25
 MODULE = "harness.calibration.rounds"  # this module imports all measurements
 
@@ -49,7 +51,8 @@ class Deadlines:
     def __init__(self, say: Callable[[str], None] | None = None, starts_workers: bool = False) -> None:
         self._starts_workers = starts_workers
         self.say = say or partial(print, file=sys.stderr)
-        self._patience, self._slowness = _patience(), 1.0
+        self._patience = _patience()
+        self._slowness = 1.0
         self._process: MeasuringProcess | None = None
         self._longest_s: dict[str, float] = {}  # the longest time of each measurement in the current process
         self._missed: set[str] = set()
@@ -89,10 +92,12 @@ class Deadlines:
         """End the process. A later measurement starts a new one."""
         if self._process is not None:
             self._process.kill()
-        self._process, self._longest_s = None, {}
+        self._process = None
+        self._longest_s = {}
 
     def _start(self) -> None:
-        self._process, self._slowness = MeasuringProcess(), 1.0
+        self._process = MeasuringProcess()
+        self._slowness = 1.0
         self._process.folders.append(self._answer(temporary_folder, START_S)[0])
         if self._starts_workers:
             self._answer(partial(_start_server, MODULE), START_S)
@@ -107,7 +112,9 @@ class Deadlines:
     def _answer(self, function: Callable[[], Any], limit_s: float) -> tuple[Any, float]:
         """Return a function's result and the seconds that it took, not counting time suspended by Ctrl-Z."""
         assert self._process is not None
-        connection, begin_s, counted_s = self._process.connection, time.monotonic(), 0.0
+        connection = self._process.connection
+        begin_s = time.monotonic()
+        counted_s = 0.0
         try:
             connection.send(function)
             while not connection.poll(LOOK_S):

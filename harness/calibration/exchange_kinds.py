@@ -19,8 +19,11 @@ class Exchanges:
     """
 
     def __init__(self, bench: Bench, compute: Turn, size_bytes: int) -> None:
-        rank, num_workers = bench.worker.rank, bench.worker.num_workers
-        self._compute, self._peer, self._is_first = compute, rank ^ 1, rank % 2 == 0
+        rank = bench.worker.rank
+        num_workers = bench.worker.num_workers
+        self._compute = compute
+        self._peer = rank ^ 1
+        self._is_first = rank % 2 == 0
         self._part = torch.zeros(size_bytes // 4 // num_workers)
         self._own, self._other = (self._part.repeat(num_workers) for _ in range(2))
 

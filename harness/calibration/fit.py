@@ -74,7 +74,9 @@ def fit(
         start: a typical value of every constant, > 0.
         most: upper bounds for some of the constants.
     """
-    names, cases, scale = [*start], [*model(start)], np.array([*start.values()])
+    names = [*start]
+    cases = [*model(start)]
+    scale = np.array([*start.values()])
     measured = np.array([[each[case] for case in cases] for each in rounds])  # (rounds, cases)
     limits = np.array([(most or {}).get(name, np.inf) for name in names]) / scale
 
@@ -108,7 +110,8 @@ def linear(model: Model, around: Mapping[str, float], usual: Mapping[str, float]
     Args:
         usual: a typical value of each constant, > 0. Finite differences step towards it, so that no bound is exceeded.
     """
-    here_s, slopes = model(around), {}
+    here_s = model(around)
+    slopes = {}
     for name, value in around.items():
         change = NUDGE * usual[name] * (1 if value <= usual[name] else -1)
         there_s = model({**around, name: value + change})

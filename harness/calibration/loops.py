@@ -31,7 +31,9 @@ class Bench:
     """The worker on which benchmark loops run, and its batches."""
 
     def __init__(self, worker: Worker, problem: Problem) -> None:
-        self.worker, self._batches, self._weights = worker, worker.batches(problem, BATCH), torch.zeros(1)
+        self.worker = worker
+        self._batches = worker.batches(problem, BATCH)
+        self._weights = torch.zeros(1)
 
     def take(self, step: Step) -> None:
         """Take a step on the next batch and count it, as an algorithm does."""
@@ -71,7 +73,8 @@ class Loops(Algorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        bench, length = Bench(worker, problem), self.length
+        bench = Bench(worker, problem)
+        length = self.length
         turns = {case: loop(bench) for case, loop in self.loops.items()}
         worker.timing.start_clock()
         for turn in turns.values():

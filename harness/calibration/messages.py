@@ -61,7 +61,8 @@ def _small_steps() -> loops.Loop:
 
 def _variants(kind: str, num_workers: int) -> list[tuple[int, int]]:
     """Return the (size, steps per exchange) pairs that are measured for a kind of exchange."""
-    small, large = SIZES_BYTES[0], SIZES_BYTES[-1]
+    small = SIZES_BYTES[0]
+    large = SIZES_BYTES[-1]
     if kind == "barrier":
         return [(small, 1)]
     if num_workers > 2:

@@ -47,7 +47,8 @@ def fitted(rounds: Sequence[Seconds], passes: Sequence[Pass], compute: Roofline)
     usual_s = float(np.quantile([cost.found.constants["launch_s"] for cost in costs.values()], USUAL))
     for name, cost in costs.items():
         constant = partial(Constant, misfit=cost.found.usual_error)
-        values, spreads = cost.found.constants, cost.found.spreads
+        values = cost.found.constants
+        spreads = cost.found.spreads
         if (more_s := values["launch_s"] - usual_s) > MATTERS * usual_s:
             yield constant(
                 f"operator_launch_s.{name}", more_s, f"on top of the usual {usual_s:.2g} s", spreads["launch_s"]
@@ -84,7 +85,8 @@ class _Cost:
 
     def is_noticed(self, field: str) -> bool:
         """Return whether a constant of `PLAIN` was found to change the time of any call."""
-        found, plain = self._seconds(self.found.constants), self._seconds(self.found.constants | {field: PLAIN[field]})
+        found = self._seconds(self.found.constants)
+        plain = self._seconds(self.found.constants | {field: PLAIN[field]})
         return any(abs(found[case] / plain[case] - 1) > NOTICED for case in found)
 
     def _seconds(self, costs: Mapping[str, float]) -> dict[str, float]:

@@ -33,7 +33,8 @@ def on_cores(cpus: Sequence[int], bodies: Sequence[Callable[[], Any]]) -> None:
     Raises:
         BaseException: the first exception of any body, at once. The other body may spin until this process ends.
     """
-    ends, bound = SimpleQueue[BaseException | None](), threading.Barrier(len(cpus))
+    ends = SimpleQueue[BaseException | None]()
+    bound = threading.Barrier(len(cpus))
 
     def run(cpu: int, body: Callable[[], Any]) -> None:
         try:

@@ -183,7 +183,8 @@ def _loop_times(crew: int, chosen: Set[str]) -> dict[str, float]:
 
 def _on_one_core() -> dict[str, float]:
     """Time the loops without communication on one worker. With two, the time would depend on their time slices."""
-    alone, paired = steps.cases(steps.PLAIN), steps.cases(steps.OPTIMIZER) | messages.step_cases(2)
+    alone = steps.cases(steps.PLAIN)
+    paired = steps.cases(steps.OPTIMIZER) | messages.step_cases(2)
     times = loops.seconds(twins.real(1), alone | paired)
     return times | {case: 2 * times[case] for case in paired}  # the fit simulates these cases on two workers
 

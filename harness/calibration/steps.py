@@ -39,7 +39,8 @@ PHASES = {
     parts.DDP: (DDP, ["own_phase_s.ddp"]),
     parts.PIPELINES: (PIPELINES, [f"own_phase_s.{kind}" for kind in ("pipeline_step", "pipeline_pass", "gpipe_pass")]),
 }
-FORWARD, BACKWARD = "operator_overhead_s", "backward_overhead_s"
+FORWARD = "operator_overhead_s"
+BACKWARD = "backward_overhead_s"
 
 
 def cases(kinds: Kinds) -> dict[str, loops.Loop]:

@@ -35,7 +35,8 @@ def lock_calibration(progress: Progress) -> Iterator[None]:
 
 def seats(machine: RealMachine) -> Iterator[Constant]:
     """Yield the numbers of sockets, cores per socket and cores that workers use. Unequal sockets count as one."""
-    workers, sockets = machine.workers_offered, machine.topology.num_sockets
+    workers = machine.workers_offered
+    sockets = machine.topology.num_sockets
     sockets = 1 if workers % sockets else sockets
     how = f"for the {workers} workers of hardware=cpu"
     yield from (

@@ -20,7 +20,8 @@ from harness.core.worker import Worker
 from harness.environment.system import is_linux
 from harness.problems.base import Problem
 
-MEETINGS, ANSWERS = 50, 15
+MEETINGS = 50
+ANSWERS = 15
 WARM = 16  # the number of warm-up steps, which take longer
 
 
@@ -54,7 +55,8 @@ class Answers(Algorithm):
         # Under `chrt` a computing worker would never give up its core.
         if is_linux() and os.sched_getscheduler(0) in (os.SCHED_FIFO, os.SCHED_RR):
             os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
-        number, answered = torch.zeros(1), threading.Event()
+        number = torch.zeros(1)
+        answered = threading.Event()
         compute = partial(step_kinds.whole(worker, problem), torch.arange(loops.BATCH))
 
         def answer() -> None:
@@ -90,7 +92,8 @@ def found(machine: Hardware) -> Iterator[Constant]:
 def answers() -> Iterator[Constant]:
     """Measure how long a computing worker keeps its background activity from running on its core."""
     measured = twins.measured(twins.real(2), Answers(1.0, 1), twins.small_network(1, steps.UNITS))
-    waits_s, computes_s = measured["waits_s_mean"], measured["computes_s_mean"]
+    waits_s = measured["waits_s_mean"]
+    computes_s = measured["computes_s_mean"]
     how = f"answers take {computes_s:.2g} s from a worker that computes, {waits_s:.2g} s from one that waits"
     yield Constant("protocol.slice_s", max(0.0, computes_s - waits_s), how)
 

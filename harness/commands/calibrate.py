@@ -64,7 +64,8 @@ def _memory(output: Path, name: str) -> int:
     from harness.calibration.files import check_folder, write  # noqa: PLC0415
 
     check_folder(output)  # refuse a bad folder before anything is measured
-    topology, found = read_topology(), list[Constant]()
+    topology = read_topology()
+    found = list[Constant]()
     memory.pairs(topology)
     memory.check_system()
     parts = {"caches and locks": partial(memory.constants, topology)}

@@ -67,7 +67,8 @@ def _fastest(table: Table, kind: str) -> str:
     lines = table.on(kind)
     first = lines[0]
     if first.failed_share == 1:
-        last, name = first.missed_loss, "a loss of" if table.target.metric == LOSS else table.target.metric
+        last = first.missed_loss
+        name = "a loss of" if table.target.metric == LOSS else table.target.metric
         closest = "" if last is None else f"; {described(first.cell)} came closest, with {name} {last:.3g}"
         return f"no run {'held' if any(line.lost for line in lines) else 'reached'} the target{closest}"
     sentence = f"{described(first.cell)}, {_rate(first, table.unit) if table.unit else f'in {_time(first)}'}"
@@ -134,7 +135,8 @@ def _speedup(line: Line) -> str:
 
 def _baseline(table: Table, baseline: Baseline) -> str:
     """Return which sequential setting the rows of a clock are compared with, and how it was chosen."""
-    line, cell = Line(baseline.cell, table.key), baseline.cell
+    line = Line(baseline.cell, table.key)
+    cell = baseline.cell
     sentence = f"{cell.algorithm} on {cell.hardware}"
     if table.key == TARGET:
         sentence += f", in {_time(line)}" if line.time else ", which missed the target"
@@ -153,7 +155,8 @@ def _accuracy(table: Table) -> str:
     rows = _true_twins(table)
     if not rows and (others := _other_machines(table)):
         return f"not checked: {others}"
-    errors, quantity = [row.error for row in rows if row.error], RANKED_BY[table.key]
+    errors = [row.error for row in rows if row.error]
+    quantity = RANKED_BY[table.key]
     if not errors:
         errors = [row.errors["time_per_epoch"] for row in rows if "time_per_epoch" in row.errors]
         quantity = "time per epoch"
@@ -199,7 +202,8 @@ def _common_values(table: Table) -> str:
 def _choice(table: Table) -> str:
     found = choices(table)
     if len(found) == 1:
-        chosen, best = found[0].chosen, found[0].best
+        chosen = found[0].chosen
+        best = found[0].best
         return "it picks the real winner" if chosen is best else f"it picks {chosen.name}, but {best.name} won"
     right = sum(choice.chosen is choice.best for choice in found)
     return f"it picks the real winner in {right} of {len(found)} configurations" if found else ""

@@ -22,7 +22,8 @@ def unequal(first: Sequence[Run], second: Sequence[Run]) -> Iterator[str]:
     if len(first) == len(second) == 1:
         yield from _unequal(first[0], second[0])
         return
-    ours, theirs = _named_runs(first), _named_runs(second)
+    ours = _named_runs(first)
+    theirs = _named_runs(second)
     for name in {**ours, **theirs}:
         if name in ours and name in theirs:
             yield from _unequal(ours[name], theirs[name])

@@ -122,7 +122,8 @@ def _best(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline | None:
 
 def _setting(run: Run) -> tuple:
     """Return the key that identifies a sequential setting, name first. The budget may differ between its seeds."""
-    config, (option, machine, *_) = run.manifest["config"], run.manifest["tags"]
+    config = run.manifest["config"]
+    option, machine, *_ = run.manifest["tags"]
     epochs = config.get("budget", {}).get("epochs") if depends_on_length(config) else None
     return (option, in_brackets(run.name, option), machine, epochs), training(run.manifest)
 
@@ -154,7 +155,8 @@ def is_its_own_measure(run: Run) -> bool:
     """Return whether a run is compared with itself on one worker, like a search, which trains many models."""
     if "search/trials" in run.summary or "ensemble/members" in run.summary:
         return True
-    option, own = run.manifest["tags"][0], run.own_baseline
+    option = run.manifest["tags"][0]
+    own = run.own_baseline
     return own is not None and own.id != run.id and not _is_named(run) and own.manifest["tags"][0] == option != "sgd"
 
 
@@ -162,7 +164,8 @@ def _is_comparable(run: Run, baseline: Run) -> bool:
     """Return whether a run finished with the baseline's target and training set, whose file may have changed."""
     if run.status != "finished" or "perf/samples_per_s" not in run.summary or run.target != baseline.target:
         return False
-    own, other = _epoch_samples(run.summary), _epoch_samples(baseline.summary)
+    own = _epoch_samples(run.summary)
+    other = _epoch_samples(baseline.summary)
     return own is None or other is None or math.isclose(own, other, rel_tol=1e-10)
 
 

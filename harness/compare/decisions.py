@@ -96,7 +96,8 @@ def _choice(rows: Sequence[Row]) -> Choice | None:
         return None
     if any(undecided([row.lines[clock] for row in rows]) for clock in (0, 1)):
         return None
-    chosen, best = pairs[min(simulated)[1]], pairs[min(real)[1]]
+    chosen = pairs[min(simulated)[1]]
+    best = pairs[min(real)[1]]
     regret = chosen[1].time_s / best[1].time_s - 1 if chosen[1].reached else None
     correlation = kendall([(first, second) for _, first, second in pairs]) if len(pairs) > 2 else None
     return Choice(rows, correlation, chosen[0], best[0], regret)

@@ -64,7 +64,8 @@ def errors(twins: Twins) -> dict[str, Error]:
 
 def error(real: Cell, simulated: Cell, measure: Measure) -> Error | None:
     """Return the error of one quantity, over the seeds in which both cells have it; None if there is no such seed."""
-    measured, modelled = by_seed(real, measure), by_seed(simulated, measure)
+    measured = by_seed(real, measure)
+    modelled = by_seed(simulated, measure)
     seeds = sorted(measured.keys() & modelled.keys())
     if not seeds:
         return None
@@ -80,7 +81,8 @@ def undisturbed(cell: Cell, baselines_too: bool = False) -> Cell:
 
 def _error_of(real: Cell, simulated: Cell, name: str) -> Error | None:
     if name == "throughput_speedup":
-        real, simulated = _against_own_baselines(real), _against_own_baselines(simulated)
+        real = _against_own_baselines(real)
+        simulated = _against_own_baselines(simulated)
     if name == "bytes" and period(real) == "epoch":
         real = _as_long_as(simulated, real)
     if name not in COUNTED:
@@ -119,7 +121,8 @@ def causes(twins: Twins) -> dict[str, float]:
     if twins.real is None or twins.simulated is None:
         return {}
     whole = errors(twins).get(f"time_per_{period(twins.real)}")
-    real, simulated = shares(undisturbed(twins.real)), shares(twins.simulated)
+    real = shares(undisturbed(twins.real))
+    simulated = shares(twins.simulated)
     if whole is None or not real or not simulated:
         return {}
     known = [name for name in SHARES if name in real or name in simulated]

@@ -138,7 +138,8 @@ def depends_on_length(config: Mapping[str, Any]) -> bool:
 
 def training(manifest: Mapping[str, Any]) -> frozenset:
     """Return the settings of a run's algorithm and hardware, without how long it trains and how it is evaluated."""
-    own, budget = settings(manifest, "algorithm") | settings(manifest, "hardware"), extent(manifest["config"])
+    own = settings(manifest, "algorithm") | settings(manifest, "hardware")
+    budget = extent(manifest["config"])
     return frozenset(each for each in own.items() if each[0] not in budget)
 
 

@@ -53,7 +53,8 @@ def _fit(num_workers: Sequence[float], speedups: Sequence[float], parameters: in
     """Fit non-negative parameters by least squares on the relative errors of 1 / speedup, which is linear in them."""
     if len(set(num_workers)) <= parameters:
         return None
-    workers, measured = np.asarray(num_workers, float), np.asarray(speedups, float)
+    workers = np.asarray(num_workers, float)
+    measured = np.asarray(speedups, float)
     terms = np.stack([np.ones_like(workers), workers - 1, workers * (workers - 1)], axis=1)[:, :parameters]
     terms *= (measured / workers)[:, None]
     fits = []

@@ -22,7 +22,9 @@ from harness.compare.statistics import Interval, Reach
 from harness.compare.targets import with_uncertainty
 from harness.target import ROUGH, Target, is_rough
 
-TARGET, EPOCH, STEP = "target/time_s", "perf/time_per_epoch_s", "predicted/step_s"
+TARGET = "target/time_s"
+EPOCH = "perf/time_per_epoch_s"
+STEP = "predicted/step_s"
 SCRIPT_STEP, RUN = "perf/step_s", "time/run_s"  # the ranked time of scripts with and without optimizer steps
 RANKED_BY = {TARGET: "time to target", EPOCH: "time per epoch", STEP: "time per step", "": "time"}
 RANKED_BY |= {SCRIPT_STEP: "time per step", RUN: "run time"}
@@ -110,7 +112,8 @@ class Line:
     @property
     def reached(self) -> str:
         """How many runs reached the target, such as "2 of 3 seeds"; "" if all or none did."""
-        found, runs = len(self.cell.values(self.key)), len(self.cell.runs)
+        found = len(self.cell.values(self.key))
+        runs = len(self.cell.runs)
         what = "seeds" if len({run.seed for run in self.cell.runs}) == runs else "runs"
         return f"{found} of {runs} {what}" if 0 < found < runs else ""
 
@@ -210,7 +213,8 @@ class Row:
     @property
     def alias(self) -> str:
         """The simulated twin's name for the algorithm, if it ran the same settings under another name; else ""."""
-        first, last = self.lines[0].cell.algorithm, self.lines[-1].cell.algorithm
+        first = self.lines[0].cell.algorithm
+        last = self.lines[-1].cell.algorithm
         return last if last != first else ""
 
     @cached_property

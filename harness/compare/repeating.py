@@ -43,11 +43,13 @@ def _recorded(run: Run) -> tuple[list[str], Path] | None:
         file = run.directory / ".hydra" / "hydra.yaml"
         check_yaml(text := file.read_text(encoding="utf-8"), str(file))
         hydra = yaml.safe_load(text)["hydra"]
-        sources, overrides = hydra["runtime"]["config_sources"], hydra["overrides"]
+        sources = hydra["runtime"]["config_sources"]
+        overrides = hydra["overrides"]
         found = [f"--config-dir={each['path']}" for each in sources if each["provider"] == "command-line"]
         found += [each for each in overrides["hydra"] if _key(each) == "hydra.searchpath"]
         arguments, folder = [*found, *overrides["task"]], Path(hydra["runtime"]["cwd"])
     except (OSError, LookupError, TypeError, ValueError, yaml.YAMLError):
-        arguments, folder = [], Path()
+        arguments = []
+        folder = Path()
     arguments = run.manifest.get("arguments", arguments)  # a resumed run's arguments are newer than Hydra's copy
     return (arguments, folder) if arguments else None

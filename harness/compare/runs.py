@@ -165,7 +165,8 @@ class Run:
     @property
     def problem(self) -> str:
         """The problem with the settings that vary among the runs read, such as `digits_mlp(target.loss=0.5)`."""
-        label, large = labelled(self.manifest["tags"][2], self.varied.get("problem", "")), self.timed_as
+        label = labelled(self.manifest["tags"][2], self.varied.get("problem", ""))
+        large = self.timed_as
         return f"{label} timed as {large}" if large else label
 
     @property
@@ -254,7 +255,8 @@ def read_run(directory: Path) -> Run | Skipped:
 
 def _refusal(run: Run) -> str:
     """Return why a run cannot be compared; "" if it can."""
-    status, error = run.summary.get("run/status"), run.summary.get("run/error", "")
+    status = run.summary.get("run/status")
+    error = run.summary.get("run/error", "")
     if status == "running":
         return "is still running, or was killed"
     if status in ("failed", "interrupted"):

@@ -27,7 +27,9 @@ def winner_sentence(won: Winner) -> str:
 
 def lead_phrase(won: Winner) -> str:
     """Return how far the winner is ahead of the next cell, and whether that is certain."""
-    first, second, lead = won.first.cell, won.second.cell, won.lead
+    first = won.first.cell
+    second = won.second.cell
+    lead = won.lead
     is_same_machine = (first.hardware, first.num_workers) == (second.hardware, second.num_workers)
     behind = second.algorithm if is_same_machine else described(second)
     behind = f"the disturbed {behind}" if second.is_disturbed else behind

@@ -92,8 +92,10 @@ def ratio(of: Sequence[Sequence[float]], to: Sequence[Sequence[float]]) -> Inter
 
 def unpaired_ratio(of: Sequence[Sequence[float]], to: Sequence[Sequence[float]]) -> Interval:
     """Return the ratio of two geometric means over different seeds, with an interval that combines both intervals."""
-    one, other = geometric_mean(of), geometric_mean(to)
-    value, half = one.value / other.value, math.hypot(*(math.log(each.high / each.value) for each in (one, other)))
+    one = geometric_mean(of)
+    other = geometric_mean(to)
+    value = one.value / other.value
+    half = math.hypot(*(math.log(each.high / each.value) for each in (one, other)))
     return Interval(value, value / _exp(half), value * _exp(half), min(one.size, other.size))
 
 
@@ -140,7 +142,8 @@ def student(probability: float, freedom: int) -> float:
     >>> round(student(0.95, freedom=2), 3)
     4.303
     """
-    low, high = 0.0, math.pi / 2
+    low = 0.0
+    high = math.pi / 2
     for _ in range(60):
         middle = (low + high) / 2
         low, high = (middle, high) if _within(middle, freedom) < probability else (low, middle)
@@ -169,7 +172,8 @@ def _reach(size: int) -> float:
 
 
 def _exponential(logarithms: Sequence[float]) -> Interval:
-    mean, size = fmean(logarithms), len(logarithms)
+    mean = fmean(logarithms)
+    size = len(logarithms)
     half = stdev(logarithms) * _reach(size) if size > 1 else math.inf
     return Interval(math.exp(mean), math.exp(mean - half), _exp(mean + half), size)
 

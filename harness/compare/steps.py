@@ -110,7 +110,8 @@ def differences(first: Steps, second: Steps, begin: int) -> tuple[Difference, li
         together with unnamed time.
     """
     end = min(first.complete, second.complete)
-    ours, others = first.times_s(begin, end), second.times_s(begin, end)
+    ours = first.times_s(begin, end)
+    others = second.times_s(begin, end)
     found = [Difference(kind, ours.get(kind, 0.0), others.get(kind, 0.0)) for kind in {**ours, **others}]
     found.sort(key=lambda each: -abs(each.seconds))
     whole = next(each for each in found if each.kind == WHOLE)

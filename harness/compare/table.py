@@ -182,8 +182,10 @@ def _ranking(table: Table) -> Grid:
 
 
 def _line(row: Row, line: Line, table: Table, unit: str, is_undecided: bool) -> dict[str, str]:
-    rank, is_first_clock = str(line.rank or ""), line.cell.kind == table.rows[0].lines[0].cell.kind
-    metric, batch = table.target.metric, None if line.is_primitive else global_batch(line.cell.runs[0])
+    rank = str(line.rank or "")
+    is_first_clock = line.cell.kind == table.rows[0].lines[0].cell.kind
+    metric = table.target.metric
+    batch = None if line.is_primitive else global_batch(line.cell.runs[0])
     is_another_machine = line is row.simulated and row.is_another_machine
     return {
         "#": rank if is_first_clock else "",

@@ -88,7 +88,8 @@ def _target(wanted: Wanted, own: Target, option: str) -> Target:
     """
     if isinstance(wanted, Target) and wanted.level is not None:
         return wanted
-    match, level = _TYPED.fullmatch(str(wanted).strip()), math.nan
+    match = _TYPED.fullmatch(str(wanted).strip())
+    level = math.nan
     with suppress(ValueError):
         level = float(match[3]) if match else level
     if match is None or not math.isfinite(level):

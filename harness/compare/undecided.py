@@ -29,7 +29,8 @@ class Undecided:
     @property
     def settings(self) -> list[str]:
         """The settings with which the cell's runs last until the target, or longer than any run of the leader."""
-        cell, config = self.line.cell, self.line.cell.runs[0].manifest["config"]
+        cell = self.line.cell
+        config = self.line.cell.runs[0].manifest["config"]
         budget_s = MARGIN * max(*self.leader.cell.values(TARGET), *cell.values(TARGET), self.stopped_s)
         if _can_end_early(cell.runs[0]):
             budget = {"seconds": _rounded_up(budget_s), "until_target": "true"}
@@ -57,7 +58,8 @@ def undecided(lines: Sequence[Line]) -> list[Undecided]:
     leader, *others = sorted(lines, key=lambda line: line.rank)
     if leader.key != TARGET or leader.time is None or leader.failed_share == 1:
         return []
-    leader_s, runs = leader.time.value, [run for line in lines for run in line.cell.runs]
+    leader_s = leader.time.value
+    runs = [run for line in lines for run in line.cell.runs]
     if not (short := {run.directory for run in runs if _is_short(run, leader_s)}):
         return []
     decided = {_training(run) for run in runs if run.directory not in short}

@@ -104,7 +104,8 @@ def numeric_columns(
 
 def _readings(table: "Columns", name: str, decimal: str, required: bool) -> dict[str, np.ndarray]:
     """Return a column's values in each decimal style that fits all its cells; empty for a column of text."""
-    cells, decimal = table.cells[name], "point" if name in table.typed else decimal
+    cells = table.cells[name]
+    decimal = "point" if name in table.typed else decimal
     with suppress(ValueError):  # NumPy is many times faster on a column that plainly has decimal points
         values = np.where(cells == "", "nan", cells).astype(np.float64)
         has_points = any("." in cell and np.isinf(number(cell, "comma")) for cell in cells[:100].tolist())
@@ -128,7 +129,8 @@ def _readings(table: "Columns", name: str, decimal: str, required: bool) -> dict
 
 def _are_codes(name: str, numbers: np.ndarray, others: np.ndarray) -> bool:
     """Return whether a column's mix of integers and texts is ids or categories, rather than numbers with mistakes."""
-    distinct, counts = set(numbers.tolist()), Counter(others.tolist())
+    distinct = set(numbers.tolist())
+    counts = Counter(others.tolist())
     if not counts or not all(map(str.isdecimal, distinct)):
         return False
     # an id column by its name, or a few categories such as 0, 1, 2, 3+

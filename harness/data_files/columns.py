@@ -69,7 +69,8 @@ class Columns(NamedTuple):
         Raises:
             UserError: if there is no such column.
         """
-        by_folded, found = {folded(name): name for name in reversed(self.cells)}, []
+        by_folded = {folded(name): name for name in reversed(self.cells)}
+        found = []
         for each in typed:
             name = each if each in self.cells else by_folded.get(folded(each))
             count = len(self.header)
@@ -113,7 +114,8 @@ def _of_csv(path: Path, lines: Iterator[str], start: Start, has_title: bool) -> 
     header = start.cells if start.is_header else [*map(str, range(len(start.cells)))]
     named = _named(path, header)
     cells, ends = read_cells(path, lines, start, width=max(named.values()) + 1)
-    width, first = cells.shape[1], f"line {start.skipped + 1} of {path}"
+    width = cells.shape[1]
+    first = f"line {start.skipped + 1} of {path}"
     if start.is_header:
         notices = (
             [] if start.is_plain else [f"{first} is taken as the header: set problem.header=false if it is a sample"]
@@ -132,8 +134,11 @@ def _of_frame(path: Path, frame: "pd.DataFrame", counted: str) -> Columns:
 
     if frame.empty:
         raise UserError(f"{path} has no rows: export it again")
-    header, columns = texts(frame.columns.to_flat_index().to_numpy(object)).tolist(), {}
-    named, values, typed = _named(path, header), frame.to_numpy(object), set()
+    header = texts(frame.columns.to_flat_index().to_numpy(object)).tolist()
+    columns = {}
+    named = _named(path, header)
+    values = frame.to_numpy(object)
+    typed = set()
     is_missing = isna(values)
     values = np.where(is_missing, "", values)
     for name, i in named.items():

@@ -32,7 +32,8 @@ def read_cells(path: Path, lines: Iterator[str], start: Start, width: int) -> tu
     rows = islice(_checked(path, lines, separator, start, width), int(start.is_header), None)
     options = {"header": None, "usecols": range(width), "dtype": object, "na_filter": False, "low_memory": False}
     options |= {"skipinitialspace": True, "skip_blank_lines": False}
-    chunks, ends = [], []
+    chunks = []
+    ends = []
     while chunk := [*islice(rows, max(_CHUNK_ROWS, _CHUNK_CELLS // width))]:
         text = "".join(row for _, row in chunk).encode()
         values = pd.read_csv(io.BytesIO(text), sep=separator, **options).to_numpy()
@@ -47,7 +48,8 @@ def read_cells(path: Path, lines: Iterator[str], start: Start, width: int) -> tu
         check_room(path, 2 * len(chunks) * chunks[0].nbytes)
     if not sum(map(len, ends)):
         raise UserError(f"{path} has a header and no rows: export it again")
-    cells, numbers = np.concatenate(chunks), np.concatenate(ends)
+    cells = np.concatenate(chunks)
+    numbers = np.concatenate(ends)
     totals = (row for row, cell in enumerate(cells[:, 0].tolist()) if cell.lower().rstrip(":") in _TOTALS)
     if next(totals, None) == len(cells) - 1:
         raise UserError(f"{path} line {numbers[-1]} is a total, not a sample: delete it")
@@ -65,7 +67,8 @@ def _checked(path: Path, lines: Iterator[str], separator: str, start: Start, wid
     This check is needed because pandas would pad short rows, join the rows between two stray quotes, and report no line
     numbers.
     """
-    end, length = start.skipped, len(start.cells)
+    end = start.skipped
+    length = len(start.cells)
     for line in lines:
         if '"' not in line and line.count(separator) == length - 1:
             yield (end := end + 1), line

@@ -66,7 +66,9 @@ def read_json(path: Path, head: Sequence[str], lines: Iterable[str]) -> tuple["p
 
     is_array = re.match(r"\s*\[\s*\{", "".join(head[:10]))
     parsed = ((number, _parsed(path, line, number)) for number, line in enumerate(lines, start=1) if line.strip())
-    counted, rows, names = "row" if is_array else "line", {}, set[str]()
+    counted = "row" if is_array else "line"
+    rows = {}
+    names = set[str]()
     for number, row in enumerate(_parsed(path, "".join(lines), 1), start=1) if is_array else parsed:
         if not isinstance(row, dict):
             raise UserError(f'{path} {counted} {number} is not a JSON object: write each row as {{"name": value, ...}}')
@@ -84,5 +86,6 @@ def _parsed(path: Path, text: str, first_line: int) -> Any:
     try:
         return json.loads(text.rstrip())
     except (ValueError, RecursionError) as error:
-        line, reason = first_line + getattr(error, "lineno", 1) - 1, getattr(error, "msg", "it is too long or deep")
+        line = first_line + getattr(error, "lineno", 1) - 1
+        reason = getattr(error, "msg", "it is too long or deep")
         raise UserError(f"{path} line {line} is not JSON ({reason}): write one whole object in each line") from error

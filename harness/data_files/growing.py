@@ -24,13 +24,16 @@ class Growing:
     """
 
     def __init__(self, path: Path, dtypes: Mapping[str, type]) -> None:
-        self._path, self._share, self._checked = path, 0.0, 0.0
+        self._path = path
+        self._share = 0.0
+        self._checked = 0.0
         self._arrays: dict[str, np.ndarray] = {name: np.empty(0, dtype) for name, dtype in dtypes.items()}
         self._filled = dict.fromkeys(dtypes, 0)
 
     def end(self, name: str, room: int) -> np.ndarray:
         """Return the unfilled end of an array, with room for at least `room` elements. Call `fill` after writing."""
-        array, filled = self._arrays[name], self._filled[name]
+        array = self._arrays[name]
+        filled = self._filled[name]
         if len(array) < filled + room:
             promised = int(_SPARE * filled / self._share) if self._share else 0
             self._arrays[name] = np.empty(max(promised, filled) + room, array.dtype)

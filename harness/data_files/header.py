@@ -97,7 +97,8 @@ def find_start(path: Path, head: Sequence[str], label: str, header: bool | None)
 def _rows(head: Sequence[str], separator: str) -> list[Start]:
     """Return the rows that have several cells with this separator."""
     lines, delimiter = ([*map(tabbed, head)], "\t") if separator == BLANKS else (head, separator)
-    rows, skipped = [], 0
+    rows = []
+    skipped = 0
     while skipped < len(lines):
         reader = csv.reader(lines[skipped:], delimiter=delimiter, skipinitialspace=True)
         with suppress(csv.Error):
@@ -115,7 +116,8 @@ def _likeliest_table(rows: dict[str, list[Start]]) -> list[Start]:
         tables.append([*dropwhile(lambda row: _filled(row) == 1, (row for row in some if len(row.cells) == width))])
 
     def merit(table: list[Start]) -> tuple[bool, float, int]:
-        separator, cells = table[0].separator, [cell for row in table[-5:] for cell in _ends(row.cells)]
+        separator = table[0].separator
+        cells = [cell for row in table[-5:] for cell in _ends(row.cells)]
         numbers: float = sum(len(cell) < 40 and bool(_NUMBER.fullmatch(cell)) for cell in cells)
         if separator == BLANKS:  # splitting at blanks also finds numbers inside texts, so these numbers count little
             has_commas = any("," in cell for cell in cells)  # then splitting at commas gives as many numbers
@@ -190,10 +192,14 @@ def _check_position(path: Path, row: Start, label: str, header: bool | None) -> 
 
 def _evidence(row: Start, below: list[Start]) -> _Evidence:
     others = (_ends(each.cells[: len(row.cells)]) for each in below if each.cells != row.cells)
-    names, numbers, outliers, repeated = 0, [], 0, set()
+    names = 0
+    numbers = []
+    outliers = 0
+    repeated = set()
     for cell, *column in islice(zip_longest(_ends(row.cells), *others, fillvalue=""), _COMPARED):
         values = [value for value in map(_value, column) if not math.isnan(value)]
-        low, high = min(values, default=math.inf), max(values, default=math.inf)
+        low = min(values, default=math.inf)
+        high = max(values, default=math.inf)
         if math.isfinite(own := _value(cell)):
             numbers.append(own)
             outliers += len(values) >= 3 and high < math.inf and not 2 * low - high <= own <= 2 * high - low

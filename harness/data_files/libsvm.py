@@ -100,7 +100,8 @@ def _parse_text(path: Path) -> Arrays:
             raise _refusal(path, block, wrong)
         new = end - nonzeros
         arrays.fill(block.share, labels=new_rows, indptr=new_rows, indices=new, values=new)
-        rows, nonzeros = rows + new_rows, end
+        rows = rows + new_rows
+        nonzeros = end
         if rows > MOST:
             raise UserError(f"{path} has more than {MOST:,} rows: use fewer rows")
     if not nonzeros:
@@ -111,7 +112,8 @@ def _parse_text(path: Path) -> Arrays:
 def _refusal(path: Path, block: Block, at: int) -> UserError:
     """Return the error for a line that is not LIBSVM text, with the reason."""
     line = block.line + block.text.count(b"\n", 0, at)
-    before, word = block.text[:at].rpartition(b"\n")[2], block.text[at:].split(maxsplit=1)[0][:60].decode()
+    before = block.text[:at].rpartition(b"\n")[2]
+    word = block.text[at:].split(maxsplit=1)[0][:60].decode()
     index = word.partition(":")[0]
     rule = "must be like 3:0.5, a feature and its value" if before.strip() else "must begin with one label, such as +1"
     if re.fullmatch(r"\d+:[-+]?\d*,\d+", word):

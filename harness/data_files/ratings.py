@@ -47,7 +47,9 @@ def _parse(path: Path) -> Arrays:
 
 def _read_integer_ids(path: Path, form: Layout) -> tuple[Ratings, None, str] | None:
     """Read ratings with integer ids quickly by NumPy, with examples of numbers with commas; None if that fails."""
-    arrays, rows, with_commas = Growing(path, _COLUMNS), 0, []
+    arrays = Growing(path, _COLUMNS)
+    rows = 0
+    with_commas = []
     for block in blocks(path):
         text = block.text.decode()
         if form.separator != ",":

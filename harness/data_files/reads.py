@@ -97,7 +97,8 @@ def _hook(event: str, arguments: tuple) -> None:
     if event not in _KINDS or (event == "open" and arguments[2] & (os.O_WRONLY | os.O_CREAT)):
         return
     with suppress(OSError, TypeError, ValueError):  # for example, a file descriptor in place of a path
-        path, kind = os.path.abspath(os.fsdecode(arguments[0] or ".")), _KINDS[event]
+        path = os.path.abspath(os.fsdecode(arguments[0] or "."))
+        kind = _KINDS[event]
         path = source_from_cache(path) if path.endswith(".pyc") else path
         entry = f"{kind}:{path}"
         if entry not in _first and not path.startswith(VOLATILE) and _is_for_user(sys._getframe(1), path):
@@ -108,7 +109,8 @@ def _hook(event: str, arguments: tuple) -> None:
 def _is_for_user(frame: FrameType | None, path: str) -> bool:
     """Return whether the innermost caller outside of libraries is the user's code, or builds the user's objects."""
     while frame:
-        module, file = str(frame.f_globals.get("__name__")), frame.f_code.co_filename
+        module = str(frame.f_globals.get("__name__"))
+        file = frame.f_code.co_filename
         package = module.partition(".")[0]
         if file.startswith(("<frozen importlib", _FINDERS)) and not path.endswith(".py"):
             return False  # the import system's search, or a library's own setup

@@ -49,7 +49,8 @@ def _write(file: BinaryIO, progress: Path, parts: Iterable[Part], most_bytes: in
     due_s = time.monotonic() + SAVE_S
     for part in islice(parts, count, None) if size != most_bytes else ():
         content = part()
-        count, size = count + 1, size + file.write(content if most_bytes is None else content[: most_bytes - size])
+        count = count + 1
+        size = size + file.write(content if most_bytes is None else content[: most_bytes - size])
         if size == most_bytes:
             break
         if time.monotonic() >= due_s:

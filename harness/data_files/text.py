@@ -40,7 +40,9 @@ def blocks(path: Path) -> Iterator[Block]:
     Raises:
         UserError: if the file cannot be read.
     """
-    size, line, rest = max(path.stat().st_size, 1), 1, ""
+    size = max(path.stat().st_size, 1)
+    line = 1
+    rest = ""
     with opened(path, errors="replace") as (file, text):
         while part := text.read(_BLOCK):
             whole, end, after = part.rpartition("\n")
@@ -49,7 +51,8 @@ def blocks(path: Path) -> Iterator[Block]:
                 continue
             block = Block((rest + whole + end).encode("ascii", "replace"), line, file.tell() / size)
             yield block
-            line, rest = line + block.text.count(b"\n"), after
+            line = line + block.text.count(b"\n")
+            rest = after
     if rest:
         yield Block(f"{rest}\n".encode("ascii", "replace"), line, 1.0)
 

@@ -27,7 +27,9 @@ def read_text_ids(path: Path, form: Layout) -> tuple[Ratings, list[list[str]], s
         UserError: if a line is not a rating. The message names the first such line.
     """
     seen: tuple[dict[str, int], ...] = {}, {}
-    numbers, values, with_commas = (array("q"), array("q")), array("d"), set()
+    numbers = (array("q"), array("q"))
+    values = array("d")
+    with_commas = set()
     for number, line in _lines(path, form):
         try:
             *ids, rating = _fields(line, form)

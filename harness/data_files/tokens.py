@@ -53,7 +53,8 @@ class Tokens:
         parts = []
         while start < stop:
             index = bisect_right(self._starts, start) - 1
-            shard, count = self.shards[index], min(stop, self._starts[index + 1]) - start
+            shard = self.shards[index]
+            count = min(stop, self._starts[index + 1]) - start
             offset = shard.header_bytes + (start - self._starts[index]) * shard.dtype.itemsize
             parts.append(np.fromfile(shard.path, shard.dtype, count, offset=offset))
             start += count
@@ -70,7 +71,8 @@ def open_shard(path: Path, bits: int | None = None) -> Shard:
         UserError: if the file cannot be read, is truncated, or has an unknown version.
     """
     try:
-        size, header = path.stat().st_size, np.fromfile(path, "<i4", 3).tolist()
+        size = path.stat().st_size
+        header = np.fromfile(path, "<i4", 3).tolist()
     except OSError as error:
         raise UserError(f"{path} cannot be read ({error.strerror}): name a readable file") from error
     if np.array(header, "<i4").tobytes().startswith(np.lib.format.MAGIC_PREFIX):
@@ -100,7 +102,8 @@ def _bits_of(path: Path, size: int) -> int:
     parts = [np.fromfile(path, "<u2", _LOOKED_AT_BYTES // 2, offset=start // 8 * 8) for start in (0, last // 2, last)]
     halves = np.concatenate([part[: len(part) // 4 * 4] for part in parts])
     halves[halves == 0xFFFF] = 0  # the upper halves of negative ids, which are refused later
-    lower, upper = halves[0::2].max(initial=0), halves[1::2].max(initial=0)
+    lower = halves[0::2].max(initial=0)
+    upper = halves[1::2].max(initial=0)
     if not (lower and (upper == 0 or (upper < 16 and lower >= 4096))):
         return 16
     return 32 if halves.reshape(-1, 4)[:, 2:].any() else 64
@@ -128,7 +131,8 @@ def cached_shard(key: str, parts: Iterable[Part], most: int | None = None) -> Sh
     Raises:
         UserError: if the cache cannot be written.
     """
-    path, dtype = cache().absolute() / "tokens" / key, np.dtype("<u4")
+    path = cache().absolute() / "tokens" / key
+    dtype = np.dtype("<u4")
 
     def bytes_of(part: Part) -> bytes:
         return np.array(part() if callable(part) else part, dtype).tobytes()

@@ -7,7 +7,8 @@ class _Flag:
     """Whether an attribute of the class has one of these values."""
 
     def __init__(self, attribute: str, *values: str) -> None:
-        self._attribute, self._values = attribute, values
+        self._attribute = attribute
+        self._values = values
 
     def __get__(self, instance: Any, owner: type) -> bool:
         return getattr(owner, self._attribute) in self._values

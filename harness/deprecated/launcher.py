@@ -48,7 +48,8 @@ def console() -> Console:
 
 def show(simulation: Simulation, host_s: float) -> None:
     """Print where the virtual time went, and how much was sent."""
-    reports, traffic = simulation.reports(), simulation.traffic()
+    reports = simulation.reports()
+    traffic = simulation.traffic()
     virtual_s = max(report.finish_s for report in reports)
     total_s = sum(report.finish_s for report in reports) or 1.0
     shares = {

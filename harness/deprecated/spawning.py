@@ -54,7 +54,8 @@ class Sleeps:
     """
 
     def __init__(self) -> None:
-        self.has_looped, self._lines = False, set[tuple[str, int]]()
+        self.has_looped = False
+        self._lines = set[tuple[str, int]]()
 
     def add(self) -> None:
         """Add the sleep that the calling code has asked for."""

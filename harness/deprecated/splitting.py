@@ -118,9 +118,11 @@ class Shards:
 
 def _indices(parameters: Sequence[DTensor]) -> torch.Tensor:
     """Return the indices of this worker's rows of each parameter. The last workers may have fewer rows, or none."""
-    found, start = [], 0
+    found = []
+    start = 0
     for each in parameters:
-        mesh, rows = each.device_mesh, len(each)
+        mesh = each.device_mesh
+        rows = len(each)
         begin = min(mesh.get_local_rank(mesh.ndim - 1) * -(-rows // mesh.size(-1)), rows)
         first = start + begin * each.shape[1:].numel()
         found.append(torch.arange(first, first + each.to_local().numel()))
@@ -139,8 +141,10 @@ class Chain:
     """
 
     def __init__(self, problem: Layered, stages: Sequence[nn.Module], objective: Loss, micro_batches: int) -> None:
-        self._problem, self._stages = problem, stages
-        self._objective, self._micro_batches = objective, micro_batches
+        self._problem = problem
+        self._stages = stages
+        self._objective = objective
+        self._micro_batches = micro_batches
 
     def run(self, batch: Samples) -> None:
         """Add the gradient of the mean loss over a batch to that of the stages."""

@@ -87,7 +87,8 @@ def bytes_of_batch(problem: Layered, num_workers: int, samples: int, sequence_pa
     """Return what all tensor-parallel workers together send for one batch."""
     if num_workers == 1:
         return 0.0
-    model, plan = shapes_of(problem), problem.tensor_plan()
+    model = shapes_of(problem)
+    plan = problem.tensor_plan()
     inside = sequence_parallel_layers(plan) if sequence_parallel else set()
     passes = _passes(model, problem)
     columns = {id(each.given): each for each in passes if plan.get(each.name) == COLUMN}.values()
@@ -107,7 +108,8 @@ def bytes_of_gradients(problem: Layered, shape: Shape) -> float:
     """Return what all workers together send to average their gradients over the data axis."""
     if shape.data == 1:
         return 0.0
-    model, plan = shapes_of(problem), problem.tensor_plan()
+    model = shapes_of(problem)
+    plan = problem.tensor_plan()
     copies = {name: isinstance(placement(model, plan, name), Replicate) for name, _ in model.named_parameters()}
     sizes = {
         name: parameter.nbytes * (shape.tensor if copies[name] else 1) for name, parameter in model.named_parameters()
@@ -117,12 +119,14 @@ def bytes_of_gradients(problem: Layered, shape: Shape) -> float:
 
 def _edges(model: nn.Module, plan: Mapping[str, str], passes: list[_Pass], inside: set[str], in_parts: bool) -> int:
     """Return the bytes per sample of sharding and gathering the sequence, and of gathering the output."""
-    total, before = 0, False
+    total = 0
+    before = False
     for each in passes:
         if "." not in each.name:
             if before != (each.name in inside):
                 total += each.given.nbytes if before else each.back_bytes
-            before, last = each.name in inside, each
+            before = each.name in inside
+            last = each
     return total + (last.output.nbytes if (before or ends_open(model, plan)) and not in_parts else 0)
 
 

@@ -55,7 +55,8 @@ class Driver:
 
 def find_driver(library: str = "libcuda.so.1") -> Driver | None:
     """Return the NVIDIA driver, or None without one. It lists no GPUs if `cuInit` fails, as on login nodes."""
-    version, count = ctypes.c_int(), ctypes.c_int()
+    version = ctypes.c_int()
+    count = ctypes.c_int()
     try:
         cuda = ctypes.CDLL(library)
         # The CUDA toolkit's stub library fails here.
@@ -69,7 +70,9 @@ def find_driver(library: str = "libcuda.so.1") -> Driver | None:
 
 
 def _gpu(cuda: ctypes.CDLL, number: int) -> Gpu | None:
-    device, name, parts = ctypes.c_int(), ctypes.create_string_buffer(256), (ctypes.c_int(), ctypes.c_int())
+    device = ctypes.c_int()
+    name = ctypes.create_string_buffer(256)
+    parts = (ctypes.c_int(), ctypes.c_int())
     if cuda.cuDeviceGet(ctypes.byref(device), number) or cuda.cuDeviceGetName(name, len(name), device):
         return None
     for part, attribute in zip(parts, _CAPABILITY_ATTRIBUTES, strict=True):
@@ -123,7 +126,8 @@ def _cuda_major(build: str) -> int:
 
 def _supports(build: str, machine: str, gpu: Gpu) -> bool:
     """Return whether a build has kernels of a GPU's major compute capability and at most its minor one."""
-    kernels, capability = KERNELS[build][machine], gpu.capability
+    kernels = KERNELS[build][machine]
+    capability = gpu.capability
     return capability not in INTEGRATED and any(capability // 10 * 10 <= each <= capability for each in kernels)
 
 

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import psutil
 
-GROUPS, PROC = Path("/sys/fs/cgroup"), Path("/proc")
+GROUPS = Path("/sys/fs/cgroup")
+PROC = Path("/proc")
 MEMORY = (("memory.max", "memory.current"), ("memory.limit_in_bytes", "memory.usage_in_bytes"))  # cgroup v2, v1
 UNLIMITED = 1 << 62  # cgroup v1 writes a larger number than this for no limit
 
@@ -58,7 +59,8 @@ def _free() -> Iterator[int]:
         yield from (soft - 1024 * taken for taken in _numbers(PROC / "self/status", "VmSize:"))
     for folder in _groups("memory"):
         for limit, usage in MEMORY:
-            most, used = _numbers(folder / limit), _numbers(folder / usage)
+            most = _numbers(folder / limit)
+            used = _numbers(folder / usage)
             stat = folder / "memory.stat"  # file cache is freed on demand; in cgroup v1, "total" includes subgroups
             cached = _numbers(stat, "total_inactive_file") or _numbers(stat, "inactive_file")
             if most and used:

@@ -14,7 +14,8 @@ from typing import Any, NoReturn
 from harness.environment.torch_versions import REMEDY
 from harness.errors import UserError
 
-_C10D, _NATIVE = "torch.distributed.distributed_c10d", "torch._C._distributed_c10d"
+_C10D = "torch.distributed.distributed_c10d"
+_NATIVE = "torch._C._distributed_c10d"
 NEEDS = {  # feature -> module -> names in it; "old|new" is a name that differs between versions
     "training": {
         "torch": "_C._current_graph_task_id _C.DisableTorchFunction Tensor._is_view Tensor._version",

@@ -18,7 +18,8 @@ def as_sigterm() -> Iterator[None]:
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    heard, outer = list[int](), signal.getsignal(signal.SIGTERM)
+    heard = list[int]()
+    outer = signal.getsignal(signal.SIGTERM)
 
     def handle(number: int, _: FrameType | None) -> None:
         heard.append(number)

@@ -24,7 +24,8 @@ def backward_without_memory(model: nn.Module, losses: Iterable[torch.Tensor], ke
         if (gradient := parameter.grad) is None:  # a custom autograd function has returned no gradient
             return
         some = gradient.to_dense().flatten()[:: 1 + parameter.numel() // kept].clone() if kept else torch.empty(0)
-        found[name], parameter.grad = found[name] + some if name in found else some, None
+        found[name] = found[name] + some if name in found else some
+        parameter.grad = None
 
     model.zero_grad()
     with ExitStack() as hooks:

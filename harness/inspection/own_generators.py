@@ -49,7 +49,9 @@ def reseed_(generators: Sequence[Any]) -> None:
 
 def _reachable(owner: object) -> list[Any]:
     """Return the generators that a breadth-first search finds, in an order that is the same in every process."""
-    found, queue, seen = [], deque([owner]), {id(each): each for each in _GLOBAL}
+    found = []
+    queue = deque([owner])
+    seen = {id(each): each for each in _GLOBAL}
     while queue and len(seen) < _MAX_OBJECTS:
         value: Any = queue.popleft()
         if id(value) in seen or issubclass(type(value), _DATA):

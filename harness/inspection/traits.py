@@ -78,7 +78,8 @@ def trial_pass(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
     Raises:
         UserError: naming a parameter that cannot be trained.
     """
-    parameters, batch_norms = _checked_parameters(model), list[str]()
+    parameters = _checked_parameters(model)
+    batch_norms = list[str]()
 
     def note_batch_norm(name: str, layer: nn.Module, inputs: tuple[torch.Tensor, ...]) -> None:
         if layer.training and inputs[0].numel() == TRIAL_SAMPLES * inputs[0].shape[1]:
@@ -88,8 +89,10 @@ def trial_pass(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
         if isinstance(module, _BatchNorm):
             module.register_forward_pre_hook(partial(note_batch_norm, name))
     has_values = not any(isinstance(each, FakeTensor) for each in parameters.values())
-    generators, buffers = GeneratorStates.now(), ChangedBuffers(model, frozen_too=has_values)
-    writes, gradients = ParameterWrites(parameters), {}
+    generators = GeneratorStates.now()
+    buffers = ChangedBuffers(model, frozen_too=has_values)
+    writes = ParameterWrites(parameters)
+    gradients = {}
     for name, parameter in parameters.items():
         parameter.grad = gradients[name] = _unset_gradient(parameter)
     frozen = {n: each for n, each in model.named_parameters() if n not in parameters and each.layout == torch.strided}

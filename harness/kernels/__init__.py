@@ -25,7 +25,8 @@ def _version() -> str:
     """
     here = Path(__file__).parent
     simulated = here.parents[1] / "hardware" / "simulated"
-    memory, network = simulated / "shared_memory", simulated / "network"
+    memory = simulated / "shared_memory"
+    network = simulated / "network"
     models = [memory / "cache_lines.py", memory / "core_cache.py", *memory.glob("memory_*.py")]
     files = sorted([*here.glob("*.py"), *models, network / "arrays.py"])
     return sha256(b"".join(file.read_bytes() for file in files)).hexdigest()[:16]

@@ -21,7 +21,11 @@ Locking = Literal["none", "atomic", "global_spin", "global_mutex", "per_coordina
 LOCKING: tuple[str, ...] = get_args(Locking)
 
 # offsets of the lock words, each on a cache line of its own
-SPIN, TICKET, SERVING, MUTEX, COORDINATES = 0, 16, 32, 48, 64
+SPIN = 0
+TICKET = 16
+SERVING = 32
+MUTEX = 48
+COORDINATES = 64
 _PROCESS_SHARED = 1  # PTHREAD_PROCESS_SHARED
 _libc = ctypes.CDLL(None)
 

@@ -58,12 +58,15 @@ class DualKernel(OnRows):
     adds_beyond_model: ClassVar[bool] = True  # it also adds to `dual`
 
     def __init__(self, linear: SparseLinearKernel, dual: torch.Tensor) -> None:
-        self.linear, self.rows, self.dual = linear, linear.rows, dual
+        self.linear = linear
+        self.rows = linear.rows
+        self.dual = dual
         self.relative_sample_cost = 18.0 if linear.loss_code == LOGISTIC else 0.0  # Newton steps to a root
 
     @override
     def native(self) -> "_Dual":
-        linear, rows = self.linear, self.rows
+        linear = self.linear
+        rows = self.rows
         parts = (rows.indptr, rows.indices, rows.values, linear.labels, rows.squared_norms, self.dual)
         return _Dual(*(part.numpy() for part in parts), linear.loss_code, 1.0 / (linear.l2 * len(rows)))
 
@@ -83,11 +86,14 @@ class PrimalKernel(OnRows):
     relative_cost = 2.8
 
     def __init__(self, linear: SparseLinearKernel, weights: torch.Tensor) -> None:
-        self.linear, self.rows, self.weights = linear, linear.rows.columns, weights
+        self.linear = linear
+        self.rows = linear.rows.columns
+        self.weights = weights
 
     @override
     def native(self) -> "_Primal":
-        linear, columns = self.linear, self.rows
+        linear = self.linear
+        columns = self.rows
         parts = (columns.indptr, columns.indices, columns.values, linear.labels, columns.squared_norms, self.weights)
         code = linear.loss_code
         return _Primal(*(part.numpy() for part in parts), code, CURVATURE[code], float(linear.l2))
@@ -122,7 +128,8 @@ def logistic_dual(old: float, margin: float, quadratic: float) -> float:
 
     It takes Newton steps on s = log(b / (1 - b)), within an interval around the root that each step narrows.
     """
-    low, high = -margin - quadratic * (1.0 - old), -margin + quadratic * old
+    low = -margin - quadratic * (1.0 - old)
+    high = -margin + quadratic * old
     s = min(max(-margin, low), high)
     for _ in range(60):
         b = 1.0 / (1.0 + math.exp(-s)) if s > -700.0 else 0.0

@@ -31,7 +31,10 @@ class CountingKernel(Kernel):
     name: ClassVar[str] = "counting"
 
     def __init__(self, indptr: torch.Tensor, indices: torch.Tensor, num_coordinates: int, block: int = 1) -> None:
-        self._indptr, self._indices, self._num_coordinates, self.block = indptr, indices, num_coordinates, block
+        self._indptr = indptr
+        self._indices = indices
+        self._num_coordinates = num_coordinates
+        self.block = block
 
     @property
     @override

@@ -24,7 +24,8 @@ from harness.kernels.numbers import Step, add, load
 
 # In nonzeros of the sparse linear kernel on the same core, of an Intel Xeon with AVX-512: a nonzero took 3.0 ns, a
 # rating 11.1, 18.9, 13.8 and 20.2 ns at widths 16, 30, 32 and 64, float32 in the core's caches.
-_ROW_COST, _PARAMETER_COST = 1.5, 0.035
+_ROW_COST = 1.5
+_PARAMETER_COST = 0.035
 _NUMBERS = Step(0.0, False, 0.0)  # the settings with which `load` reads a model of floats
 
 
@@ -42,7 +43,11 @@ class FactorizationKernel(Kernel):
     name: ClassVar[str] = "factorization"
 
     def __init__(self, rows: torch.Tensor, values: torch.Tensor, num_rows: int, width: int, l2: float) -> None:
-        self.rows, self.values, self.num_rows, self.block, self.l2 = rows, values, num_rows, width, l2
+        self.rows = rows
+        self.values = values
+        self.num_rows = num_rows
+        self.block = width
+        self.l2 = l2
         self.rarity = rarity(rows, num_rows).to(values.dtype)
         self.relative_cost = _ROW_COST / width + _PARAMETER_COST  # to find a row, then vector instructions on it
         self._indptr = torch.from_numpy(np.arange(0, rows.numel() + 1, 2))
@@ -114,7 +119,8 @@ def _predict(indices: np.ndarray, weights: np.ndarray, width: int, out: np.ndarr
 def _blocks(indices: np.ndarray, width: int, sample: int) -> tuple[int, int]:
     """Return the positions at which the two rows of an entry begin; unsigned, which avoids a test for negative ones."""
     position = np.uint64(2) * np.uint64(sample)
-    user, item = np.uint32(indices[position]), np.uint32(indices[position + np.uint64(1)])
+    user = np.uint32(indices[position])
+    item = np.uint32(indices[position + np.uint64(1)])
     return np.uint64(user) * width, np.uint64(item) * width
 
 
@@ -127,7 +133,8 @@ def _dot(weights: Any, first: int, second: int, width: int, zero: float, step: S
 
 
 def _ask(kernel, weights, sample):
-    width, line = np.uint64(kernel.width), np.uint64(LINE_BYTES // weights.itemsize)
+    width = np.uint64(kernel.width)
+    line = np.uint64(LINE_BYTES // weights.itemsize)
     first, second = _blocks(kernel.indices, width, sample)
     for k in range(np.uint64(0), width, line):
         prefetch(weights, first + k)
@@ -147,7 +154,8 @@ def _error(kernel, weights, sample, step):
 
 
 def _descend(kernel, weights, sample, slope, step, salt):
-    number, width = kernel.values.dtype.type, np.uint64(kernel.width)
+    number = kernel.values.dtype.type
+    width = np.uint64(kernel.width)
     first, second = _blocks(kernel.indices, width, sample)
     scale = number(step.learning_rate * slope)
     position = np.uint64(2) * np.uint64(sample)
@@ -170,7 +178,8 @@ def _compile_change(weights, first, second, width, scale, first_decay, second_de
 
 def _change_any(weights, first, second, width, scale, first_decay, second_decay, step, salt):
     for k in range(width):
-        left, right = load(weights, first + k, step), load(weights, second + k, step)
+        left = load(weights, first + k, step)
+        right = load(weights, second + k, step)
         add(weights, first + k, -(scale * right + first_decay * left), step, salt)
         add(weights, second + k, -(scale * left + second_decay * right), step, salt)
 
@@ -183,7 +192,8 @@ def _change_floats(weights, first, second, width, scale, first_decay, second_dec
         _change_one_by_one(weights, first, second, width, scale, first_decay, second_decay, step, salt)
         return
     for k in range(width):  # LLVM vectorises this, but not `load` and `add`
-        left, right = weights[first + k], weights[second + k]
+        left = weights[first + k]
+        right = weights[second + k]
         weights[first + k] = left - (scale * right + first_decay * left)
         weights[second + k] = right - (scale * left + second_decay * right)
 

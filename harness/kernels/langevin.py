@@ -36,7 +36,8 @@ class LangevinKernel(OnRows):
     relative_cost = 15.0  # a logarithm and a cosine per nonzero
 
     def __init__(self, linear: SparseLinearKernel, temperature: float) -> None:
-        self.linear, self.rows = linear, linear.rows
+        self.linear = linear
+        self.rows = linear.rows
         self.variance = 2.0 * temperature / len(linear.rows)
 
     @property
@@ -60,7 +61,8 @@ class LangevinKernel(OnRows):
 
     def _by(self, linear: SparseLinearKernel) -> "LangevinKernel":
         other = copy.copy(self)
-        other.linear, other.rows = linear, linear.rows
+        other.linear = linear
+        other.rows = linear.rows
         return other
 
 

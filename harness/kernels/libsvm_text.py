@@ -37,7 +37,9 @@ def parse(
     Returns:
         the number of rows, the number of nonzeros up to their end, and the position of the first error, or -1.
     """
-    at, rows, nonzeros = 0, 0, 0
+    at = 0
+    rows = 0
+    nonzeros = 0
     while at < len(text):
         at = _after_blanks(text, at)
         if text[at] == _LINE_FEED:
@@ -46,7 +48,8 @@ def parse(
         label, end = _number(text, at)
         if end == at or not _is_between(text[end]):
             return rows, before + nonzeros, at
-        begin, at = nonzeros, _after_query(text, _after_blanks(text, end))
+        begin = nonzeros
+        at = _after_query(text, _after_blanks(text, end))
         while text[at] != _LINE_FEED:
             feature, colon = _digits(text, at, _NONE)
             value, end = _number(text, colon + 1) if text[colon] == _COLON else (0.0, colon + 1)
@@ -56,12 +59,15 @@ def parse(
             while place > begin and indices[place - 1] >= feature:  # some programs write unsorted features
                 if indices[place - 1] == feature:
                     return rows, before + nonzeros, at
-                indices[place], values[place] = indices[place - 1], values[place - 1]
+                indices[place] = indices[place - 1]
+                values[place] = values[place - 1]
                 place -= 1
-            indices[place], values[place] = feature, value
+            indices[place] = feature
+            values[place] = value
             nonzeros += 1
             at = _after_blanks(text, end)
-        labels[rows], ends[rows] = label, before + nonzeros
+        labels[rows] = label
+        ends[rows] = before + nonzeros
         rows += 1
     return rows, before + nonzeros, -1
 
@@ -106,15 +112,18 @@ def _digits(text, at, before):
 @inlined
 def _number(text, at):
     """Return a finite decimal number and the position behind it, or the position given if there is none."""
-    begin, is_negative = at, text[at] == _MINUS
+    begin = at
+    is_negative = text[at] == _MINUS
     if is_negative or text[at] == _PLUS:
         at += 1
     digits, end = _digits(text, at, _NONE)
-    count, exponent = end - at, np.int64(0)
+    count = end - at
+    exponent = np.int64(0)
     if text[end] == _POINT:
         digits, fraction_end = _digits(text, end + 1, digits)
         exponent = np.int64(end + 1 - fraction_end)
-        count, end = count - exponent, fraction_end
+        count = count - exponent
+        end = fraction_end
     if count == 0:
         return 0.0, begin
     if text[end] == _SMALL_E or text[end] == _E:

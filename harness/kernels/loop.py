@@ -44,7 +44,8 @@ def run(
     for visit in range(len(samples)):
         prefetch_data(kernel, samples[min(visit + FURTHER_AHEAD, last)])
         ahead = samples[min(visit + AHEAD, last)]
-        sample, own_salt = samples[visit], salt + np.uint64(visit)
+        sample = samples[visit]
+        own_salt = salt + np.uint64(visit)
         if words is None:
             slope = read(kernel, weights, sample, step)
             # prefetch here, since the processor has to wait for the slope anyway

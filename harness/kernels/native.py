@@ -68,7 +68,9 @@ def prefetch(typing_context: Any, array: Any, position: Any) -> Any:
         number = ir.IntType(32)
         kind = ir.FunctionType(ir.VoidType(), [cgutils.voidptr_t, number, number, number])
         function = cgutils.get_or_insert_function(builder.module, kind, "llvm.prefetch.p0")
-        read, keep_in_all_caches, data_cache = number(0), number(3), number(1)
+        read = number(0)
+        keep_in_all_caches = number(3)
+        data_cache = number(1)
         builder.call(function, [address, read, keep_in_all_caches, data_cache])
         return context.get_dummy_value()
 

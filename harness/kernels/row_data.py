@@ -41,7 +41,8 @@ class RowData:
 
     def part(self, first: int, stop: int) -> "RowData":
         """Return rows first .. stop - 1, sharing all memory except that of `indptr`."""
-        begin, end = int(self.indptr[first]), int(self.indptr[stop])
+        begin = int(self.indptr[first])
+        end = int(self.indptr[stop])
         return RowData(
             self.indptr[first : stop + 1] - begin,
             {name: tensor[begin:end] for name, tensor in self.by_nonzero.items()},
@@ -69,7 +70,8 @@ class RowData:
             first: the first of these rows.
         """
         position = int(self.indptr[first]) + self.nonzeros_before(rows, begin)
-        starts, order = self.indptr.numpy(), rows.numpy()[begin:end]
+        starts = self.indptr.numpy()
+        order = rows.numpy()[begin:end]
         _gather_indptr(starts, order, position, target.indptr.numpy()[first + begin : first + end + 1])
         for name, tensor in self.by_nonzero.items():
             _gather_nonzeros(starts, order, tensor.numpy(), position, target.by_nonzero[name].numpy())

@@ -40,7 +40,10 @@ class SparseLinearKernel(OnRows):
     name: ClassVar[str] = "sgd"
 
     def __init__(self, rows: SparseRows, labels: torch.Tensor, loss_code: int, l2: float = 0.0) -> None:
-        self.rows, self.labels, self.loss_code, self.l2 = rows, labels, loss_code, l2
+        self.rows = rows
+        self.labels = labels
+        self.loss_code = loss_code
+        self.l2 = l2
         self.relative_cost = 1.3 if l2 else 1.0
         use_huge_pages(rows.indptr, rows.indices, rows.values)
 
@@ -57,7 +60,8 @@ class SparseLinearKernel(OnRows):
 
     def over(self, data: RowData) -> "SparseLinearKernel":
         """Return the same updates over other rows, with the rarities of its own ones."""
-        other, values = copy.copy(self), data.by_nonzero
+        other = copy.copy(self)
+        values = data.by_nonzero
         other.rarity = self.rarity
         other.rows = SparseRows(data.indptr, values["indices"], values["values"], self.rows.num_features)
         other.labels = data.by_sample["labels"]

@@ -61,7 +61,8 @@ class SparseRows:
         Args:
             places: int64, shape (features,), different numbers below `num_features`.
         """
-        indices, values = places.to(torch.int32)[self.indices], self.values
+        indices = places.to(torch.int32)[self.indices]
+        values = self.values
         if not bool((places.diff() > 0).all()):
             values = values.clone()
             _sort_rows(self.indptr.numpy(), indices.numpy(), values.numpy())
@@ -118,10 +119,15 @@ class SparseRows:
 def dot(indices: np.ndarray, values: np.ndarray, weights: Any, start: int, stop: int, step: Step) -> float:
     """Return x . w of the row from `start` to `stop`, both uint64, in four sums that do not depend on each other."""
     zero = values.dtype.type(0)
-    first, second, third, fourth = zero, zero, zero, zero
+    first = zero
+    second = zero
+    third = zero
+    fourth = zero
     whole = start + (stop - start) // np.uint64(4) * np.uint64(4)
     for p in range(start, whole, np.uint64(4)):
-        q, r, s = p + np.uint64(1), p + np.uint64(2), p + np.uint64(3)
+        q = p + np.uint64(1)
+        r = p + np.uint64(2)
+        s = p + np.uint64(3)
         first += values[p] * load(weights, np.uint32(indices[p]), step)
         second += values[q] * load(weights, np.uint32(indices[q]), step)
         third += values[r] * load(weights, np.uint32(indices[r]), step)
@@ -134,7 +140,8 @@ def dot(indices: np.ndarray, values: np.ndarray, weights: Any, start: int, stop:
 @njit(nogil=True, cache=True)
 def _margins(indptr: np.ndarray, indices: np.ndarray, values: np.ndarray, weights: np.ndarray, out: np.ndarray) -> None:
     for row in range(len(out)):
-        start, stop = np.uint64(indptr[row]), np.uint64(indptr[row + 1])
+        start = np.uint64(indptr[row])
+        stop = np.uint64(indptr[row + 1])
         out[row] = dot(indices, values, weights, start, stop, _NUMBERS)
 
 
@@ -160,7 +167,8 @@ def _divide(indptr: np.ndarray, values: np.ndarray, divisors: np.ndarray, out: n
 def _sort_rows(indptr: np.ndarray, indices: np.ndarray, values: np.ndarray) -> None:
     """Sort each row by its indices, in place."""
     for row in range(len(indptr) - 1):
-        start, stop = indptr[row], indptr[row + 1]
+        start = indptr[row]
+        stop = indptr[row + 1]
         order = np.argsort(indices[start:stop])
         indices[start:stop] = indices[start:stop][order]
         values[start:stop] = values[start:stop][order]

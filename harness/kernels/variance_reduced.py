@@ -37,7 +37,10 @@ class FullGradientKernel(OnRows):
     relative_cost = 1.1
 
     def __init__(self, linear: SparseLinearKernel, snapshot: torch.Tensor, slopes: torch.Tensor) -> None:
-        self.linear, self.rows, self.snapshot, self.slopes = linear, linear.rows, snapshot, slopes
+        self.linear = linear
+        self.rows = linear.rows
+        self.snapshot = snapshot
+        self.slopes = slopes
 
     @override
     def native(self) -> "_Full":
@@ -59,7 +62,10 @@ class VarianceReducedKernel(OnRows):
     relative_cost = 1.6
 
     def __init__(self, linear: SparseLinearKernel, gradient: torch.Tensor, slopes: torch.Tensor) -> None:
-        self.linear, self.rows, self.gradient, self.slopes = linear, linear.rows, gradient, slopes
+        self.linear = linear
+        self.rows = linear.rows
+        self.gradient = gradient
+        self.slopes = slopes
 
     @override
     def native(self) -> "_Reduced":
@@ -113,7 +119,9 @@ def _difference(kernel, weights, sample, step):
 
 def _descend(kernel, weights, sample, slope, step, salt):
     number = kernel.values.dtype.type
-    scale, rate, l2 = number(step.learning_rate * slope), number(step.learning_rate), number(kernel.l2)
+    scale = number(step.learning_rate * slope)
+    rate = number(step.learning_rate)
+    l2 = number(kernel.l2)
     start, stop = row_of(kernel.indptr, sample)
     for position in range(start, stop):
         j = np.uint32(kernel.indices[position])

@@ -151,7 +151,8 @@ class Problem(Component, ABC):
     def to(self, device: torch.device) -> Self:
         """Return the problem with the data that `loss` reads on a device. Its models must be on that device too."""
         self.traits, self.loss_terms  # noqa: B018 - found while the data are on the CPU
-        there, moved = self._data_on(device), copy.copy(self)
+        there = self._data_on(device)
+        moved = copy.copy(self)
         moved.__dict__.update(there)
         return moved
 

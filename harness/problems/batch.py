@@ -33,7 +33,8 @@ class Batch:
 
     def tensor_split(self, parts: int) -> list["Batch"]:
         """Cut the batch as torch cuts a tensor: sizes differ by one at most, larger pieces come first."""
-        batches, start = [], 0
+        batches = []
+        start = 0
         for part in range(parts):
             stop = start + self.size // parts + (part < self.size % parts)
             batches.append(Batch(self.problem, self.problem.part(self.rows, start, stop), stop - start))
@@ -64,7 +65,8 @@ _thread = threading.local()
 @contextmanager
 def read_by(reader: RowReader) -> Iterator[None]:
     """Let a reader answer the calling thread's `Problem.rows_of` until the context ends."""
-    before, _thread.reader = getattr(_thread, "reader", None), reader
+    before = getattr(_thread, "reader", None)
+    _thread.reader = reader
     try:
         yield
     finally:

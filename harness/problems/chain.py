@@ -34,7 +34,9 @@ class LearnedPositions(nn.Module):
 
     def __init__(self, tokens: nn.Module, positions: nn.Module, dropout: nn.Module) -> None:
         super().__init__()
-        self.tokens, self.positions, self.dropout = tokens, positions, dropout
+        self.tokens = tokens
+        self.positions = positions
+        self.dropout = dropout
 
     def forward(self, ids: torch.Tensor) -> torch.Tensor:
         """Map shape (batch, sequence) to (batch, sequence, width)."""
@@ -47,7 +49,8 @@ class DecoderBlock(nn.Module):
 
     def __init__(self, block: nn.Module, arguments: Arguments) -> None:
         super().__init__()
-        self.block, (self._args, self._kwargs) = block, arguments
+        self.block = block
+        self._args, self._kwargs = arguments
 
     def forward(self, hidden: torch.Tensor) -> torch.Tensor:
         """Map shape (batch, sequence, width) to the same shape."""

@@ -53,7 +53,8 @@ def mark_head_(problem: Problem, model: nn.Module) -> None:
 @contextmanager
 def returning_losses(model: nn.Module, targets: Tensor, chunks: Chunks) -> Iterator[None]:
     """Make a model, or its last layers, return per-token losses of shape (batch, context) within this context."""
-    head, found = output_layer(model), list[Tensor]()
+    head = output_layer(model)
+    found = list[Tensor]()
     with ExitStack() as undo:
         own = vars(head).get("forward")
         undo.callback(partial(delattr, head, "forward") if own is None else partial(setattr, head, "forward", own))

@@ -27,7 +27,8 @@ class MeanProbability(nn.Module):
 
     def __init__(self, models: Sequence[nn.Module], dim: int = -1) -> None:
         super().__init__()
-        self.models, self.dim = nn.ModuleList(models), dim
+        self.models = nn.ModuleList(models)
+        self.dim = dim
 
     def forward(self, *inputs: Any, **named: Any) -> torch.Tensor:
         """Call each model with these inputs, and return the log of the mean probabilities."""
@@ -57,10 +58,14 @@ def measure(
         batches: pairs of inputs and classes.
         seen: a callback that gets each batch's scores, shape (labels, classes), and its classes.
     """
-    device, share = next(model.parameters()).device, current_share()
-    loss, right, count = 0.0, 0.0, 0.0
+    device = next(model.parameters()).device
+    share = current_share()
+    loss = 0.0
+    right = 0.0
+    count = 0.0
     for inputs, classes in share.of(batches):
-        scores, wanted = logits_of(model(inputs.to(device))).flatten(0, -2), classes.flatten().to(device)
+        scores = logits_of(model(inputs.to(device))).flatten(0, -2)
+        wanted = classes.flatten().to(device)
         loss += float(cross_entropy(scores, wanted, reduction="sum"))
         right += int((scores.argmax(1) == wanted).sum())
         count += len(wanted)

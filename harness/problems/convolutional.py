@@ -58,7 +58,8 @@ class Residual(nn.Module):
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Map shape (batch, inputs, rows, columns) to (batch, outputs, rows / stride, columns / stride)."""
         change = self.second_norm(self.second(relu(self.first_norm(self.first(x)))))
-        before, behind = self.added // 2, self.added - self.added // 2
+        before = self.added // 2
+        behind = self.added - self.added // 2
         return relu(pad(x[:, :, :: self.stride, :: self.stride], (0, 0, 0, 0, before, behind)) + change)
 
 

@@ -5,7 +5,9 @@ from typing import Any, NamedTuple
 import torch
 from torch import nn
 
-_EMBEDDINGS, _BLOCKS, _HEADS = ("embed_tokens", "wte", "embed_in"), ("layers", "h"), ("lm_head", "embed_out")
+_EMBEDDINGS = ("embed_tokens", "wte", "embed_in")
+_BLOCKS = ("layers", "h")
+_HEADS = ("lm_head", "embed_out")
 _NORMS = "norm", "ln_f", "final_layernorm", "final_layer_norm"
 
 

@@ -26,11 +26,13 @@ _PLAIN_VIEWS = {getattr(torch.ops.aten, name).default for name in ("view", "as_s
 _PLAIN_VIEWS |= {torch.ops.aten.slice.Tensor, torch.ops.aten.transpose.int}
 # These operators return several views.
 _SPLITS = ("aten::split_with_sizes", "aten::split.Tensor", "fsdp::all_gather_copy_in")
-_ITEM, _EACH_SQRT = torch.ops.aten._local_scalar_dense.default, torch.ops.aten._foreach_sqrt.default
+_ITEM = torch.ops.aten._local_scalar_dense.default
+_EACH_SQRT = torch.ops.aten._foreach_sqrt.default
 _FSDP_COPIES = ("split_with_sizes_copy.default", "chunk_cat.default")  # these operators fill existing tensors
 _DEVICE = torch.ops.prim.device.default
 _UNKNOWN: Any = object()
-_UNSAFE_VIEW, _VIEW = torch.ops.aten._unsafe_view.default, torch.ops.aten.view.default
+_UNSAFE_VIEW = torch.ops.aten._unsafe_view.default
+_VIEW = torch.ops.aten.view.default
 
 
 @cache

@@ -119,7 +119,8 @@ def _spelling(file: Path) -> Path | None:
 
 
 def _idx_pair(images: Path, classes: Path) -> Images:
-    pixels, labels = _idx(images, 3), _idx(classes, 1)
+    pixels = _idx(images, 3)
+    labels = _idx(classes, 1)
     if len(pixels) != len(labels) or not len(labels):
         raise UserError(f"{images} has {len(pixels)} images and {classes} {len(labels)} classes: fetch them again")
     return Images(pixels[:, None], labels.long())

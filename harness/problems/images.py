@@ -130,7 +130,8 @@ class ImageClassification(Layered):
 def _scale(images: torch.Tensor, dtype: torch.dtype) -> tuple[torch.Tensor, torch.Tensor]:
     counts = [torch.bincount(channel.flatten(), minlength=256) for channel in images.unbind(1)]
     counted = torch.stack(counts).double()  # (channels, values of a byte)
-    shares, values = counted / counted.sum(1, keepdim=True), torch.arange(256, dtype=torch.float64)
+    shares = counted / counted.sum(1, keepdim=True)
+    values = torch.arange(256, dtype=torch.float64)
     mean = shares @ values  # (channels,)
     deviation = ((values - mean[:, None]).square() * shares).sum(1).sqrt()
     # clamp_min keeps constant channels finite.

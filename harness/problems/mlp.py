@@ -18,7 +18,9 @@ from harness.problems.image_files import digits
 from harness.problems.layered import Layered
 from harness.rules import Count, Natural, ProperFraction
 
-_PIXELS, _CLASSES, _WHITE = 64, 10, 16.0
+_PIXELS = 64
+_CLASSES = 10
+_WHITE = 16.0
 _WIDTH = 64  # the hidden size that is suggested for a model without hidden layers
 
 

@@ -22,7 +22,8 @@ from twinclock_imports.users_modules import is_ours
 if TYPE_CHECKING:
     from harness.problems.base import Problem
 
-CPU, META = torch.device("cpu"), torch.device("meta")
+CPU = torch.device("cpu")
+META = torch.device("meta")
 _SMALL = 1024  # a tensor that is this many times smaller than a large model is computed at once
 
 
@@ -49,7 +50,8 @@ def on_meta(problem: "Problem", seed: int, device: torch.device) -> OnMeta:
 
     No rank watches the model for snapshots, and the random generators are unchanged.
     """
-    facts, build = problem.model_facts, partial(problem.build_model, CPU, seed)
+    facts = problem.model_facts
+    build = partial(problem.build_model, CPU, seed)
     with unwatched(), _disable_current_modes():
         if not facts.why_whole:
             built = deferred(build, hollow_from(problem))
@@ -102,7 +104,8 @@ def _facts(problem: "Problem", recording: Recording | None) -> ModelFacts:
         with recording.active():
             model = problem.build_model(CPU, 0)
     parameters = [*model.parameters()] if isinstance(model, nn.Module) else []
-    sizes, trained = [*map(bytes_of, parameters)], sum(bytes_of(each) for each in parameters if each.requires_grad)
+    sizes = [*map(bytes_of, parameters)]
+    trained = sum(bytes_of(each) for each in parameters if each.requires_grad)
     held = [bytes_of(each) for each in parameters if not (recording and recording.view_of(each))]
     facts = ModelFacts(sum(sizes), trained, max(sizes, default=0))
     is_large = facts.total_bytes >= problem._large_bytes

@@ -57,7 +57,8 @@ def whole_layout(problem: Problem) -> list[Slot]:
 def tied_names(problem: Problem) -> list[str]:
     """Return the alias names of trainable parameters that several modules share."""
     model = model_to_look_at(problem)
-    named, first = model.named_parameters(remove_duplicate=False), dict(model.named_parameters())
+    named = model.named_parameters(remove_duplicate=False)
+    first = dict(model.named_parameters())
     return [name for name, parameter in named if parameter.requires_grad and name not in first]
 
 

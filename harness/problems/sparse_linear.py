@@ -82,7 +82,8 @@ class SparseLinear(NativeLoss):
         super().__post_init__()
         if self.path is None:
             require(self.test_path is None, "problem.test_path", "needs problem.path", self.test_path)
-        nonzeros, most = self.synthetic_nonzeros_per_sample, self.synthetic_features / 2
+        nonzeros = self.synthetic_nonzeros_per_sample
+        most = self.synthetic_features / 2
         rule = f"must be <= synthetic_features / 2 = {most:g}"
         require(nonzeros <= most, "problem.synthetic_nonzeros_per_sample", rule, nonzeros)
 
@@ -144,7 +145,8 @@ class SparseLinear(NativeLoss):
 
     def layout(self, samples: torch.Tensor) -> Layout:
         """Compute the shapes from the row lengths with NumPy, since the simulator charges for torch's operators."""
-        indptr, numbers = self.rows.indptr.numpy(force=True), samples.numpy(force=True)
+        indptr = self.rows.indptr.numpy(force=True)
+        numbers = samples.numpy(force=True)
         nonzeros = int((indptr[numbers + 1] - indptr[numbers]).sum())
         indices, values, offsets, labels = (row.dtype for row in self._first_row)
         size = len(samples)

@@ -61,7 +61,8 @@ def sharing_activations() -> Iterator[None]:
 @contextmanager
 def with_fake_tensors(built: OnMeta, device: torch.device) -> Iterator[nn.Module]:
     """Yield the model with fake parameters. In the block, an operator whose effect would be lost raises an error."""
-    mode, log = FakeTensorMode(allow_non_fake_inputs=True), logging.getLogger(FakeTensor.__module__)
+    mode = FakeTensorMode(allow_non_fake_inputs=True)
+    log = logging.getLogger(FakeTensor.__module__)
     for parameter in built.model.parameters():
         if parameter.is_meta:  # the parameter stays the same object, as with `torch.utils.swap_tensors`
             fake = FakeTensor(mode, parameter.detach(), device).requires_grad_(parameter.requires_grad)

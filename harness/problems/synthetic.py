@@ -106,8 +106,11 @@ def markov_text(num_characters: int, num_words: int, successors: int, seed: int)
     while len(lexicon) < num_words:
         letters = random.integers(ord("a"), ord("z") + 1, random.integers(2, 9))
         lexicon[bytes(letters.astype(np.uint8)).decode()] = None
-    words, follow = list(lexicon), [random.permutation(num_words)[:successors].tolist() for _ in range(num_words)]
-    word, length, text = 0, 0, []
+    words = list(lexicon)
+    follow = [random.permutation(num_words)[:successors].tolist() for _ in range(num_words)]
+    word = 0
+    length = 0
+    text = []
     for choice in random.integers(successors, size=num_characters).tolist():
         word = follow[word][choice]
         text.append(words[word])
@@ -129,7 +132,8 @@ def _draws(chances: np.ndarray, nonzeros: float) -> int:
     The expected number of distinct features is sum 1 - (1 - p)^draws.
     """
     log_miss = np.log1p(-chances)
-    low, high = 0, 1
+    low = 0
+    high = 1
     while -np.expm1(high * log_miss).sum() < nonzeros:
         low, high = high, 2 * high
     while high - low > 1:

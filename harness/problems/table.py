@@ -70,7 +70,9 @@ class Table(MLP):
     @torch.no_grad()
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the loss of both sets, the test accuracy or the test error in the label's own unit, and `metrics`."""
-        device, found, encoded = next(model.parameters()).device, dict[str, float](), self._encoded
+        device = next(model.parameters()).device
+        found = dict[str, float]()
+        encoded = self._encoded
         sets = {"train": encoded.train} | ({"eval": encoded.test} if len(encoded.test[1]) else {})
         for name, (features, labels) in sets.items():
             most = count_tested_samples(self, self.evaluated_samples) if name == "eval" else self.evaluated_samples
@@ -106,5 +108,6 @@ class Table(MLP):
         """A stamp of the files and of how they were read, and the encoded rows."""
         named = {"problem.path": self.path, "problem.test_path": self.test_path}
         files: list[Path] = [find(path, self.download, field) for field, path in named.items() if path]
-        stamps, encoded = [*map(stamp, files)], encode(self, files)
+        stamps = [*map(stamp, files)]
+        encoded = encode(self, files)
         return joined([*stamps, *encoded.choices]), encoded

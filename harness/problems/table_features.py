@@ -52,10 +52,13 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
         UserError: if the files cannot be read, or leave no rows, no features or only one label value to train on.
     """
     reading = read(problem, files)
-    columns, labels, first_rows = reading.columns, reading.labels, len(reading.files[0].lines)
+    columns = reading.columns
+    labels = reading.labels
+    first_rows = len(reading.files[0].lines)
     known = ~np.isnan(labels) if _is_numeric(labels) else np.array([each.lower() not in MISSING for each in labels])
     train, test = _split(problem, np.flatnonzero(known), first_rows)
-    rows, count = np.concatenate([train, test]), len(train)
+    rows = np.concatenate([train, test])
+    count = len(train)
     targets, num_outputs, scale = _targets(problem, labels[rows], count)
     unseen = _check_test_labels(problem, reading, train, test, num_outputs > 1) if problem.test_path else []
     guessed = {
@@ -66,7 +69,8 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     if not used:
         raise UserError(f"{files[0]} has no columns to predict {problem.label} from: check problem.ignore and the file")
     features = _features(used, count, problem.dtype)
-    numeric, task = sum(map(_is_numeric, used)), f"{num_outputs} classes" if num_outputs > 1 else "regression"
+    numeric = sum(map(_is_numeric, used))
+    task = f"{num_outputs} classes" if num_outputs > 1 else "regression"
     kinds = f"{numeric} numeric and {len(used) - numeric} categorical columns"
     notices = [f"problem.label={problem.label}: {task}, from {kinds} of {count:,} training rows"]
     if ids:
@@ -94,7 +98,8 @@ def _split(problem: "Table", rows: np.ndarray, first_rows: int) -> tuple[np.ndar
 
 def _targets(problem: "Table", labels: np.ndarray, count: int) -> tuple[torch.Tensor, int, float]:
     """Return classes or standardised labels, the number of outputs, and the scale. `count` rows are for training."""
-    named, is_numeric = f"problem.label={problem.label}", _is_numeric(labels)
+    named = f"problem.label={problem.label}"
+    is_numeric = _is_numeric(labels)
     if len(set(labels[:count].tolist())) < 2:
         raise UserError(f"{named} has no two different values in {count:,} training rows: name another column")
     classes, index = np.unique(labels, return_inverse=True) if is_numeric else numbered_texts(labels)
@@ -114,7 +119,8 @@ def _check_test_labels(
     problem: "Table", reading: Reading, train: np.ndarray, test: np.ndarray, has_classes: bool
 ) -> list[str]:
     """Refuse a test file with classes that the training file lacks; only warn if they are few and rare."""
-    (table, other), labels = reading.files, reading.labels
+    table, other = reading.files
+    labels = reading.labels
     if not len(test):
         raise UserError(f"{other.path} has no row with a label: name a test file with labels, or none")
     classes = set(labels[train].tolist())
@@ -124,7 +130,8 @@ def _check_test_labels(
         return []
     spellings = set() if _is_numeric(labels) else {*map(_spelling, classes)}
     misspelt = [row for row in unseen if spellings and _spelling(labels[row]) in spellings]
-    row, shown = (misspelt or unseen)[0], "{:g}".format if _is_numeric(labels) else repr
+    row = (misspelt or unseen)[0]
+    shown = "{:g}".format if _is_numeric(labels) else repr
     found = f"{other.place(row - len(table.lines))} has the label {shown(labels[row])}, which {table.path} lacks"
     if misspelt or len(unseen) > _RARE * len(test):
         fix = f"use its labels, {listed(map(shown, sorted(classes)))}"
@@ -147,7 +154,8 @@ def _similar_classes(labels: np.ndarray) -> list[str]:
 
 def _features(columns: list[np.ndarray], count: int, dtype: str) -> torch.Tensor:
     """Return the features: standardised numbers, flags for missing numbers, and one-hot categories."""
-    dense, codes = [], []
+    dense = []
+    codes = []
     for values in columns:
         if _is_numeric(values):
             dense += [_standardised(values, count), *([np.isnan(values)] if np.isnan(values[:count]).any() else [])]

@@ -49,7 +49,8 @@ def transformers_plan(model: nn.Module) -> dict[str, str]:
 
 def decoder_plan(model: nn.Module) -> dict[str, str]:
     """Return `transformers_plan`, plus a split vocabulary and, where the blocks allow it, sequence parallelism."""
-    plan, names = transformers_plan(model), decoder_names(model)
+    plan = transformers_plan(model)
+    names = decoder_names(model)
     if not plan or names is None:
         return plan
     modules = dict(model.named_modules())

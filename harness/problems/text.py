@@ -50,7 +50,8 @@ class CharacterTransformer(LanguageModel):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        rule, successors = f"must be <= synthetic_words = {self.synthetic_words}", self.synthetic_successors
+        rule = f"must be <= synthetic_words = {self.synthetic_words}"
+        successors = self.synthetic_successors
         require(successors <= self.synthetic_words, "problem.synthetic_successors", rule, successors)
 
     @property

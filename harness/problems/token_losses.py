@@ -90,7 +90,8 @@ def _sums(logits: Tensor, own: Tensor, top: Tensor) -> Tensor:
 
 def _gradient(logits: Tensor, own: Tensor, top: Tensor, of_sums: Tensor) -> Tensor:
     """Return the gradient of the logits, given the gradient of `_sums`."""
-    elsewhere, (of_rest, of_found) = (own < 0) | (own >= logits.shape[1]), of_sums.to(top.dtype)
+    elsewhere = (own < 0) | (own >= logits.shape[1])
+    of_rest, of_found = of_sums.to(top.dtype)
     gradient = (logits - top[:, None]).exp_().mul_(of_rest[:, None])
     gradient.scatter_add_(1, own.masked_fill(elsewhere, 0)[:, None], of_found.masked_fill(elsewhere, 0)[:, None])
     return gradient.to(logits.dtype)
@@ -118,7 +119,9 @@ class _OfHidden(torch.autograd.Function):
     def forward(
         ctx: Any, hidden: Tensor, weight: Tensor, bias: Tensor | None, own: Tensor, chunks: Chunks
     ) -> tuple[Tensor, Tensor]:
-        weights, sums, tops = _cast(hidden, weight, bias), [], []
+        weights = _cast(hidden, weight, bias)
+        sums = []
+        tops = []
         for rows, targets in zip(hidden.split(chunks.tokens), own.split(chunks.tokens), strict=True):
             logits = chunks.rescaling.rescaled(linear(rows, *weights))
             tops.append(_top(logits, chunks.in_float32))
@@ -132,8 +135,10 @@ class _OfHidden(torch.autograd.Function):
     @staticmethod
     @override
     def backward(ctx: Any, of_sums: Tensor, _: Tensor) -> tuple[Tensor | None, ...]:
-        (hidden, weight, bias, own, top), chunks = ctx.saved_tensors, ctx.chunks
-        weights, wanted = _cast(hidden, weight, bias), zip((hidden, weight, bias), ctx.needs_input_grad, strict=False)
+        hidden, weight, bias, own, top = ctx.saved_tensors
+        chunks = ctx.chunks
+        weights = _cast(hidden, weight, bias)
+        wanted = zip((hidden, weight, bias), ctx.needs_input_grad, strict=False)
         of_hidden, of_weight, of_bias = (torch.zeros_like(each) if needed else None for each, needed in wanted)
         for first in range(0, len(hidden), chunks.tokens):
             rows = slice(first, first + chunks.tokens)

@@ -109,7 +109,8 @@ class Attention(nn.Module):
         length = query.shape[2]
         own = slice(length) if self.positions_of is None else self.positions_of(length, device=x.device)
         cosine, sine = self.rotation[:, own]  # (T, S / 2) each
-        query, key = _rotated(query, cosine, sine), _rotated(key, cosine, sine)
+        query = _rotated(query, cosine, sine)
+        key = _rotated(key, cosine, sine)
         mixed = scaled_dot_product_attention(query, key, value, is_causal=True, enable_gqa=True)
         return self.output(mixed.transpose(1, 2).flatten(2))
 
@@ -214,7 +215,8 @@ def _norm(sizes: Sizes, dtype: torch.dtype) -> nn.RMSNorm:
 
 def _rotation(sizes: Sizes, dtype: torch.dtype, device: torch.device) -> torch.Tensor:
     """Return cosine and sine of every position's angles, in float32 at least, shape (2, context, head size / 2)."""
-    half, dtype = sizes.head_size // 2, torch.promote_types(dtype, torch.float32)
+    half = sizes.head_size // 2
+    dtype = torch.promote_types(dtype, torch.float32)
     if device.type == "meta":  # skip the values, which take seconds for a million positions
         return torch.empty(2, sizes.context, half, dtype=dtype, device=device)
     speeds = sizes.rotary_base ** -(torch.arange(half, dtype=torch.float64) / half)

@@ -62,7 +62,8 @@ def cached_on_problem(function: Function) -> Function:
 
     @wraps(function)
     def cached(problem: "Problem", *arguments: Any) -> Any:
-        results, key = trial_results(problem), (function.__name__, *arguments)
+        results = trial_results(problem)
+        key = (function.__name__, *arguments)
         if key not in results:
             results[key] = function(problem, *arguments)
         return results[key]

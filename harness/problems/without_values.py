@@ -30,7 +30,8 @@ def _class_without_values(kind: Any) -> Any:
     class WithoutValues(kind):
         """The same problem with fake tensors in place of its weights and its rows."""
 
-        is_fake, kernel = True, None
+        is_fake = True
+        kernel = None
 
         def build_model(self, device: torch.device, seed: int) -> nn.Module:
             if device.type == "meta":
@@ -67,7 +68,8 @@ def _class_without_values(kind: Any) -> Any:
             with _disable_current_modes():
                 return super().gather(torch.zeros(1, dtype=torch.int32))
 
-    WithoutValues.__module__, WithoutValues.__name__ = kind.__module__, kind.__name__
+    WithoutValues.__module__ = kind.__module__
+    WithoutValues.__name__ = kind.__name__
     WithoutValues.__qualname__ = f"{kind.__qualname__} without values"
     return WithoutValues
 

@@ -57,7 +57,8 @@ def differences(then: Mapping[str, Any], now: Mapping[str, Any], path: str = "")
     Components' classes are compared only if both configurations name them, and under their current names.
     """
     for key in {**now, **then}:
-        old, new = then.get(key), now.get(key)
+        old = then.get(key)
+        new = now.get(key)
         if isinstance(old, Mapping) and isinstance(new, Mapping):
             yield from differences(old, new, f"{path}{key}.")
         elif old != new and (key != "_target_" or (old and new and current_name(old) != current_name(new))):

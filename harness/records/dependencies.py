@@ -45,7 +45,8 @@ class Dependencies:
     """
 
     def __init__(self, components: Sequence[Any], runs_dir: Path) -> None:
-        self._components, self._runs_dir = components, os.path.abspath(runs_dir)
+        self._components = components
+        self._runs_dir = os.path.abspath(runs_dir)
         named = [module for each in components for module in _modules_of(each) if reads.is_users(module)]
         for module in named:
             reads.watch(module)

@@ -110,7 +110,8 @@ class RunIndex:
             return [line for line in file.read().splitlines() if line.strip()]
 
     def _entry(self, key: str, record: Record) -> Entry:
-        manifest, summary = record.manifest(), record.summary()
+        manifest = record.manifest()
+        summary = record.summary()
         directory = os.path.relpath(record.directory, self.root)
         return Entry(manifest["id"], key, directory, summary["run/status"], manifest["name"], manifest["created"])
 

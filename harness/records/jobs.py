@@ -35,12 +35,14 @@ class Job:
 
 def jobs_of(environment: Mapping[str, str]) -> list[Job]:
     """Return the jobs that a process belongs to, the innermost first."""
-    jobs, under_torchrun = [], "TORCHELASTIC_RESTART_COUNT" in environment
+    jobs = []
+    under_torchrun = "TORCHELASTIC_RESTART_COUNT" in environment
     if under_torchrun:
         # torchrun's run id is "none" by default, so also use the agent's log folder, which is new for each typed
         # command.
         logs, attempt, _ = environment.get("TORCHELASTIC_ERROR_FILE", "").rpartition("/attempt_")
-        name, count = f"torchrun {environment.get('TORCHELASTIC_RUN_ID')}", environment["TORCHELASTIC_RESTART_COUNT"]
+        name = f"torchrun {environment.get('TORCHELASTIC_RUN_ID')}"
+        count = environment["TORCHELASTIC_RESTART_COUNT"]
         jobs.append(Job(f"{name} {platform.node()} {logs}") if attempt else Job(name, int(count)))
     if task := environment.get("SKYPILOT_TASK_ID"):
         jobs.append(Job(f"SkyPilot {task}"))

@@ -192,7 +192,8 @@ def git_state(file: Path) -> dict[str, Any]:
     # An installed package may lie inside another project's repository, which does not track it.
     if _git(file, "ls-files", "--error-unmatch", file.name) is None:
         return {}
-    commit, changes = _git(file, "rev-parse", "HEAD"), _git(file, "status", "--porcelain")
+    commit = _git(file, "rev-parse", "HEAD")
+    changes = _git(file, "status", "--porcelain")
     return {} if commit is None else {"git": {"commit": commit, "dirty": bool(changes)}}
 
 

@@ -19,7 +19,9 @@ def texts_in(root: object) -> set[str]:
     >>> sorted(texts_in({"root": Path("data"), "files": [("a.png", 0)]}))
     ['a.png', 'data']
     """
-    found, seen, queue = set(), set[int](), deque([root])
+    found = set()
+    seen = set[int]()
+    queue = deque([root])
     while queue and len(seen) < _MOST_OBJECTS:
         value = queue.popleft()
         kind = type(value)

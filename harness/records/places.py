@@ -73,7 +73,8 @@ class Places:
         def files_in(folder: Path) -> int:
             return sum(_exists(folder / each) for each in needed)
 
-        beside, candidates = Path(os.path.abspath(self.now / os.path.relpath(path, self.folder))), []
+        beside = Path(os.path.abspath(self.now / os.path.relpath(path, self.folder)))
+        candidates = []
         if self.folder.is_relative_to(path):  # a parent of the record always exists, so require more evidence
             if beside / self.folder.relative_to(path) == self.now or files_in(beside) > 0:
                 candidates.append(beside)

@@ -125,7 +125,8 @@ class Record:
 
     def attach(self, name: str, write: Callable[[Path], object]) -> None:
         """Add a file of any kind, atomically."""
-        path, aside = self._path(name), self._path(f".{os.getpid()}.{name}")
+        path = self._path(name)
+        aside = self._path(f".{os.getpid()}.{name}")
         with _explained(path):
             try:
                 write(aside)
@@ -184,7 +185,8 @@ class Record:
 
     def _write(self, name: str, content: dict[str, Any]) -> None:
         content = content | {key: _scrubbed(content[key]) for key in SENTENCES if key in content}
-        text, path = to_json(content, indent=2) + "\n", self._path(name)
+        text = to_json(content, indent=2) + "\n"
+        path = self._path(name)
         aside = self._path(f".{name}.{os.getpid()}")
         with _explained(path):
             try:

@@ -21,7 +21,8 @@ def hashes(earlier: Mapping[str, str] | None = None) -> dict[str, str]:
 
 def changed_files(recorded: Mapping[str, str]) -> list[Path]:
     """Return the files of the recorded modules that are different now."""
-    imported, changed = _imported(), []
+    imported = _imported()
+    changed = []
     for name, then in recorded.items():
         if name in imported:
             if imported[name][1][:16] != then:

@@ -42,7 +42,8 @@ def contained(mode: str) -> Iterator[None]:
         mode: "offline" or "online".
     """
     environment = _wandb_environment()
-    exit_function, hook = sys.exit, sys.excepthook
+    exit_function = sys.exit
+    hook = sys.excepthook
     os.environ.update(WANDB_MODE=mode, WANDB_ERROR_REPORTING="false", WANDB_SILENT="true")
     try:
         yield
@@ -50,7 +51,8 @@ def contained(mode: str) -> Iterator[None]:
         for name in _wandb_environment().keys() - environment.keys():
             del os.environ[name]
         os.environ.update(environment)
-        sys.exit, sys.excepthook = exit_function, hook
+        sys.exit = exit_function
+        sys.excepthook = hook
 
 
 def _wandb_environment() -> dict[str, str]:

@@ -74,7 +74,8 @@ def advice(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_wo
 
 def _best(rows: Sequence[Row], target: Target) -> str:
     best = min(rows, key=target.gap)
-    value, epochs = best.get(target.metric, math.nan), best["progress/epoch"]
+    value = best.get(target.metric, math.nan)
+    epochs = best["progress/epoch"]
     return f"{target.metric} was {value:.4g} at best, after {epochs:.3g} epochs"
 
 
@@ -87,7 +88,8 @@ def baseline_advice(rows: Sequence[Row], target_loss: Target | float) -> str:
         target_loss = target.level
     assert not isinstance(target_loss, Target)
     curve = [(row["progress/epoch"], row["train/loss"]) for row in rows if "train/loss" in row]
-    lowest, half = min(loss for _, loss in curve), [point for point in curve if point[0] >= curve[-1][0] / 2]
+    lowest = min(loss for _, loss in curve)
+    half = [point for point in curve if point[0] >= curve[-1][0] / 2]
     needed = epochs_to(half, target_loss) if len(half) >= FEWEST and target_loss > 0 else None
     fixes = [f"set budget.epochs={rounded_up(needed)}" if needed and needed < math.inf else "raise budget.epochs"]
     if (reached := float(Context(3, ROUND_CEILING).create_decimal(str(lowest)))) < curve[0][1]:
@@ -106,7 +108,9 @@ def search_advice(rows: Sequence[Row], target_loss: float, trials: int) -> str:
     >>> search_advice(rows, target_loss=0.25, trials=16)
     '16 trials shared 10 epochs, too few for the best of them: judging by its loss, budget.epochs=60 reaches the target'
     """
-    first, last, epochs = rows[0]["train/loss"], rows[-1]["train/loss"], rows[-1]["progress/epoch"]
+    first = rows[0]["train/loss"]
+    last = rows[-1]["train/loss"]
+    epochs = rows[-1]["progress/epoch"]
     if not 0 < target_loss < last < first:
         return ""
     # Use twice the safety factor, since short trials vary more.
@@ -161,12 +165,15 @@ def epochs_to(curve: Sequence[tuple[float, float]], target_loss: float) -> float
     (15.0, inf)
     >>> epochs_to([(4, 0.5), (5, 0.6), (6, 0.5)], target_loss=0.1)
     """
-    losses, last = [math.log(loss) for _, loss in curve], curve[-1][0]
+    losses = [math.log(loss) for _, loss in curve]
+    last = curve[-1][0]
     if min(losses) == max(losses):
         return None
-    exponential, power = [epoch for epoch, _ in curve], [math.log(epoch) for epoch, _ in curve]
+    exponential = [epoch for epoch, _ in curve]
+    power = [math.log(epoch) for epoch, _ in curve]
     law = min(exponential, power, key=lambda scale: correlation(scale, losses))
-    fit, line = correlation(law, losses), linear_regression(law, losses)
+    fit = correlation(law, losses)
+    line = linear_regression(law, losses)
     if fit >= 0:
         return None
     meets = (math.log(target_loss) - line.intercept) / line.slope

@@ -32,9 +32,12 @@ class Attempts:
     """
 
     def __init__(self, setup: Setup, folder: CheckpointFolder | None) -> None:
-        self._setup, self._folder, self._settings = setup, folder, setup.settings.faults
+        self._setup = setup
+        self._folder = folder
+        self._settings = setup.settings.faults
         start = folder.latest() if folder else None
-        self.spent, self.was_told_to_stop = start.spent if start else Spent(), False
+        self.spent = start.spent if start else Spent()
+        self.was_told_to_stop = False
         self._schedule = self._settings.schedule(setup.settings.seed, setup.machine.hosts)
         self._fault = next((each for each in self._schedule if each.time_s > self.spent.total_s), None)
         self.attempt = Attempt(setup.settings.checkpoint, folder, start, self.spent, self._fault)
@@ -51,8 +54,10 @@ class Attempts:
                 live.begin(self.attempt)
                 program = replace(program, attempt=self.attempt, knows_initial_metrics=live.knows_initial_metrics)
                 execution = self._setup.machine.execute(program, live)
-                ended_host_s, before = time.perf_counter(), self.attempt.before(live.began_host_s)
-                load_s, save_s = execution.metrics.pop(LOAD_S, None), execution.metrics.pop(SAVE_S, 0.0)
+                ended_host_s = time.perf_counter()
+                before = self.attempt.before(live.began_host_s)
+                load_s = execution.metrics.pop(LOAD_S, None)
+                save_s = execution.metrics.pop(SAVE_S, 0.0)
                 if not isinstance(killed := execution.failure, Killed):
                     break
                 self._lose(before, load_s, 0.0 if killed.host_s is None else ended_host_s - killed.host_s)
@@ -84,7 +89,8 @@ class Attempts:
             load_s: the time that loading the checkpoint took; None if the fault came before it was loaded.
             noticed_s: the time from the fault until all ranks had ended.
         """
-        fault, latest = self.attempt.fault, self._folder.latest() if self._folder else None
+        fault = self.attempt.fault
+        latest = self._folder.latest() if self._folder else None
         assert fault is not None
         # No step follows the final checkpoint, so go back one.
         if self._folder and latest and latest.is_last and latest != self.attempt.start:
@@ -97,11 +103,14 @@ class Attempts:
             spent = before.plus(restart_s=load_s or 0.0)
         self.spent = spent.until(fault.time_s, "lost_s")
         self._count_fault()
-        self.spent, self.attempt = self.spent.plus(detect_s=noticed_s), replace(self.attempt, start=latest)
+        self.spent = self.spent.plus(detect_s=noticed_s)
+        self.attempt = replace(self.attempt, start=latest)
 
     def _restart(self, execution: Execution, live: Live, say: Callable[[str], None]) -> BaseException | None:
         """Prepare the next attempt, or return the error that prevents it."""
-        start, fault, is_real = self.attempt.start, self.attempt.fault, self._setup.hardware.clock_kind == "wall"
+        start = self.attempt.start
+        fault = self.attempt.fault
+        is_real = self._setup.hardware.clock_kind == "wall"
         assert fault is not None
         if (failure := live.rewind(execution.observations, start.samples if start else 0)) is not None:
             return failure

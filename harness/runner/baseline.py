@@ -70,7 +70,8 @@ def as_long_as(setup: Setup, outcome: Outcome) -> Setup:
     The budget is a multiple of the epochs that the run took, rounded up to a power of two so that other runs can reuse
     the baselines. The baselines also end at the target.
     """
-    target, epochs = setup.settings.target, setup.epochs
+    target = setup.settings.target
+    epochs = setup.epochs
     has_target = target.level is not None and target.resolution is not None
     if not why_length_matters(setup):
         epochs = min(
@@ -102,7 +103,8 @@ def find_references(
         UserError: if there is no such run id, or that run is not comparable.
         WorkerFailed: if a baseline fails for any reason other than a lack of memory.
     """
-    asked, kept = setup.settings.baseline, kept or KeptBaselines(setup)
+    asked = setup.settings.baseline
+    kept = kept or KeptBaselines(setup)
     if asked == "none" or setup.algorithm.compared_with == "nothing" or setup.problem.is_fake:
         return None
     if reason := kept.why_incomparable:
@@ -146,7 +148,8 @@ class _Search:
 
     def _new(self, role: str, wanted: Setup) -> Reference | None:
         """Find or run the baseline for one of `ROLES`; None if the run is its own baseline."""
-        kept, needs_all_ranks = self.kept, wanted.hardware.joins_world and self.setup.num_workers == 1
+        kept = self.kept
+        needs_all_ranks = wanted.hardware.joins_world and self.setup.num_workers == 1
         # The ranks that a launcher has started can run only one program.
         if run_key(wanted) == run_key(self.setup) or needs_all_ranks:
             return None
@@ -167,7 +170,8 @@ class _Search:
         if reason := size.why_no_room(wanted):
             return Reference.without_room(reason)
         kept.begin(role)
-        may_shorten, samples = size.may_be_shortened(self.setup), wanted.epochs * wanted.problem.num_samples
+        may_shorten = size.may_be_shortened(self.setup)
+        samples = wanted.epochs * wanted.problem.num_samples
         if may_shorten and wanted.problem.is_large and (short := size.shortened(wanted)):
             return self._briefly(short, f"the model is large ({ASK})")
         if kept.were_cut and (short := size.shortened(wanted, size.CUT_FRACTION * samples)):
@@ -290,7 +294,8 @@ def measured(
     Args:
         watch: a callback for the baseline's progress; see `execute`.
     """
-    info, origin = run_info(setup, _described(setup), None), Origin(setup)
+    info = run_info(setup, _described(setup), None)
+    origin = Origin(setup)
     label = f"running the baseline{'' if setup.settings.budget.until_target else ' first'}: {info.name}"
     outcome = execute(setup, info, label, progress, watch=watch)
     if isinstance(outcome.failure, size.TooLong):
@@ -335,8 +340,11 @@ def _given(run_id: str, setup: Setup, index: RunIndex) -> Reference:
         raise UserError(
             f"baseline={run_id}: {rule} {index.path}; use baseline=auto, fresh, full, tuned, none or an id of it"
         )
-    reference, manifest, info = _reference(record), record.manifest(), run_info(setup, {}, None)
-    field, status = f"baseline={run_id}", reference.summary["run/status"]
+    reference = _reference(record)
+    manifest = record.manifest()
+    info = run_info(setup, {}, None)
+    field = f"baseline={run_id}"
+    status = reference.summary["run/status"]
     require(status == "finished", field, "must name a run that finished: use baseline=auto", status)
     require(manifest["kind"] == info.kind, field, f"must name a {info.kind} run: use baseline=auto", manifest["kind"])
     usable = _unspoilt(record, setup.settings.target) is not None
@@ -360,7 +368,8 @@ def _described(setup: Setup) -> dict[str, Any]:
 
 
 def _as_in_yaml(component: Any) -> dict[str, Any]:
-    values, names = asdict(component), setting_names(type(component))
+    values = asdict(component)
+    names = setting_names(type(component))
     return {"_target_": class_path(component)} | {setting: values[name] for setting, name in names.items()}
 
 

@@ -21,13 +21,15 @@ def sequential(setup: Setup) -> Setup:
     run's learning rate and batches, good or bad: `baseline=<run id>` names a better one. The kernel takes the problem's
     learning rate, unless the run is per-sample SGD itself. Data servers are left out, since one worker has all rows.
     """
-    own, problem = alone(setup).algorithm, setup.problem
+    own = alone(setup).algorithm
+    problem = setup.problem
     if problem.kernel is not None and setup.hardware.runs_kernels and (own.batch_size != 1 or not own.is_sgd):
         best = SGD(problem.learning_rate, batch_size=1, accumulate=1, optimizer=PlainSGD(0.0), schedule=CONSTANT)
         # Workers that run a native kernel cannot evaluate the model.
         setup = replace(setup, settings=replace(setup.settings, evaluate_on="auto"))
     else:
-        optimizer, schedule = own.known_settings.optimizer or PlainSGD(0.0), own.known_settings.schedule or CONSTANT
+        optimizer = own.known_settings.optimizer or PlainSGD(0.0)
+        schedule = own.known_settings.schedule or CONSTANT
         best = SGD(own.learning_rate, own.batch_size, accumulate=_passes(setup), optimizer=optimizer, schedule=schedule)
         if isinstance(own, GradientAlgorithm):
             best = replace(best, max_grad_norm=own.max_grad_norm, autocast=own.autocast)

@@ -19,7 +19,9 @@ from harness.state.random_streams import forked_generators
 from harness.target import Target
 
 FEW_STEPS = 10  # the fewest steps of a shortened baseline
-TIMED_STEPS, TIMED_FRACTION = 64, 0.1  # the run with one worker takes these steps, or this much of the budget if more
+# the run with one worker takes these steps, or this much of the budget if more
+TIMED_STEPS = 64
+TIMED_FRACTION = 0.1
 LONG_S = 300.0  # a real baseline is shortened if, at its measured speed, it would need longer than this
 PILOT_S = 10.0  # the training time over which the speed is measured, and about the length of a shortened baseline
 PAUSE_S = 1.0  # a longer gap between two progress reports counts as an evaluation
@@ -42,7 +44,8 @@ def why_no_room(wanted: Setup) -> str:
         return f"does not fit: the large model needs {lacks[1]} on one device" if lacks else f"is refused: {refusal}"
     if not wanted.problem.is_large:
         return ""
-    facts, optimizer = wanted.problem.model_facts, wanted.algorithm.known_settings.optimizer
+    facts = wanted.problem.model_facts
+    optimizer = wanted.algorithm.known_settings.optimizer
     trains = facts.total_bytes + facts.trained_bytes * (1 + (_states(optimizer) if optimizer else 0))
     devices = cuda.devices() if wanted.hardware.kind == "real" and wanted.hardware.has_gpus else []
     if devices and trains > (size := devices[0].memory_bytes):
@@ -106,7 +109,8 @@ class TooLong(KeyboardInterrupt):
 
     def __init__(self, total_s: float, samples_per_s: float) -> None:
         super().__init__()
-        self.total_s, self.samples_per_s = total_s, samples_per_s
+        self.total_s = total_s
+        self.samples_per_s = samples_per_s
 
 
 class Pace:
@@ -118,8 +122,11 @@ class Pace:
     """
 
     def __init__(self, samples: float, run_s: float = 0.0) -> None:
-        self._samples, self._longest_s = samples, max(LONG_S, 2 * run_s)
-        self._first, self._last_s, self._trained_s = 0, 0.0, 0.0
+        self._samples = samples
+        self._longest_s = max(LONG_S, 2 * run_s)
+        self._first = 0
+        self._last_s = 0.0
+        self._trained_s = 0.0
 
     def __call__(self, done: int) -> None:
         """Receive the number of samples processed so far. The time before the first samples does not count.

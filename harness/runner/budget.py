@@ -6,7 +6,9 @@ from dataclasses import dataclass
 from harness.errors import require
 from harness.rules import Component, Count, Positive
 
-USUAL_EPOCHS, USUAL_OBSERVATIONS = 10, 40  # the defaults of conf/config.yaml
+# the defaults of conf/config.yaml
+USUAL_EPOCHS = 10
+USUAL_OBSERVATIONS = 40
 LONGEST_EPOCHS = 1000  # the most epochs of a run whose only limit is its target
 MOST_SAMPLES = 2**30 - 2**20  # the most samples of a run limited only by seconds; a world's counters hold no more
 PER_DOUBLING = 4  # a run that may end early records `budget.observations` rows over this many doublings of its samples
@@ -90,7 +92,8 @@ def growing(unit: int, fraction: float, most: int) -> list[int]:
     >>> growing(10, 0.5, 150)
     [10, 20, 30, 40, 60, 90, 130]
     """
-    found, count = [], 1
+    found = []
+    count = 1
     while count * unit <= most:
         found.append(count * unit)
         count += max(1, int(count * fraction))

@@ -12,7 +12,8 @@ def check_budget(setup: Setup) -> None:
     Raises:
         UserError: naming the setting.
     """
-    budget, target = setup.settings.budget, setup.settings.target
+    budget = setup.settings.budget
+    target = setup.settings.target
     assert setup.epochs > 0  # this refuses a budget of tokens if the samples have none
     if target.metric != LOSS and not setup.problem.is_fake:
         known = Evaluator(setup.problem, setup.settings.seed).initial_metrics(
@@ -34,7 +35,8 @@ def check_budget(setup: Setup) -> None:
 
 def why_no_early_end(setup: Setup) -> str:
     """Return why the ranks of a run cannot agree to end before their samples are spent; "" if they can."""
-    own, name = setup.algorithm, f"algorithm={setup.choices['algorithm']}"
+    own = setup.algorithm
+    name = f"algorithm={setup.choices['algorithm']}"
     chooses = own.servers() or own.takes == "own"
     reasons = {
         f"problem={setup.choices['problem']} has fake tensors, and takes a few steps only": setup.problem.is_fake,

@@ -22,7 +22,8 @@ class Cancelling:
     """
 
     def __init__(self) -> None:
-        self._from_s, self._is_armed = math.inf, False
+        self._from_s = math.inf
+        self._is_armed = False
 
     def cancel(self, after_s: float = 0.0) -> None:
         """Cancel the evaluation that is running in `after_s` seconds, and all later ones. Any thread may call this."""

@@ -148,7 +148,8 @@ def _notices_of_room(setup: Setup) -> list[str]:
 
 def _notices_of_workers(setup: Setup) -> list[str]:
     """Return a warning if some of the workers that the user asks for are not used."""
-    offered, used = setup.hardware.workers_offered, setup.num_workers
+    offered = setup.hardware.workers_offered
+    used = setup.num_workers
     if used == offered or setup.hardware.num_workers is None:
         return _notices_of_servers(setup)
     return [f"algorithm={setup.choices['algorithm']} uses {used} of the {offered} workers offered"]
@@ -156,7 +157,8 @@ def _notices_of_workers(setup: Setup) -> list[str]:
 
 def _notices_of_servers(setup: Setup) -> list[str]:
     """Return a warning if servers take the place of workers, and the user has not set the number of workers."""
-    offered, used = setup.hardware.workers_offered, setup.num_workers
+    offered = setup.hardware.workers_offered
+    used = setup.num_workers
     if setup.hardware.num_workers is not None or not setup.num_servers or used == offered:
         return []
     try:
@@ -210,13 +212,15 @@ def _check_gpus(setup: Setup) -> None:
 
 def _needs_autograd(setup: Setup) -> bool:
     """Return whether these GPUs must use autograd in place of the native kernel that the algorithm would run."""
-    on_gpus, is_native = setup.hardware.has_gpus and not setup.hardware.runs_kernels, setup.algorithm.releases_gil
+    on_gpus = setup.hardware.has_gpus and not setup.hardware.runs_kernels
+    is_native = setup.algorithm.releases_gil
     return on_gpus and is_native(setup.problem) and not is_native(setup.problem.without_kernel())
 
 
 def _check_memory(setup: Setup) -> None:
     if setup.algorithm.needs_shared_memory and not setup.hardware.shares_memory:
-        algorithm, hardware = setup.choices["algorithm"], setup.choices["hardware"]
+        algorithm = setup.choices["algorithm"]
+        hardware = setup.choices["hardware"]
         lacks = f"algorithm={algorithm} needs memory that all workers share, which hardware={hardware} does not have"
         if remedy := setup.hardware.how_to_share_memory:
             raise UserError(f"{lacks} across hosts: {remedy}, or use algorithm=parameter_server")
@@ -231,10 +235,13 @@ def _check_replay(setup: Setup) -> None:
     # The number of observations may differ, since decisions are recorded for every update, observed or not.
     if setup.settings.replay is None:
         return
-    field, directory = f"replay={setup.settings.replay}", Path(setup.settings.replay)
+    field = f"replay={setup.settings.replay}"
+    directory = Path(setup.settings.replay)
     read(directory / FILE)
-    other, own = Record(directory).manifest(), run_info(setup, {}, None)
-    workers, config = {"num_workers": other.get("num_workers")}, other.get("config", {})
+    other = Record(directory).manifest()
+    own = run_info(setup, {}, None)
+    workers = {"num_workers": other.get("num_workers")}
+    config = other.get("config", {})
     config = {**config.get("settings", {}), **config}  # a baseline's manifest has these keys under `settings`
     budgets = config.get("budget", {}), asdict(setup.settings.budget)
     ended, epochs = ({key: each.get(key) for key in ("epochs", "steps", "tokens")} for each in budgets)
@@ -251,7 +258,8 @@ def _check_replay(setup: Setup) -> None:
 
 def _check_kernel(setup: Setup) -> None:
     if setup.algorithm.releases_gil(setup.problem) and not (setup.hardware.runs_kernels or _needs_autograd(setup)):
-        algorithm, hardware = setup.choices["algorithm"], setup.choices["hardware"]
+        algorithm = setup.choices["algorithm"]
+        hardware = setup.choices["hardware"]
         raise UserError(
             f"algorithm={algorithm} with algorithm.batch_size=1 runs the problem's native kernel, which "
             f"hardware={hardware}{_instructions(setup)} does not run: set algorithm.batch_size above 1, or use "
@@ -271,7 +279,8 @@ def _with_kernels(setup: Setup) -> str:
 
 
 def _check_rows(setup: Setup) -> None:
-    data, policy = setup.data, setup.choices["data"]
+    data = setup.data
+    policy = setup.choices["data"]
     if not data.moves_rows:
         return
     asked = f"data={policy}" if data.per_node else "data.order=permuted"
@@ -290,7 +299,8 @@ def _check_dealer(setup: Setup) -> None:
     """Refuse a data policy that assigns samples to workers, if the algorithm picks its samples itself."""
     local = isinstance(setup.data, LocalData) or setup.data.servers() > 0
     if setup.algorithm.takes == "own" and local:
-        algorithm, data = setup.choices["algorithm"], setup.choices["data"]
+        algorithm = setup.choices["algorithm"]
+        data = setup.choices["data"]
         instead = "data=partitioned"
         if isinstance(setup.data, LocalData) and setup.algorithm.known_settings.partition is not None:
             instead += f" algorithm/partition={setup.data.rule.option}"
@@ -330,8 +340,10 @@ def _check_compute(setup: Setup) -> None:
 
 def _why_rows_stay(setup: Setup) -> str:
     """Return why the rows of a kernel cannot be moved, or "" if they can."""
-    algorithm, problem = setup.algorithm, setup.problem
-    name, on = f"algorithm={setup.choices['algorithm']}", f"problem={setup.choices['problem']}"
+    algorithm = setup.algorithm
+    problem = setup.problem
+    name = f"algorithm={setup.choices['algorithm']}"
+    on = f"problem={setup.choices['problem']}"
     if _needs_autograd(setup):
         return "GPUs run none"
     if not algorithm.releases_gil(problem):
@@ -345,9 +357,11 @@ def _why_rows_stay(setup: Setup) -> str:
 
 
 def _notices_of_settings(setup: Setup) -> list[str]:
-    reasons, given = setup.preflight.unused, changed(setup)
+    reasons = setup.preflight.unused
+    given = changed(setup)
     notices = [f"algorithm.{key}={given[key]} has no effect with {reasons[key]}" for key in given if key in reasons]
-    size, num_samples = setup.algorithm.batch_size, setup.problem.num_samples
+    size = setup.algorithm.batch_size
+    num_samples = setup.problem.num_samples
     if setup.algorithm.compared_with != "nothing" and size > num_samples and setup.problem.training_stream is None:
         notices.append(f"algorithm.batch_size={size}: a batch has some of the {num_samples:,} samples more than once")
     return notices
@@ -370,7 +384,8 @@ def _notices_of_memory(setup: Setup) -> list[str]:
 
 def _notices_of_steps(setup: Setup) -> list[str]:
     """Return a warning if Adam has a learning rate meant for SGD: Adam moves every element by about that much."""
-    optimizer, rate = setup.algorithm.known_settings.optimizer, setup.algorithm.learning_rate
+    optimizer = setup.algorithm.known_settings.optimizer
+    rate = setup.algorithm.learning_rate
     unused = "learning_rate" in setup.preflight.unused
     if unused or not isinstance(optimizer, Adam) or rate < LONG_FOR_ADAM:
         return []
@@ -381,7 +396,8 @@ def _notices_of_steps(setup: Setup) -> list[str]:
 
 
 def _notices_of_kernels(setup: Setup) -> list[str]:
-    algorithm, problem = setup.algorithm, setup.problem
+    algorithm = setup.algorithm
+    problem = setup.problem
     if setup.hardware.has_gpus and algorithm.takes in KERNELS and algorithm.batch_size == 1:
         faster = (
             f"algorithm.batch_size={problem.minibatch_size} algorithm.learning_rate={problem.minibatch_learning_rate:g}"

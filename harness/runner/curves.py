@@ -16,7 +16,8 @@ class Curves:
     """
 
     def __init__(self, record: Record | None = None, tracker: Tracker | None = None) -> None:
-        self._record, self._tracker = record, tracker
+        self._record = record
+        self._tracker = tracker
         self.folder: Path | None = record.directory if record else None
         self._tracked = -1  # the sample count of the last row sent to the tracker
         self._probes: list[Row] = []

@@ -43,14 +43,17 @@ class Evaluator:
         cancellable: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
         self._problem = problem if device == CPU else problem.to(device)
-        self._seed, self._device, self._cancellable = seed, device, cancellable
+        self._seed = seed
+        self._device = device
+        self._cancellable = cancellable
         self._built: dict[tuple[int, int], tuple[nn.Module, dict[str, torch.Tensor]]] = {}
         self._begun: dict[tuple, Callable[[], dict[str, float]]] = {}  # the evaluations that `look_ahead` has begun
 
     def models(self, seen: Observation) -> list[nn.Module]:
         """Return a snapshot's model, or the members of its ensemble, in eval mode. The next call reuses the modules."""
         rows = torch.atleast_2d(seen.parameters)  # (models, parameters)
-        seeds, models = [*seen.buffers] if len(seen.buffers) == len(rows) else [self._seed] * len(rows), []
+        seeds = [*seen.buffers] if len(seen.buffers) == len(rows) else [self._seed] * len(rows)
+        models = []
         for row, seed in enumerate(seeds):
             model, initial = self._model(seed, seeds[:row].count(seed))
             load_parameters_(model, rows[row].to(self._device))
@@ -186,7 +189,8 @@ def points(observations: Sequence[Observation], num_workers: int) -> list[Point]
 def stamp_of(point: Point) -> Observation:
     """Return one snapshot of a point, with the counts and times of the last worker."""
     last = max(point, key=lambda seen: (seen.samples, -(seen.member or 0)))
-    time_s, host_s = max(seen.time_s for seen in point), max(seen.host_s for seen in point)
+    time_s = max(seen.time_s for seen in point)
+    host_s = max(seen.host_s for seen in point)
     return replace(last, time_s=time_s, host_s=host_s, member=None, part=None)
 
 
@@ -211,7 +215,8 @@ def _joined(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]
         return whole, {}
     # Differences from one replica are summed, so that the mean of equal replicas is exact, also in 16 bits.
     counts = torch.zeros(length, dtype=torch.int32)
-    shift, squares = torch.zeros(length, dtype=torch.promote_types(whole.dtype, torch.float32)), 0.0
+    shift = torch.zeros(length, dtype=torch.promote_types(whole.dtype, torch.float32))
+    squares = 0.0
     for part, values in chunks:
         indices = _read(part)
         shift[indices] += _read(values).to(shift.dtype) - whole[indices]
@@ -236,7 +241,8 @@ def _of_all(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]
         return _joined(own)
     if own[0].parameters.dim() == 2:
         return torch.cat([seen.parameters for seen in own]), {}
-    average, distances = torch.empty_like(own[0].parameters), torch.zeros(len(own), dtype=torch.float64)
+    average = torch.empty_like(own[0].parameters)
+    distances = torch.zeros(len(own), dtype=torch.float64)
     for start in range(0, len(average), step := max(1, CHUNK // len(own))):
         models = torch.stack([_read(seen.parameters[start : start + step]) for seen in own])
         mean = average[start : start + step] = models.mean(dim=0)

@@ -45,7 +45,8 @@ class Faults(Component):
         >>> [each.time_s for each in Faults(times_s=[9.0, 2.0]).schedule(0, hosts=[0, 0, 1, 1])]
         [2.0, 9.0]
         """
-        firsts, random = np.unique(hosts, return_index=True)[1], np.random.default_rng([seed, _FAULTS])
+        firsts = np.unique(hosts, return_index=True)[1]
+        random = np.random.default_rng([seed, _FAULTS])
         listed = [Fault(float(time_s), int(random.choice(firsts))) for time_s in sorted(self.times_s)]
 
         def drawn() -> Iterator[Fault]:

@@ -58,7 +58,8 @@ def joined_program(setup: Setup, job: Job, rank: int) -> Program:
     setup = replace(setup, algorithm=with_embeddings_named(setup.algorithm, setup.problem))
     setup, _ = with_scheduler_tried(setup.with_workers(setup.num_workers))
     program = job.program(rank, **{name: getattr(setup, name) for name in COMPONENTS})
-    runs_dir, saved = Path(setup.settings.runs_dir), program.attempt.folder
+    runs_dir = Path(setup.settings.runs_dir)
+    saved = program.attempt.folder
     if saved is not None and not saved.run.is_dir():
         raise UserError(f"rank {rank} does not see {saved.run}: put runs_dir on a file system that all hosts share")
     for folder in filter(None, [str(saved.run) if saved else None, program.weights_folder]):

@@ -36,13 +36,17 @@ class KeptBaselines:
     """
 
     def __init__(self, setup: Setup, folder: Path | None = None) -> None:
-        self._setup, self._folder = setup, folder if setup.settings.baseline != "none" else None
+        self._setup = setup
+        self._folder = folder if setup.settings.baseline != "none" else None
         found = _read(self._folder / FILE) if self._folder else {}
         trained = bool(self._folder and CheckpointFolder(self._folder).latest())
-        self.is_resumed, self.predates = bool(found) or trained, trained and not found
-        asked, now = setup.settings.baseline, _settings(setup) if self._folder else {}
+        self.is_resumed = bool(found) or trained
+        self.predates = trained and not found
+        asked = setup.settings.baseline
+        now = _settings(setup) if self._folder else {}
         self._content = found or {"asked": asked, "settings": now, "changed": [], "begun": {}, "runs": {}}
-        before, changed = self._content["settings"], self._content["changed"]
+        before = self._content["settings"]
+        changed = self._content["changed"]
         changed += [key for key, value in now.items() if before.get(key, value) != value and key not in changed]
         if asked != self._content["asked"] and asked != "auto":  # the user now asks for other baselines
             whole = {role: run for role, run in self._content["runs"].items() if not run["limit"]}

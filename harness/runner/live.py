@@ -59,10 +59,14 @@ class Live(Monitor):
         grid: Sequence[int] = (),
     ) -> None:
         super().__init__(lambda samples: update(max(samples, self._first_samples)), curves.folder)
-        self._console, self._first_samples = console, 0
-        self._setup, self._budget, self._curves = setup, budget_samples, curves
+        self._console = console
+        self._first_samples = 0
+        self._setup = setup
+        self._budget = budget_samples
+        self._curves = curves
         self.trains = setup.algorithm.compared_with != "nothing" and not setup.problem.is_fake
-        self._cancelling, self._is_stopping = Cancelling(), False
+        self._cancelling = Cancelling()
+        self._is_stopping = False
         device = setup.problem.trial_device if self.trains and not setup.evaluates_on_workers else CPU
         self.evaluator = Evaluator(setup.problem, setup.settings.seed, device, self._cancelling.possible)
         self._can_evaluate = True
@@ -75,7 +79,8 @@ class Live(Monitor):
         self._lock = threading.Lock()
         self._due_s = time.perf_counter() + EVERY_S if self.trains else math.inf
         self._initial_metrics: Mapping[str, float] | None = None
-        evaluate, target = self.evaluator.metrics, setup.settings.target
+        evaluate = self.evaluator.metrics
+        target = setup.settings.target
         self.probes = Probes(
             target,
             grid,
@@ -113,12 +118,15 @@ class Live(Monitor):
 
     def stop(self) -> None:
         """Cancel all evaluation pauses from now on, so that workers can save a checkpoint. Called on a signal."""
-        self._is_stopping, self._due_s = True, math.inf
+        self._is_stopping = True
+        self._due_s = math.inf
         self._cancelling.cancel()
 
     def begin(self, attempt: Attempt) -> None:
         """Prepare for an execution. A resumed run continues after the rows up to its checkpoint."""
-        self._attempt, self.began_host_s, self.last = attempt, None, []
+        self._attempt = attempt
+        self.began_host_s = None
+        self.last = []
         self._first_samples = attempt.start.samples if attempt.start else 0
         if not self.rows and (recorded := self._curves.recorded()):
             self.probes.restart(self._curves.recorded_probes())
@@ -133,7 +141,8 @@ class Live(Monitor):
 
     @override
     def began(self, host_s: float) -> None:
-        self.began_host_s, self._due_s = host_s, max(self._due_s, host_s + EVERY_S)
+        self.began_host_s = host_s
+        self._due_s = max(self._due_s, host_s + EVERY_S)
 
     @override
     def keep(self, observation: Observation) -> Observation:
@@ -258,13 +267,15 @@ class Live(Monitor):
         has_rest = self.trains and self._can_evaluate and (self._waiting or self.probes.are_waiting)
         failure = self._evaluate_rest(label) if has_rest else None
         self.probes.conclude([seen for seen in observations if seen.is_probe])
-        observations, self._rates = [seen for seen in observations if not seen.is_probe], self._new_rates()
+        observations = [seen for seen in observations if not seen.is_probe]
+        self._rates = self._new_rates()
         found = [*([] if self.rows else [self._initial]), *points(observations, self._setup.num_workers)]
         with deferred() as heard:  # defer Ctrl-C until the rows are built
             for point in found:
                 self.rows.append(self._row(self.rows[-1] if self.rows else None, stamp_of(point)))
         failure = failure or (KeyboardInterrupt() if heard else None)
-        self._waiting, self._open = [], {}
+        self._waiting = []
+        self._open = {}
         return sum(_key(point) not in self._metrics for point in found) if self.trains else 0, failure
 
     def _keep_rows(self, rows: Sequence[Row], samples: int) -> None:
@@ -274,7 +285,8 @@ class Live(Monitor):
         self.probes.restart([row for row in self.probes.rows if row["progress/sample"] <= samples])
 
     def _evaluate_rest(self, label: str | None) -> BaseException | None:
-        count, silent = len(self._waiting), nullcontext(lambda done: None)
+        count = len(self._waiting)
+        silent = nullcontext(lambda done: None)
         with self._console.phase(label, count, of="models evaluated", rate="") if label else silent as update:
             update(0)
             try:

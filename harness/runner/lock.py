@@ -41,7 +41,8 @@ def alone_in(directory: Path, what: str = "run") -> Iterator[None]:
     """
     descriptor = os.open(directory, os.O_RDONLY)
     try:
-        is_locked, holder = _is_locked(descriptor), _holder(directory)
+        is_locked = _is_locked(descriptor)
+        holder = _holder(directory)
         if _is_alive(holder, is_locked, directory) if holder else is_locked:
             where = f" (process {holder.pid} on {holder.host})" if holder else ""
             raise UserError(f"the {what} in {shown(directory)} is still running{where}: end it before it is resumed")

@@ -13,8 +13,11 @@ def check_loss(setup: Setup) -> list[str]:
     Raises:
         UserError: if the loss compares samples with each other, and each micro-batch has only one.
     """
-    algorithm, terms, known = setup.algorithm, setup.problem.loss_terms, setup.algorithm.known_settings
-    batch_size, ranks = algorithm.batch_size or setup.problem.num_samples, _averaging_ranks(setup)
+    algorithm = setup.algorithm
+    terms = setup.problem.loss_terms
+    known = setup.algorithm.known_settings
+    batch_size = algorithm.batch_size or setup.problem.num_samples
+    ranks = _averaging_ranks(setup)
     passes = min(batch_size, known.accumulate * known.micro_batches)
     if ranks * passes == 1:
         return []

@@ -39,7 +39,8 @@ def check_model(setup: Setup) -> list[str]:
     Raises:
         UserError: naming the setting and the parameter or layer.
     """
-    algorithm, problem = setup.algorithm, setup.problem
+    algorithm = setup.algorithm
+    problem = setup.problem
     if not isinstance(algorithm, GradientAlgorithm):
         return [] if problem.kernel or is_ours(type(algorithm).__module__) else check_loss(setup)
     rule = "must be null with problem.dtype=float64, which torch.autocast leaves as it is"
@@ -119,7 +120,8 @@ def _check_optimizer(field: str, optimizer: Optimizer, shapes: Mapping[str, torc
             needs = "sparse gradients" if isinstance(each, torch.optim.SparseAdam) else "a closure"
             raise UserError(f"{field} is {type(each).__name__}, which needs {needs}: use one such as torch.optim.Adam")
     known = [*OWN_KEYS, *sorted({key for each in made for key in each.defaults} - {"lr"})]
-    notes, rest = [], dict(shapes)
+    notes = []
+    rest = dict(shapes)
     for number, group in enumerate(optimizer.groups):
         for key in group:
             require(key in known, f"{field}.groups", f"must have only the keys {', '.join(known)}", key)

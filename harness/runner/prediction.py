@@ -25,8 +25,10 @@ def most_samples(setup: "Setup", budget_samples: int) -> int:
 
 def first_samples(setup: "Setup") -> int:
     """Return the number of samples that should suffice for a prediction. The simulator uses more if needed."""
-    algorithm, preflight = setup.algorithm, setup.preflight
-    period, startup = preflight.period, preflight.startup_steps
+    algorithm = setup.algorithm
+    preflight = setup.preflight
+    period = preflight.period
+    startup = preflight.startup_steps
     if preflight.rounds is not None:
         return math.ceil(FEDERATED_PERIODS * (period or 1) * preflight.rounds.report_samples)
     if period is None:

@@ -54,13 +54,18 @@ class Probes:
         self._must_hold = must_hold
         self._is_smooth = is_smooth
         self._look_ahead = look_ahead
-        self._target, self._grid, self._num_workers = target, grid, num_workers
-        self._evaluate, self._initial, self._row_of = evaluate, initial, row_of
+        self._target = target
+        self._grid = grid
+        self._num_workers = num_workers
+        self._evaluate = evaluate
+        self._initial = initial
+        self._row_of = row_of
         self.restart([])
 
     def restart(self, rows: Sequence[Row]) -> None:
         """Start a new execution, keeping these probe rows of earlier executions."""
-        self.rows, self._earlier = [*rows], len(rows)
+        self.rows = [*rows]
+        self._earlier = len(rows)
         is_met = any(self._target.gap(row) <= 0 for row in rows)
         self.wanted_from = math.inf if is_met and not self._must_hold else 0.0  # else the next probe decides
         self._open: dict[int, Point] = {}  # the probes that some worker has not reached yet, by index
@@ -107,7 +112,8 @@ class Probes:
         self.restart([*self.rows[: self._earlier], *own])
 
     def _next_after(self, samples: int) -> float:
-        gap, whole = min(map(self._target.gap, self.rows)), self._target.gap(self._initial())
+        gap = min(map(self._target.gap, self.rows))
+        whole = self._target.gap(self._initial())
         if gap <= 0 < whole and self._must_hold and not self._target.is_confirmed(self._initial(), self.rows):
             return samples + 1
         if gap <= 0 or whole <= 0:

@@ -92,7 +92,8 @@ class References:
     def compare(self, outcome: Outcome, target_loss: Target | float | None) -> Summary:
         """Return the known speedups and statistical efficiency against both baselines, at the run's target."""
         own = Reference.of(outcome)
-        baseline, alone = self.baseline or own, self.alone or own
+        baseline = self.baseline or own
+        alone = self.alone or own
         found = _against(own, baseline, target_loss)
         itself = _against(own, alone, target_loss) if "target/value" in alone.summary else _by_throughput(own, alone)
         if "speedup/throughput" in itself:

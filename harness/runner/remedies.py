@@ -139,7 +139,8 @@ def _in_parallel(kind: Kind, setup: Setup, cost: float, run: Summary) -> list[st
     No override is known for a run that needs more epochs: linear scaling helps `digits_mlp`, but makes `cnn` miss its
     target.
     """
-    algorithm, path = setup.algorithm, class_path(setup.algorithm)
+    algorithm = setup.algorithm
+    path = class_path(setup.algorithm)
     if isinstance(algorithm, Hogwild):
         return _replicas(setup, algorithm) if kind in ("contention", "waiting") else []
     if sequential(setup).algorithm.batch_size != algorithm.batch_size:  # the baseline is a native kernel
@@ -206,7 +207,8 @@ def _switched(setup: Setup, option: str) -> list[str]:
     if setup.invocation.choices.get("experiment"):  # an experiment may set fields that the other algorithm lacks
         return []
     (file,) = (each for each in option_files(setup.invocation.sources, "algorithm") if each.stem == option)
-    known, found = with_parts(file, "algorithm").keys(), [f"algorithm={option}"]
+    known = with_parts(file, "algorithm").keys()
+    found = [f"algorithm={option}"]
     for key, value in changed(replace(setup, choices=setup.choices | {"algorithm": option})).items():
         if key.partition(".")[0] in known:
             is_group = is_dataclass(getattr(setup.algorithm, key, None))

@@ -41,7 +41,8 @@ def command_of(config: DictConfig, setup: Setup) -> Command:
     Raises:
         UserError: for `resume=auto` without checkpoints.
     """
-    invocation, saves = setup.invocation, setup.settings.checkpoint.is_on
+    invocation = setup.invocation
+    saves = setup.settings.checkpoint.is_on
     asks = config.get("resume") == AUTO
     require(saves or not asks, f"resume={AUTO}", "needs checkpoints: set checkpoint.every_s, such as to 600", None)
     jobs = [Job(AUTO)] if asks else jobs_of(os.environ)
@@ -117,7 +118,8 @@ class Earlier(Record):
 
     def _compared(self) -> tuple[dict[str, Any], list[str]]:
         """Return the updated manifest, and the settings from the environment whose values have changed."""
-        manifest, others = super().manifest(), list[str]()
+        manifest = super().manifest()
+        others = list[str]()
         read = {dotted(each.key): each for each in self.setup.from_environment}
 
         def updated(then: Any, now: Any, key: Key) -> Any:
@@ -143,8 +145,10 @@ def what_to_do(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["s
         is_asked: whether `resume=` names the folder.
         is_restart: whether the command should continue whichever run is in the folder.
     """
-    setup, directory = earlier.setup, earlier.directory
-    is_job, saves = setup.invocation.is_job, setup.settings.checkpoint.is_on
+    setup = earlier.setup
+    directory = earlier.directory
+    is_job = setup.invocation.is_job
+    saves = setup.settings.checkpoint.is_on
     in_resumed_sweep = is_job and bool(setup.invocation.hydra.sweeper.get("resume"))
     if not has_run(directory):
         if is_asked or (saves and CheckpointFolder(directory).latest()):
@@ -153,7 +157,8 @@ def what_to_do(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["s
             if (saves or is_job) and "config" in Record(directory).manifest():  # the run was refused, or killed at once
                 (directory / "manifest.json").unlink()
         return "start"
-    status, is_same = earlier.summary()["run/status"], earlier.has_same_settings()
+    status = earlier.summary()["run/status"]
+    is_same = earlier.has_same_settings()
     if is_job and (is_same or in_resumed_sweep):
         if status == "finished" and (is_same or saves):  # the job may have been resumed alone, with changes
             return "done"

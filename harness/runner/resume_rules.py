@@ -47,10 +47,14 @@ class Resume:
     @cached_property
     def changes(self) -> list[Change]:
         """All settings that differ from the stored run's. A setting that only one side has counts if it was typed."""
-        manifest, info, setup = self.manifest, self.info, self.setup
+        manifest = self.manifest
+        info = self.info
+        setup = self.setup
         then = {key: manifest[key] for key in ("num_workers", "kind")} | {"hardware": manifest["tags"][1]}
         now = {"num_workers": info.num_workers, "kind": info.kind, "hardware": setup.choices["hardware"]}
-        named, typed, config = [*differences(then, now)], Typed(setup, manifest), plain(info.config)
+        named = [*differences(then, now)]
+        typed = Typed(setup, manifest)
+        config = plain(info.config)
         replaced = ("hardware.",) if then["hardware"] != now["hardware"] else ("hardware.num_workers",)
         classes = [{"_target_": each["algorithm"].get("_target_")} for each in (manifest["config"], config)]
         is_other = any(differences(classes[0], classes[1]))
@@ -97,13 +101,16 @@ class Resume:
     def asked(self) -> int | None:
         """The checkpoint that `resume_from` asks for; None if a repeated command has gone back to it already."""
         has_ended = self.status in ("finished", "diverged")
-        number, then = self.setup.settings.checkpoint.resume_from, self.manifest["config"].get("checkpoint", {})
+        number = self.setup.settings.checkpoint.resume_from
+        then = self.manifest["config"].get("checkpoint", {})
         return None if number == then.get("resume_from") and not (has_ended or self.steering) else number
 
     @cached_property
     def start(self) -> Checkpoint | None:
         """The checkpoint to resume from; None to start from the beginning."""
-        kept, budget, size = self.folder.kept(), self.setup.settings.budget, self.setup.problem.num_samples
+        kept = self.folder.kept()
+        budget = self.setup.settings.budget
+        size = self.setup.problem.num_samples
         usable = [each for each in kept if not each.follows_last_step]
         left = [
             each
@@ -158,7 +165,9 @@ class Resume:
             raise UserError(f"{self.field} names a run that has diverged: {fix}{again}")
 
     def _check_moving(self) -> None:
-        setup, start, first = self.setup, self.start, self.moving[0]
+        setup = self.setup
+        start = self.start
+        first = self.moving[0]
         if not setup.algorithm.reshards or (start is not None and start.unmovable):
             own = f"a state of its own ({', '.join(start.unmovable[:3])})" if start and start.unmovable else ""
             other = f"algorithm={setup.choices['algorithm']} cannot take over another layout's state"
@@ -180,7 +189,8 @@ class Resume:
             raise self._refusal(("the global batch", total, setup.update_samples), "how the run trains", fix)
 
     def _check_steering(self) -> None:
-        algorithm, first = self.setup.algorithm, self.steering[0]
+        algorithm = self.setup.algorithm
+        first = self.steering[0]
         if self.start is not None and self.start.format == 1 and not is_ours(type(algorithm).train.__module__):
             fix = "resume it as it was until it has saved again"
             raise self._refusal(first, "the learning rates in a checkpoint that an earlier version wrote", fix)

@@ -20,7 +20,8 @@ def check_lasting(setup: Setup) -> list[str]:
     Raises:
         UserError: naming the setting.
     """
-    checkpoint, faults = setup.settings.checkpoint, setup.settings.faults
+    checkpoint = setup.settings.checkpoint
+    faults = setup.settings.faults
     asked = [f"checkpoint.{key}" for key in ("every_epochs", "every_s") if getattr(checkpoint, key) is not None]
     if checkpoint.keep:
         asked.append("checkpoint.keep")
@@ -68,7 +69,9 @@ def resumed(setup: Setup, info: RunInfo, record: Record) -> tuple[RunInfo, list[
     Raises:
         UserError: if the run saves no checkpoints, has nothing left to do, or a fixed setting has changed.
     """
-    manifest, folder, size = record.manifest(), CheckpointFolder(record.directory), setup.problem.num_samples
+    manifest = record.manifest()
+    folder = CheckpointFolder(record.directory)
+    size = setup.problem.num_samples
     resume = Resume(setup, info, folder, manifest, record.summary().get("run/status"))
     if not setup.settings.checkpoint.is_on:
         raise UserError(f"{resume.field} names a run without checkpoints: start a new one with checkpoint.every_s=600")
@@ -95,7 +98,8 @@ def resumed(setup: Setup, info: RunInfo, record: Record) -> tuple[RunInfo, list[
 
 
 def _notes_of_change(resume: Resume) -> list[str]:
-    setup, notes = resume.setup, []
+    setup = resume.setup
+    notes = []
     if resume.start is None:
         return []
     if resume.moving and setup.problem.traits.is_random:
@@ -115,7 +119,8 @@ def _bends_schedule(resume: Resume) -> bool:
 
 def _identity(resume: Resume) -> RunInfo:
     """Return the run's identity. After a change of settings it describes the last part, and the run has no twin."""
-    manifest, info = resume.manifest, resume.info
+    manifest = resume.manifest
+    info = resume.info
     new = [*resume.moving, *resume.steering, *(resume.limits if _bends_schedule(resume) else ())]
     epoch = resume.samples / resume.setup.problem.num_samples
     changes = [*manifest.get("changes", ()), *([f"at epoch {epoch:.3g}, {said(new)}"] if new else [])]

@@ -17,7 +17,8 @@ def check_room(setup: Setup, free_bytes: float) -> list[str]:
     else:
         size, what = known
         models = _EVALUATED + _copies(setup) * (1 if _is_on_gpus(setup) else 2)  # on CPUs: the model and its gradient
-        needed, takes = models * size, f"{models} copies of a model of {what} take"
+        needed = models * size
+        takes = f"{models} copies of a model of {what} take"
     takes = f"{takes} {needed / 1e9:.3g} GB of memory"
     if needed > free_bytes and setup.settings.weights.check_memory:
         fix = "take fewer workers, or smaller data"
@@ -38,7 +39,8 @@ def notices_of_building(setup: Setup) -> list[str]:
 
 def _of_large_model(setup: Setup) -> tuple[float, str]:
     """Return the bytes of weights and gradients on this host, assuming even shards, and a phrase for messages."""
-    facts, here = setup.problem.model_facts, _copies(setup)
+    facts = setup.problem.model_facts
+    here = _copies(setup)
     model = f"a model of {facts.total_bytes / 1e9:.3g} GB"
     workers = f"{here} worker{'s' if here > 1 else ''} on this host"
     if not setup.algorithm.splits_model:

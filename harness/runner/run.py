@@ -111,7 +111,9 @@ def _refusals(config: DictConfig, setup: Setup | None = None) -> Iterator[None]:
 
 def _shown_again(earlier: Earlier) -> Summary:
     """Print and return the summary of a run that has ended, or raise `Diverged` if it diverged."""
-    console, summary, place = Terminal(), earlier.summary(), shown(earlier.directory)
+    console = Terminal()
+    summary = earlier.summary()
+    place = shown(earlier.directory)
     if summary["run/status"] == "diverged":
         raise Diverged(f"the run in {place} has diverged with these settings: {summary.get('run/error')}")
     for note in (f"the run in {place} has finished already, so nothing is trained", *earlier.notes()):
@@ -121,7 +123,8 @@ def _shown_again(earlier: Earlier) -> Summary:
 
 
 def _run(config: DictConfig, composed: Setup, screen: Console | None, resumes: bool, command: Command) -> Summary:
-    console, invocation = Terminal(), composed.invocation
+    console = Terminal()
+    invocation = composed.invocation
     directory = invocation.directory
     with _refusals(config, composed):
         stays: list[str] = []
@@ -137,7 +140,8 @@ def _run(config: DictConfig, composed: Setup, screen: Console | None, resumes: b
     if resumes:
         earlier = Earlier(directory, setup, settings)
         kept, notes = resumed(setup, replace(info, config=settings), earlier)
-        info, notices = replace(kept, config=info.config), [*notices, *stays, *notes, *earlier.notes()]
+        info = replace(kept, config=info.config)
+        notices = [*notices, *stays, *notes, *earlier.notes()]
     elif command.is_repeated:
         notices.append("the job has restarted, but this command has not begun a run in it: a new run begins")
     command.remember(directory)
@@ -183,7 +187,9 @@ def _interrupted(outcome: Outcome, when: str, directory: Path | None) -> str:
 
 def _kept(outcome: Outcome, directory: Path) -> str:
     """Return a phrase that says which results of an unfinished run are kept, and where."""
-    times, lacks = len(outcome.rows) - 1, ""  # the first row is the initial model
+    # the first row is the initial model
+    times = len(outcome.rows) - 1
+    lacks = ""
     trials = outcome.summary.get("search/trials", 0)
     found = f"{trials:,} finished trial{'s' if trials > 1 else ''}"
     if times > 0:
@@ -214,7 +220,8 @@ def recorded(
     """Execute a checked setup with its baselines, and record it. A failure is returned in the outcome."""
     if not setup.tracking.writes_files:
         return _compared(setup, info, progress, curves or Curves())
-    record, origin = Record(directory), Origin(setup)
+    record = Record(directory)
+    origin = Origin(setup)
     saves = setup.settings.checkpoint.is_on
     if resumes:
         record.reopen(_changes(record, setup, info, notices))

@@ -23,8 +23,10 @@ def with_scheduler_tried(setup: Setup) -> tuple[Setup, list[str]]:
     Raises:
         UserError: if the scheduler cannot be made or stepped, or sets an option that the algorithm does not have.
     """
-    algorithm, problem = setup.algorithm, setup.problem
-    schedule, optimizer = algorithm.known_settings.schedule, algorithm.known_settings.optimizer
+    algorithm = setup.algorithm
+    problem = setup.problem
+    schedule = algorithm.known_settings.schedule
+    optimizer = algorithm.known_settings.optimizer
     if not isinstance(schedule, TorchSchedule):
         return setup, []
     budget = max(1, round(setup.epochs * problem.num_samples))

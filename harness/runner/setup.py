@@ -139,7 +139,8 @@ class Setup:
         return (self.algorithm.batch_size or self.problem.num_samples) * batches
 
     def _epochs(self, preflight: Preflight) -> float:
-        budget, problem = self.settings.budget, self.problem
+        budget = self.settings.budget
+        problem = self.problem
         samples = problem.samples_with(budget.tokens) if budget.tokens else None
         budget = replace(budget, tokens=samples) if samples else budget  # `tokens` now counts samples
         return budget.most_epochs(problem.num_samples, self._step_samples(preflight), 1 if samples else None)
@@ -176,7 +177,8 @@ class Setup:
 
     def presumed(self) -> dict[str, Any]:
         """Return summary entries for a prediction's assumptions, such as its dtypes (docs/reference/metrics.md)."""
-        dtype, parts = self.problem.dtype, self.invocation.choices
+        dtype = self.problem.dtype
+        parts = self.invocation.choices
         precision = getattr(self.hardware.known_settings.compute, "matmul_precision", None)
         computes_in = precision or self.preflight.compute_dtype or dtype
         rates = getattr(self.hardware.known_settings.compute, "flops_per_s", ())
@@ -195,7 +197,8 @@ class Setup:
         Args:
             probes: whether workers take probes, if the run has a target.
         """
-        limits, target = self.settings.budget, self.settings.target
+        limits = self.settings.budget
+        target = self.settings.target
         budget = max(1, round(self.epochs * self.problem.num_samples))
         if self.problem.is_fake:
             most = most_samples(self, budget)
@@ -228,7 +231,8 @@ class Setup:
         Raises:
             UserError: if there is no such run, or it had another number of ranks.
         """
-        field, directory = f"replay={self.settings.replay}", Path(str(self.settings.replay))
+        field = f"replay={self.settings.replay}"
+        directory = Path(str(self.settings.replay))
         decided = read(directory / FILE)
         rule = f"must name a run of {self.num_workers} workers and {self.num_servers} servers, as this one has"
         require(len(decided) == self.num_workers + self.num_servers, field, rule, f"{len(decided)} ranks")
@@ -246,7 +250,9 @@ def run_info(setup: Setup, config: dict[str, Any], group: str | None) -> RunInfo
     algorithm, problem, data, at_hand = ([type(each).__qualname__, given_settings(each)] for each in components)
     problem += setup.settings.weights.version()
     cast(dict, algorithm[1]).pop("queue_clients", None)  # it only decides the number of workers, and twins differ in it
-    kind, choices, seed = setup.hardware.kind, setup.choices, setup.settings.seed
+    kind = setup.hardware.kind
+    choices = setup.choices
+    seed = setup.settings.seed
     varied = setup.invocation.varied if group else {}
     own, machine, more = _name_details(setup, varied)
     timed = [] if setup.timed_as is None else [f"timed_as={choices['timed_as']}"]
@@ -322,7 +328,9 @@ def compose_again(config: DictConfig, earlier: Setup) -> Setup:
 
 def _with_suited_training(setup: Setup, defaults: Defaults) -> Setup:
     """Return the setup with a default batch size, learning rate and budget that suit its optimizer and hardware."""
-    algorithm, budget, config = setup.algorithm, setup.settings.budget, defaults.config
+    algorithm = setup.algorithm
+    budget = setup.settings.budget
+    config = defaults.config
     suit_training_(defaults, algorithm, setup.hardware, lambda: setup.num_workers)
     suit_rate_to_data_(defaults, algorithm, setup.problem)
     if WORKERS in defaults.notes:

@@ -9,7 +9,8 @@ from harness.runner.setup import Setup
 
 def check_ranks(setup: Setup) -> None:
     """Refuse more workers and servers than can be started or simulated, before anything is computed for each."""
-    hardware, ranks = setup.hardware, setup.num_workers + setup.num_servers
+    hardware = setup.hardware
+    ranks = setup.num_workers + setup.num_servers
     cause = f"hardware.num_workers={setup.num_workers}"
     if setup.num_servers > 0:
         cause += f" with {setup.num_servers:,} servers"
@@ -22,7 +23,8 @@ def check_ranks(setup: Setup) -> None:
         here = 1 if hardware.joins_world else setup.num_workers
         sizes.check_on_cores(sizes.PROCESSES, here * loaders, f"loader.num_workers={loaders}", "lower it")
     if hardware.kind == "real" and not hardware.joins_world:
-        fix, threads = "lower it, or simulate them with hardware=sim_ethernet", hardware.known_settings.intra_op_threads
+        fix = "lower it, or simulate them with hardware=sim_ethernet"
+        threads = hardware.known_settings.intra_op_threads
         if not setup.algorithm.releases_gil(setup.problem):
             sizes.check_on_cores(sizes.PROCESSES, ranks, cause, fix)
         if threads > 1:

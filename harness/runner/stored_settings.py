@@ -65,8 +65,10 @@ def as_it_was(config: DictConfig, setup: Setup, record: Record) -> tuple[Setup, 
     Raises:
         UserError: if the workers cannot divide the run's global batch.
     """
-    manifest, notes = record.manifest(), []
-    typed, stored = Typed(setup, manifest), manifest["config"]
+    manifest = record.manifest()
+    notes = []
+    typed = Typed(setup, manifest)
+    stored = manifest["config"]
     if WORKERS in setup.suited:  # earlier versions added no workers for federated clients
         config.hardware.num_workers = manifest["num_workers"]
         setup = compose_again(config, setup)
@@ -94,14 +96,16 @@ def split_as_saved(setup: Setup, record: Record) -> Setup:
 
 def first_weights_entry(setup: Setup) -> dict[str, str]:
     """Return the manifest entry that names a new run's copy of its initial weights, if a checkpoint gave them."""
-    file, runs_dir = setup.settings.weights.file, Path(setup.settings.runs_dir).absolute()
+    file = setup.settings.weights.file
+    runs_dir = Path(setup.settings.runs_dir).absolute()
     is_copy = file is not None and file.is_relative_to(runs_dir / COPIES)
     return {"first_weights": str(file.relative_to(runs_dir))} if file and is_copy else {}
 
 
 def _with_first_weights(setup: Setup, record: Record) -> Setup:
     """Return a setup that loads the run's own copy of its initial weights, since their source may have changed."""
-    name, settings = record.manifest().get("first_weights"), setup.settings
+    name = record.manifest().get("first_weights")
+    settings = setup.settings
     if not (name and settings.weights.load and (file := Path(settings.runs_dir, name).absolute()).is_file()):
         return setup
     settings = replace(settings, weights=replace(settings.weights, load=str(file)))
@@ -139,8 +143,11 @@ def _untyped(stored: Any, config: DictConfig, key: str, component: Any, typed: T
 
 def _same_steps(setup: Setup, record: Record, typed: Typed) -> dict[str, tuple[Any, str]]:
     """Return the batch size and learning rate that keep the steps the same in a new layout, each with a note."""
-    manifest, algorithm, found = record.manifest(), setup.algorithm, {}
-    then, latest = manifest["config"]["algorithm"], CheckpointFolder(record.directory).latest()
+    manifest = record.manifest()
+    algorithm = setup.algorithm
+    found = {}
+    then = manifest["config"]["algorithm"]
+    latest = CheckpointFolder(record.directory).latest()
     is_moved = manifest["num_workers"] != setup.num_workers or any(each.startswith("algorithm") for each in typed.keys)
     if not (algorithm.reshards and is_moved) or (latest and (latest.unmovable or latest.format == 1)):
         return {}
@@ -153,7 +160,8 @@ def _same_steps(setup: Setup, record: Record, typed: Typed) -> dict[str, tuple[A
             raise UserError(f"{keeps}, which {batches} data parallel workers cannot divide: use {fitting} of them")
         size = total // batches
         found["batch_size"] = size, f"algorithm.batch_size is {size}, so that the global batch stays {total}"
-    rate, factor = applied_rate(then, manifest["num_workers"]), applied_rate(_scaling(setup, 1.0), setup.num_workers)
+    rate = applied_rate(then, manifest["num_workers"])
+    factor = applied_rate(_scaling(setup, 1.0), setup.num_workers)
     is_free = not any(key.endswith("learning_rate") for key in typed.keys)
     if is_free and _scaling_of(then, manifest["num_workers"]) != factor:
         note = f"algorithm.learning_rate is {rate / factor:g}, so that with linear_scaling the rate stays {rate:g}"

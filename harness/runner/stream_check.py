@@ -16,7 +16,8 @@ def check_stream(setup: Setup) -> list[str]:
     """
     if (stream := _stream_of(setup)) is None:
         return []
-    algorithm, what = f"algorithm={setup.choices['algorithm']}", f"{stream.field} is a stream"
+    algorithm = f"algorithm={setup.choices['algorithm']}"
+    what = f"{stream.field} is a stream"
     at_hand = "problem.streaming=false" if getattr(setup.problem, "streaming", False) else "a map-style dataset"
     if setup.algorithm.takes in ("own", "samples"):
         does = "picks its samples itself" if setup.algorithm.takes == "own" else "needs the same samples in every epoch"
@@ -54,7 +55,8 @@ def lacks_length(setup: Setup) -> bool:
 
 def repeats(setup: Setup, summary: Summary) -> str:
     """Return a warning if the stream ended and was restarted at other than its declared length; else ""."""
-    stream, length = _stream_of(setup), round(summary.get("data/stream_samples_max", 0))
+    stream = _stream_of(setup)
+    length = round(summary.get("data/stream_samples_max", 0))
     if stream is None or length == stream.length or not 0 < length < summary["progress/sample"]:
         return ""
     ended = f"{stream.field} ended after {length:,} of the run's {summary['progress/sample']:,} samples"

@@ -22,7 +22,9 @@ from harness.settings.folders import CONF
 from harness.settings.options import plain
 from harness.settings.suited import table
 
-RATE, BATCH, EPOCHS = "algorithm.learning_rate", "algorithm.batch_size", "budget.epochs"
+RATE = "algorithm.learning_rate"
+BATCH = "algorithm.batch_size"
+EPOCHS = "budget.epochs"
 SGD_RATE = "problem.minibatch_learning_rate"
 # These settings of a problem do not change which learning rates suit it.
 _NEUTRAL = ("dtype", "seed", "target_loss", "learning_rate")
@@ -45,7 +47,8 @@ def suit_training_(defaults: Defaults, algorithm: Algorithm, hardware: Hardware,
     """
     if isinstance(algorithm, Federated) and not algorithm.queue_clients and _is_simulated_cluster(hardware):
         _add_workers_for_clients_(defaults, algorithm.sampled, hardware)
-    name, optimizer = defaults.choices.get("algorithm"), algorithm.known_settings.optimizer
+    name = defaults.choices.get("algorithm")
+    optimizer = algorithm.known_settings.optimizer
     if name in _entry(defaults).get("on_gpus", ()) and hardware.has_gpus and not hardware.runs_kernels:
         _replace_measured_(defaults, "on_gpus", "GPUs run no native kernel for single samples")
     is_combining = any(name in names for names in table()["workers"].values())
@@ -85,8 +88,11 @@ def _suit_steps_(defaults: Defaults, algorithm: Algorithm, num_workers: int) -> 
     """Choose the batch size, plain SGD's learning rate and the epochs on a problem for which they were measured."""
     if not defaults.has(RATE):
         return
-    entry, config, name = _entry(defaults), defaults.config, defaults.choices["algorithm"]
-    usual, has_default_batch = config.problem.minibatch_size, defaults.has(BATCH)
+    entry = _entry(defaults)
+    config = defaults.config
+    name = defaults.choices["algorithm"]
+    usual = config.problem.minibatch_size
+    has_default_batch = defaults.has(BATCH)
     if "largest_batch" in entry and not algorithm.known_settings.linear_scaling:
         if has_default_batch:
             size = min(entry["largest_batch"], usual * max(1, entry["global_batch"] // (usual * num_workers)))

@@ -17,7 +17,8 @@ def checked_large(setup: Setup, check: Check) -> tuple[Setup, list[str]]:
     if setup.timed_as is None:
         return setup, []
     choices = {group: f"{group}={option}" for group, option in setup.choices.items()}
-    large, hardware = choices["timed_as"], choices["hardware"]
+    large = choices["timed_as"]
+    hardware = choices["hardware"]
     if setup.hardware.kind == "real":
         raise UserError(f"{large} needs a simulated clock, and {hardware} is real: use hardware=sim_dgx or sim_sites")
     if reason := setup.hardware.why_no_fake_tensors:
@@ -44,7 +45,8 @@ def checked_large(setup: Setup, check: Check) -> tuple[Setup, list[str]]:
 
 def reworded(setup: Setup, error: UserError) -> UserError:
     """Return an error of the large model's prediction, with `problem` renamed to `timed_as` in its text."""
-    name, text = f"timed_as={setup.choices['timed_as']}", re.sub(r"\bproblem(?=[.=]\w)", "timed_as", str(error))
+    name = f"timed_as={setup.choices['timed_as']}"
+    text = re.sub(r"\bproblem(?=[.=]\w)", "timed_as", str(error))
     return UserError(text if text.startswith(name) else f"{name}: {text}")
 
 
@@ -61,7 +63,8 @@ def why_untimed(setup: Setup) -> UserError | None:
 
 def sentence(setup: Setup) -> str:
     """Return a sentence that says which numbers come from the small model, and which from the large one."""
-    small, large = setup.choices["problem"], setup.choices["timed_as"]
+    small = setup.choices["problem"]
+    large = setup.choices["timed_as"]
     return f"the loss is that of the small model, {small}; times, bytes and memory are those of {large}"
 
 

@@ -62,7 +62,8 @@ def execute(
     """
     if refusal := why_untimed(setup):
         return failed(info, refusal)
-    program, problem = setup.program(probes=setup.algorithm.compared_with != "nothing"), setup.problem
+    program = setup.program(probes=setup.algorithm.compared_with != "nothing")
+    problem = setup.problem
     curves = curves or Curves()
     home = curves.folder if setup.settings.weights.save else None
     if home is not None and program.evaluates_on_workers:
@@ -84,7 +85,9 @@ def execute(
         live.forgo_evaluations()
     unevaluated, cut = live.conclude(execution.observations, label)
     execution.observations = [seen for seen in execution.observations if not seen.is_probe]
-    trains, rows, probes = live.trains, live.rows, live.probes.rows
+    trains = live.trains
+    rows = live.rows
+    probes = live.probes.rows
     target = setup.settings.target if trains else Target(None)
     add_exchanges_(setup, program, execution, rows, probes)
     summary = summarise(execution, rows, problem.num_samples, setup.num_workers, target, probes)
@@ -123,7 +126,9 @@ def execute(
         summary["async/worker_batches"] = [  # the first worker of a replica claims the batches of all its workers
             batches[rank - rank % setup.preflight.replica_size] for rank in range(setup.num_workers)
         ]
-    facts, tags, timeline = execution.facts, execution.tags, execution.timeline
+    facts = execution.facts
+    tags = execution.tags
+    timeline = execution.timeline
     rest = unevaluated, None if failure else weights, attempts.was_told_to_stop
     return Outcome(
         rows, summary, facts, tags, failure, timeline, interleavings, *rest, probes=probes, are_weights_saved=bool(home)
@@ -137,7 +142,8 @@ def _both(first: Callable[[int], None], second: Callable[[int], None], samples: 
 
 def _over_all_attempts(summary: Summary, attempts: Attempts, num_samples: int) -> Summary:
     """Return the summary of the last execution with the goodput, time and rates of the whole run."""
-    start, updates = attempts.attempt.start, summary["progress/update"]
+    start = attempts.attempt.start
+    updates = summary["progress/update"]
     summary = summary | attempts.goodput()
     if attempts.attempt.spent.total_s:
         run_s = attempts.spent.total_s

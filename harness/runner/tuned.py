@@ -40,7 +40,8 @@ TRIAL_OBSERVATIONS = 2
 
 def why_not_tunable(setup: Setup) -> str:
     """Return why a run cannot be tuned for its time to the target; "" if it can."""
-    name, target = f"algorithm={setup.choices['algorithm']}", setup.settings.target
+    name = f"algorithm={setup.choices['algorithm']}"
+    target = setup.settings.target
     reasons = {
         f"problem={setup.choices['problem']} has fake tensors: use `{typed('plan')}`": setup.problem.is_fake,
         f"{name} trains no model, or several: choose another algorithm": setup.algorithm.compared_with != "sgd",
@@ -56,7 +57,8 @@ def until_target(setup: Setup, seed: int, stop_epochs: float, observations: int 
 
     One that cannot end early uses its budget. The default budget is ignored, unless the schedule needs a length.
     """
-    budget, can_end = setup.settings.budget, not why_no_early_end(setup)
+    budget = setup.settings.budget
+    can_end = not why_no_early_end(setup)
     is_typed = any(each.lstrip("+").startswith("budget.epochs=") for each in setup.invocation.overrides)
     has_default_epochs = "budget.epochs" in setup.suited or (budget.epochs == USUAL_EPOCHS and not is_typed)
     is_default = has_default_epochs and budget.steps is None and budget.tokens is None
@@ -74,7 +76,8 @@ def sequential_with(setup: Setup, settings: Settings) -> Setup:
     Raises:
         UserError: if the batch is larger than the training set.
     """
-    found, values = sequential(setup), dict(settings)
+    found = sequential(setup)
+    values = dict(settings)
     size = int(values.get(BATCH, found.algorithm.batch_size))
     require(size <= setup.problem.num_samples, BATCH, "must be at most the size of the training set", size)
     smallest = (
@@ -110,7 +113,9 @@ def result_of(setup: Setup, outcome: Outcome) -> Result:
         KeyboardInterrupt: if an interrupt has ended the trial.
         UserError: if the initial model meets the target.
     """
-    summary, failure, target = outcome.summary, outcome.failure, setup.settings.target
+    summary = outcome.summary
+    failure = outcome.failure
+    target = setup.settings.target
     if failure is not None and not isinstance(failure, TwinclockError):
         raise failure
     budget = setup.settings.budget
@@ -134,7 +139,8 @@ def result_of(setup: Setup, outcome: Outcome) -> Result:
 
 def why_missed(found: Tuned, setup: Setup) -> str:
     """Return why a search has found nothing, and what may help."""
-    first, rates = found.best.first, found.best.tried
+    first = found.best.first
+    rates = found.best.tried
     if first.error:
         return first.error if first.is_refused else f"every trial failed: {first.error}"
     tried = f"no learning rate from {min(rates):g} to {max(rates):g} reached {setup.settings.target} with every seed"

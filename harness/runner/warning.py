@@ -42,7 +42,8 @@ def _describe_result(setup: Setup, summary: Summary, rows: Sequence[Row], budget
 
 def _rise(rows: Sequence[Row]) -> str:
     """Return a phrase that says how far the loss rose; "" if it did not."""
-    first, last = rows[0].get("train/loss"), rows[-1].get("train/loss")
+    first = rows[0].get("train/loss")
+    last = rows[-1].get("train/loss")
     return f"train/loss rose from {first:.4g} to {last:.4g}" if first is not None and last and last > first else ""
 
 

@@ -38,8 +38,12 @@ class Order:
         device: torch.device,
         paused: Callable[[], AbstractContextManager[None]],
     ) -> None:
-        self._draw, self._length, self._device, self._paused = draw, length, device, paused
-        self._epoch_rows, self._epochs = epoch_rows, max(1, -(-min(usual, block) // epoch_rows))
+        self._draw = draw
+        self._length = length
+        self._device = device
+        self._paused = paused
+        self._epoch_rows = epoch_rows
+        self._epochs = max(1, -(-min(usual, block) // epoch_rows))
         self._blocks: dict[int, torch.Tensor] = {}
         self._block(0)
 
@@ -54,13 +58,15 @@ class Order:
         if self._device.type == "cpu":
             return self
         twin = copy.copy(self)
-        twin._device, twin._blocks = torch.device("cpu"), {}
+        twin._device = torch.device("cpu")
+        twin._blocks = {}
         return twin
 
     def rows(self, start: int, stop: int) -> torch.Tensor:
         """Return the rows at positions start .. stop - 1."""
         number, begin = divmod(start, self._epochs * self._epoch_rows)
-        block, end = self._blocks.get(number), begin + stop - start
+        block = self._blocks.get(number)
+        end = begin + stop - start
         if block is None or end > self._epochs * self._epoch_rows:
             with self._paused():
                 block = self._joined(number, end)
@@ -79,7 +85,8 @@ class Order:
 
     def _block(self, number: int) -> torch.Tensor:
         if number not in self._blocks:
-            epoch, span = number * self._epochs, self._epochs * self._epoch_rows
+            epoch = number * self._epochs
+            span = self._epochs * self._epoch_rows
             while len(self._blocks) >= MAX_BLOCKS:
                 self._blocks.pop(min(self._blocks))
             length = max(0, min(span, self._length - number * span))

@@ -161,15 +161,18 @@ class ShardedPerNode(DataPolicy):
         Raises:
             UserError: if there are fewer rows than workers.
         """
-        workers, node = len(nodes), nodes[rank]
+        workers = len(nodes)
+        node = nodes[rank]
         rule = f"must leave a row to each of {workers} workers with data=sharded_per_node"
         require(num_samples >= workers, "the training set", rule, num_samples)
-        before, own = sum(other < node for other in nodes), nodes.count(node)
+        before = sum(other < node for other in nodes)
+        own = nodes.count(node)
 
         def of_node(amount: int) -> tuple[int, int]:
             return amount * before // workers, amount * (before + own) // workers
 
-        (first, stop), (taken, end) = of_node(num_samples), of_node(budget % num_samples)
+        first, stop = of_node(num_samples)
+        taken, end = of_node(budget % num_samples)
         return Share(
             first,
             stop,
@@ -202,7 +205,11 @@ class _Sequence:
     """Some epochs of a sample order. The first thread that needs them draws them, and the others wait."""
 
     def __init__(self, rows: int, length: int, key: tuple[int, ...], shuffled: bool, epoch: int) -> None:
-        self._rows, self._length, self._key, self._shuffled, self._epoch = rows, length, key, shuffled, epoch
+        self._rows = rows
+        self._length = length
+        self._key = key
+        self._shuffled = shuffled
+        self._epoch = epoch
         self._drawing = threading.Lock()
         self._visits: torch.Tensor | None = None
 
@@ -214,7 +221,8 @@ class _Sequence:
             return self._visits
 
     def _drawn(self) -> torch.Tensor:
-        rows, epochs = self._rows, -(-self._length // self._rows)
+        rows = self._rows
+        epochs = -(-self._length // self._rows)
         visits = np.empty((epochs, rows), dtype=np.int32)
         for epoch in range(epochs):
             random = np.random.default_rng([*self._key, self._epoch + epoch]) if self._shuffled else None

@@ -106,7 +106,8 @@ class Dirichlet(Labelled):
 
     @override
     def split(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
-        labels, random = self._labels(problem), _random(seed)
+        labels = self._labels(problem)
+        random = _random(seed)
         parts: list[list[np.ndarray]] = [[] for _ in range(num_parts)]
         for label in np.unique(labels):
             own = random.permutation(np.flatnonzero(labels == label).astype(np.int32))

@@ -79,7 +79,9 @@ class Stream:
     """
 
     def __init__(self, data: Streamed, group: dist.ProcessGroup) -> None:
-        self._data, self._group, self._server = data, group, data.server_of(group.rank(), group.size())
+        self._data = data
+        self._group = group
+        self._server = data.server_of(group.rank(), group.size())
         self._requested: deque[_RequestedBatch] = deque()
         self.asked_bytes = 0
 

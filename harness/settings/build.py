@@ -76,7 +76,8 @@ def instantiate(cls: type, values: Mapping[str, Any], field: str) -> Any:
     Raises:
         UserError: for the same reasons as `build`.
     """
-    names, hints = setting_names(cls), hints_of(cls)
+    names = setting_names(cls)
+    hints = hints_of(cls)
     given = {}
     for key, value in values.items():
         if key not in names:
@@ -109,7 +110,8 @@ def converted(value: Any, hint: Any, field: str) -> Any:
     Raises:
         UserError: naming the field, if the value is of another type.
     """
-    kind, parts = get_origin(hint) or hint, get_args(hint)
+    kind = get_origin(hint) or hint
+    parts = get_args(hint)
     if kind is Any or (value is None and NoneType in parts):
         return value
     require(value is not None, field, "must have a value", value)

@@ -165,14 +165,16 @@ def mapped(node: Any, change: Any, key: Key = ()) -> Any:
 
 
 def _with_type(setting: FromEnvironment, built: Mapping[str, Any]) -> FromEnvironment:
-    value, hint = built, None
+    value = built
+    hint = None
     try:
         for name in setting.key:
             hint = hints_of(type(value)).get(name) if is_dataclass(value) else None
             value = getattr(value, name) if is_dataclass(value) else value[name]
         value = plain(value)
     except (AttributeError, LookupError, TypeError):  # no component has the value under this key
-        value, hint = setting.value, None
+        value = setting.value
+        hint = None
     is_choice = any(get_origin(each) is Literal for each in (hint, *get_args(hint)))
     has_text = any(isinstance(each, str) for key, leaf in leaves(value) for each in (leaf, *key))
     return setting if has_text and not (is_choice or _is_naming(setting.key)) else replace(setting, recorded=value)

@@ -60,7 +60,8 @@ class Invocation:
     def move_to(self, directory: Path) -> None:
         """Switch the run to the folder of an earlier attempt."""
         with read_write(self.hydra):
-            self.hydra.runtime.output_dir, self.hydra.output_subdir = str(directory), None
+            self.hydra.runtime.output_dir = str(directory)
+            self.hydra.output_subdir = None
 
     @property
     def choices(self) -> Mapping[str, Any]:

@@ -125,7 +125,8 @@ def _unknown_override(key: str, cause: BaseException | None) -> str:
     names = [str(name) for name in parent if name != "_target_"] if isinstance(parent, DictConfig) else []
     if isinstance(parent, DictConfig) and key.count(".") > 1 and "_target_" not in parent:
         return f"{key} is not among {', '.join(names)}: write +{key}=... to add it"
-    inner, name = parent.get("inner") if isinstance(parent, DictConfig) else None, key.rpartition(".")[-1]
+    inner = parent.get("inner") if isinstance(parent, DictConfig) else None
+    name = key.rpartition(".")[-1]
     if isinstance(inner, DictConfig) and name in inner:
         return f"{key} is not a setting: did you mean {key.removesuffix(name)}inner.{name}?"
     return unknown_key(key, name, names)

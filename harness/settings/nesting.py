@@ -24,7 +24,8 @@ _CHARACTERS = 100  # this many characters of a text count as one value
 _FLATTEN = "write the values with less nesting"
 
 _Keys = tuple[str, ...]
-_yaml_loader, _load_configuration = _utils.get_yaml_loader, ConfigLoaderImpl.load_configuration
+_yaml_loader = _utils.get_yaml_loader
+_load_configuration = ConfigLoaderImpl.load_configuration
 
 
 def limit_nesting() -> None:
@@ -45,7 +46,9 @@ def check_yaml(text: str, name: str) -> None:
     repeated = 0
     with suppress(yaml.YAMLError):
         for event in yaml.parse(text, LOADER):
-            where, values, levels = f"{name} line {event.start_mark.line + 1}", 0, 0
+            where = f"{name} line {event.start_mark.line + 1}"
+            values = 0
+            levels = 0
             if isinstance(event, yaml.CollectionStartEvent):
                 opened.append([event.anchor, 1, 0])
             elif isinstance(event, yaml.CollectionEndEvent):
@@ -72,7 +75,8 @@ def check_brackets(text: str, where: str) -> None:
 
 def check_interpolations(settings: dict[Any, Any]) -> None:
     """Refuse unresolved settings whose interpolations repeat too many values, or lead through too many others."""
-    nodes, counted = dict(_nodes(settings, ())), dict[_Keys, tuple[int, int]]()
+    nodes = dict(_nodes(settings, ()))
+    counted = dict[_Keys, tuple[int, int]]()
 
     def size(keys: _Keys, trail: tuple[_Keys, ...]) -> tuple[int, int]:
         """Return the number of values in a resolved setting, and how many of them are repeated."""
@@ -80,7 +84,8 @@ def check_interpolations(settings: dict[Any, Any]) -> None:
             raise UserError(f"{'.'.join(keys)} refers to itself through {'.'.join(trail[-1])}: give one a value")
         if keys not in counted:
             LEVELS.check(len(trail), ".".join((*trail, keys)[0]), _FLATTEN)
-            node, trail = nodes[keys], (*trail, keys)
+            node = nodes[keys]
+            trail = (*trail, keys)
             parts = [size((*keys, key), trail) for key, _ in _children(node)]
             parts += [(size(other, trail)[0],) * 2 for other in _references(node, keys) if other in nodes]
             own = 1 + (len(node) // _CHARACTERS if isinstance(node, str) else 0)
@@ -115,7 +120,8 @@ def _checking_loader() -> type:
             if isinstance(stream, str):
                 check_yaml(stream, "the YAML text in")
             elif stream.seekable():
-                start, text = stream.tell(), stream.read()
+                start = stream.tell()
+                text = stream.read()
                 stream.seek(start)
                 check_yaml(text, str(getattr(stream, "name", "the YAML text in")))
             super().__init__(stream)

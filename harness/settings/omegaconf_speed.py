@@ -16,7 +16,8 @@ def speed_up() -> None:
 
 def _copied(metadata: Metadata, memo: dict[int, Any]) -> Metadata:
     """Return a fast deep copy. Only the flags and the resolvers' cache are mutable, so only they are copied."""
-    copied, resolved = object.__new__(type(metadata)), metadata.resolver_cache
+    copied = object.__new__(type(metadata))
+    resolved = metadata.resolver_cache
     resolved = copy.deepcopy(resolved, memo) if resolved else copy.copy(resolved)
     vars(copied).update(vars(metadata), flags=copy.copy(metadata.flags), resolver_cache=resolved)
     return copied

@@ -46,7 +46,8 @@ def with_parts(path: Path, group: str) -> DictConfig:
     node, parts = _inherited(path, group)
     for name, option in parts.items():
         part_group, _, place = name.partition("@")  # such as "optimizer@outer"
-        key, within = place or part_group, part_group[1:] if part_group.startswith("/") else f"{group}/{part_group}"
+        key = place or part_group
+        within = part_group[1:] if part_group.startswith("/") else f"{group}/{part_group}"
         loaded = with_parts(file, within) if (file := _file(within, option)) else None
         # The option's own values win.
         node[key] = OmegaConf.merge(loaded, node[key]) if loaded and node.get(key) else loaded
@@ -55,7 +56,9 @@ def with_parts(path: Path, group: str) -> DictConfig:
 
 def _inherited(path: Path, group: str) -> tuple[DictConfig, dict[str, Any]]:
     """Return an option's settings merged over the options that it extends, and the option of each of its parts."""
-    node, bases, parts = _loaded(path), [], dict[str, Any]()
+    node = _loaded(path)
+    bases = []
+    parts = dict[str, Any]()
     for entry in node.pop("defaults", []):
         if isinstance(entry, DictConfig):
             parts |= {str(name).split()[-1]: option for name, option in entry.items()}  # drop "override"

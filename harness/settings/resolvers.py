@@ -15,7 +15,8 @@ def per_worker(total: int, *, _root_: Any) -> int:
     Raises:
         UserError: unless the number of workers is set, and divides the total.
     """
-    workers, rule = _root_.hardware.num_workers, f"must be set and divide {total}, for ${{per_worker:{total}}}"
+    workers = _root_.hardware.num_workers
+    rule = f"must be set and divide {total}, for ${{per_worker:{total}}}"
     require(bool(workers) and total % workers == 0, "hardware.num_workers", rule, workers)
     return total // workers
 
@@ -57,13 +58,15 @@ def workers_together(default: int, *, _root_: Any) -> int:
     host, hosts = (
         OmegaConf.select(_root_, f"hardware.network.{key}") for key in ("devices_per_host", "hosts_per_site")
     )
-    workers, sizes = OmegaConf.select(_root_, "hardware.num_workers") or 0, ((host or 1) * (hosts or 1), host or 1)
+    workers = OmegaConf.select(_root_, "hardware.num_workers") or 0
+    sizes = ((host or 1) * (hosts or 1), host or 1)
     return next((size for size in sizes if 1 < size < workers and workers % size == 0), default)
 
 
 def per_rack(gpus: int, *, _root_: Any) -> int:
     """Return the GPUs to use per rack: the largest power of two if the workers fit it evenly, else all."""
-    workers, even = OmegaConf.select(_root_, "hardware.num_workers"), 2 ** (gpus.bit_length() - 1)
+    workers = OmegaConf.select(_root_, "hardware.num_workers")
+    even = 2 ** (gpus.bit_length() - 1)
     return even if isinstance(workers, int) and (workers <= even or workers % even == 0) else gpus
 
 

@@ -59,7 +59,8 @@ class SavedCommand:
         Raises:
             UserError: if the saved arguments name code inside the record's own folder, or have an unknown flag.
         """
-        field, given = f"resume={shown(self.places.now)}", [*_with_folders(given, os.path.abspath)]
+        field = f"resume={shown(self.places.now)}"
+        given = [*_with_folders(given, os.path.abspath)]
         saved = [self._moved(each) for each in _with_folders(self.arguments, self.places.found)]
         for flags in (CONFIG_DIR, CONFIG_PATH):
             if any(each in flags for each in given):

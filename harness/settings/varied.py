@@ -134,8 +134,6 @@ def _brief(value: Any) -> Any:
 
 def varied_in(hydra: Any) -> dict[str, Any]:
     """Return the settings that a sweep varies, with a job's values, from Hydra's section of its configuration."""
-    given, varies = (
-        settings_of(parsed(unless_read(hydra.overrides.task))),
-        OmegaConf.select(hydra, "callbacks.report.varies") or [],
-    )
+    given = settings_of(parsed(unless_read(hydra.overrides.task)))
+    varies = OmegaConf.select(hydra, "callbacks.report.varies") or []
     return {key: given[key] for key in varies if key in given}

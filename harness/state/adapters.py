@@ -20,7 +20,8 @@ from harness.state.lazy_tensors import memory_of
 from harness.state.pretrained import base_of, is_a, quiet, uncompiled
 from harness.state.tensor_files import write
 
-CONFIG, FILE = "adapter_config.json", "adapter_model.safetensors"
+CONFIG = "adapter_config.json"
+FILE = "adapter_model.safetensors"
 # Settings that the weights' shapes do not show.
 _SCALING = ("peft_type", "r", "lora_alpha", "alpha_pattern", "use_rslora")
 # Values of `init_lora_weights` that modify the base weights.
@@ -53,14 +54,16 @@ def save_adapter(model: nn.Module, name: str, base: Any, folder: Path, home: Pat
     state = import_module("peft").get_peft_model_state_dict(model, adapter_name=name, save_embedding_layers=False)
     prefix = "" if is_a(model, "PeftModel") else "base_model.model."
     write({prefix + _readable(key): each for key, each in state.items()}, folder / FILE)
-    config.inference_mode, mapping = True, None
+    config.inference_mode = True
+    mapping = None
     if base is not None:
         saved = {memory_of(each) for each in state.values()}
         has_changed = any(each.requires_grad and memory_of(each) not in saved for each in base.parameters())
         if str(getattr(config, "init_lora_weights", "")).startswith(_CHANGES_THE_BASE):
             config.init_lora_weights = has_changed = True  # otherwise loading would change the saved base model again
         if has_changed or not is_original or not config.base_model_name_or_path:
-            config.base_model_name_or_path, config.revision = str(home.absolute()), None
+            config.base_model_name_or_path = str(home.absolute())
+            config.revision = None
         elif Path(config.base_model_name_or_path).exists():
             config.base_model_name_or_path = str(Path(config.base_model_name_or_path).absolute())
         if config.task_type is None:
@@ -74,7 +77,8 @@ def is_scaled_alike(model: nn.Module, folder: Path) -> bool:
     """Return whether a model's adapter has the same type, rank and scaling as the adapter saved in a folder."""
     if (name := active_adapter(model)) is None:
         return False
-    saved, own = json.loads((folder / CONFIG).read_bytes()), configs_of(model)[name].to_dict()
+    saved = json.loads((folder / CONFIG).read_bytes())
+    own = configs_of(model)[name].to_dict()
     return all(saved.get(key) == own.get(key) for key in _SCALING)
 
 

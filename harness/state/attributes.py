@@ -22,7 +22,8 @@ class ModuleAttributes:
 
     def state_dict(self) -> dict[str, Any]:
         """Return the attributes that have changed, and the extra states, by the path of their module."""
-        changed, extra = {}, {}
+        changed = {}
+        extra = {}
         for path, module in self._modules.items():
             names = [name for name, version in _versions(module).items() if version != self._initial[path].get(name)]
             changed[path] = {name: state_of(getattr(module, name)) for name in names}

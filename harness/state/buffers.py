@@ -109,7 +109,8 @@ def _copy(tensor: torch.Tensor) -> torch.Tensor:
 
 def _equal(one: torch.Tensor, other: torch.Tensor | None) -> bool:
     if other is not None and one.layout != torch.strided:  # a sparse buffer, such as the adjacency matrix of a graph
-        one, other = one.to_sparse_coo().coalesce(), other.to_sparse_coo().coalesce()
+        one = one.to_sparse_coo().coalesce()
+        other = other.to_sparse_coo().coalesce()
         return torch.equal(one.indices(), other.indices()) and torch.equal(one.values(), other.values())
     return other is not None and torch.equal(one, other)
 

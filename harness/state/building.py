@@ -39,7 +39,8 @@ class BuiltModels:
     ) -> None:
         self._attributes: list[ModuleAttributes] | None = [] if attributes_too else None
         self._device = torch.device("cpu")
-        self._off_the_clock, self._frozen_too = off_the_clock, frozen_too
+        self._off_the_clock = off_the_clock
+        self._frozen_too = frozen_too
         self._by_seed: dict[int, list[ChangedBuffers]] = {}
         self.contents: ModelContents | None = None  # the first model's tensors, for checkpoints
         self.elsewhere: set[str] = set()  # the paths of the modules that only other stages of a pipeline run

@@ -36,7 +36,8 @@ class ModelContents:
     def __init__(self, model: nn.Module, seed: int, is_split: bool) -> None:
         self.seed = seed
         self.length = sum(each.numel() for each in model.parameters())
-        self.layout, self.full_layout = layout_of(model), layout_of(model, self.length)
+        self.layout = layout_of(model)
+        self.full_layout = layout_of(model, self.length)
         tensors = dict(model.named_buffers()) | dict(model.named_parameters())
         first = {id(each): plain_name(name) for name, each in tensors.items()}
         state = model.state_dict(keep_vars=True)
@@ -76,7 +77,8 @@ def _pieces(tensor: Any, shape: torch.Size, shard: Any) -> list[Piece]:
     if shard is not None:
         indices[shard.dim] = shard.take_ranges(indices[shard.dim])
     if hasattr(tensor, "to_local"):  # FSDP cuts along the last dimension of its mesh
-        mesh, dim = tensor.device_mesh, tensor.placements[-1].dim
+        mesh = tensor.device_mesh
+        dim = tensor.placements[-1].dim
         rows = [row for each in indices[dim] for row in each]
         count = -(-len(rows) // mesh.size(-1))
         indices[dim], tensor = _ranges(rows[mesh.get_local_rank(mesh.ndim - 1) * count :][:count]), tensor.to_local()

@@ -193,7 +193,8 @@ def _postponed(func: Any, args: tuple, kwargs: dict, compute: Callable[[], Any],
         results = func(*meta_args, **meta_kwargs | ({"device": torch.device("meta")} if "device" in kwargs else {}))
     except RuntimeError:  # this includes NotImplementedError
         return compute()
-    numbers, base = iter(range(len(tree_leaves(results)))), args[0].source if func.is_view else None
+    numbers = iter(range(len(tree_leaves(results))))
+    base = args[0].source if func.is_view else None
 
     def lazy(like: torch.Tensor) -> LazyTensor:
         number = next(numbers)

@@ -47,7 +47,8 @@ def layout_of(model: nn.Module, length: int | None = None) -> list[Slot]:
             slots refer to that vector, which also has the frozen parameters.
     """
     has_frozen = length == sum(parameter.numel() for parameter in model.parameters())
-    layout, start = [], 0
+    layout = []
+    start = 0
     for name, parameter in model.named_parameters():
         if parameter.requires_grad:
             layout.append(Slot(name, parameter.shape, start, start + parameter.numel()))

@@ -65,7 +65,8 @@ def _overlaps(ranges: Sequence[range], start: int, size: int) -> Iterator[tuple[
     """Yield a box's overlap with each range of a dimension: the unsharded index, and the slice of the box."""
     position = 0
     for each in ranges:
-        begin, end = max(start, position), min(start + size, position + len(each))
+        begin = max(start, position)
+        end = min(start + size, position + len(each))
         if begin < end:
             yield each.start + begin - position, slice(begin - start, end - start)
         position += len(each)

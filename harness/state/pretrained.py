@@ -66,7 +66,8 @@ def save_pretrained(base: Any, folder: Path) -> None:
 
 def converted(base: Any, saved: Mapping[str, torch.Tensor]) -> dict[str, torch.Tensor]:
     """Return a file's tensors under the names of `base.state_dict()`. Those that do not fit are meta tensors."""
-    loading, copy = import_module("transformers.modeling_utils"), _bare_copy(base)
+    loading = import_module("transformers.modeling_utils")
+    copy = _bare_copy(base)
     config = loading.LoadStateDictConfig(weight_mapping=loading.get_model_conversion_mapping(copy))
     before = copy.state_dict(keep_vars=True)
     with quiet():

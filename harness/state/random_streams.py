@@ -92,7 +92,8 @@ class RandomStream:
     """
 
     def __init__(self, seed: int, *key: int) -> None:
-        self._seed, self._key = seed, key
+        self._seed = seed
+        self._key = key
         self._states: GeneratorStates | None = None
 
     @classmethod
@@ -143,7 +144,8 @@ class RankStreams:
     """
 
     def __init__(self, seed: int, torch_only: bool) -> None:
-        self._seed, self._torch_only = seed, torch_only
+        self._seed = seed
+        self._torch_only = torch_only
         self._streams: dict[int, RandomStream] = {}
         self._rank: int | None = None
 

@@ -26,11 +26,13 @@ def write(tensors: Mapping[str, Any], path: Path) -> None:
     if not has_lazy(tensors):
         save_file(separate(tensors), path, {"format": "pt"})
         return
-    shards, total = [dict[str, torch.Tensor]()], 0
+    shards = [dict[str, torch.Tensor]()]
+    total = 0
     for name, tensor in ((name, each) for name, each in tensors.items() if is_dense(each)):
         if shards[-1] and path.name == FILE and _bytes(shards[-1]) + tensor.nbytes > MAX_SHARD_BYTES:
             shards.append({})
-        shards[-1][name], total = tensor, total + tensor.nbytes
+        shards[-1][name] = tensor
+        total = total + tensor.nbytes
     if len(shards) == 1:
         write_one_by_one(shards[0], path)
         return
@@ -79,7 +81,8 @@ def is_dense(value: object) -> bool:
 def separate(state: Mapping[str, Any]) -> dict[str, torch.Tensor]:
     """Return contiguous tensors that do not overlap. Each name of a tied tensor gets a copy."""
     tensors = {name: each.detach().contiguous() for name, each in state.items() if is_dense(each)}
-    end, storages = 0, {}
+    end = 0
+    storages = {}
     for name, tensor in sorted(tensors.items(), key=lambda item: item[1].data_ptr()):
         if tensor.data_ptr() < end:
             tensors[name] = tensor.clone()

@@ -50,7 +50,8 @@ class WatchedParameters:
     """
 
     def __init__(self, lost: Collection[Kind], rewritten: Callable[[], Collection[str]]) -> None:
-        self._lost, self.rewritten = lost, rewritten
+        self._lost = lost
+        self.rewritten = rewritten
         # The references are weak, since a pipeline stage frees the modules of other stages.
         self._models: list[WeakValueDictionary[str, nn.Module]] = []
         self._seen = WeakKeyDictionary[nn.Module, list[_Seen]]()

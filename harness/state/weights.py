@@ -29,7 +29,8 @@ from harness.state.tensor_files import FILE, INDEX, is_dense, read, shards_of, w
 UNMERGED = "adapter"
 BASE = "adapter_base"
 Tensors = Mapping[str, torch.Tensor]
-_LORA_OUTPUTS, _LORA_INPUTS = (".lora_B.", ".lora_embedding_A."), (".lora_A.", ".lora_embedding_B.")
+_LORA_OUTPUTS = (".lora_B.", ".lora_embedding_A.")
+_LORA_INPUTS = (".lora_A.", ".lora_embedding_B.")
 
 
 def save_weights(
@@ -150,7 +151,8 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> 
 
 def _copy_(own: Tensors, targets: Tensors, values: Tensors, named: str, fix: str) -> None:
     """Copy values into the targets of the same names. Refuse them unless they cover all tensors in `own`."""
-    wrong, first = [], dict[int, str]()
+    wrong = []
+    first = dict[int, str]()
     for name in sorted(values):
         if name not in targets:
             wrong.append(f"has {name}, which the model lacks")

@@ -114,13 +114,17 @@ class Progress:
 
 class _Phase:
     def __init__(self, label: str, total: int | None, clock: Callable[[], float], of: str, rate_unit: str) -> None:
-        self.label, self.total = label, math.inf if total is None else total
-        self._of, self._rate_unit = of, rate_unit
-        self.done, self.ended = 0, False
+        self.label = label
+        self.total = math.inf if total is None else total
+        self._of = of
+        self._rate_unit = rate_unit
+        self.done = 0
+        self.ended = False
         self.loss: float | None = None
         self.due_s = 0.0  # the elapsed time of the next redraw
         self.drawn = deque([0], maxlen=2)  # the work done when the last two lines were printed
-        self._clock, self._start_s = clock, clock()
+        self._clock = clock
+        self._start_s = clock()
         self._first: tuple[float, int] | None = None  # (elapsed seconds, work done) when the work began
         self._last = (0.0, 0)
         self._news_s = 0.0  # the elapsed time at the last progress
@@ -142,7 +146,8 @@ class _Phase:
         """Return the progress in words, such as `1,200 of 6,000 samples, 4,000 samples/s, 2 s left`."""
         of_total = f" of {self.total:,}" if self.total < math.inf else ""
         done = f"{self.done} %" if self._of == "%" else f"{self.done:,}{of_total} {self._of}"
-        parts, rate = [done], self._rate()
+        parts = [done]
+        rate = self._rate()
         stalled_s = self.elapsed_s() - self._news_s
         if self.loss is not None:
             parts.append(f"train/loss {self.loss:.4g}")
@@ -161,7 +166,8 @@ class _Phase:
 
     def _rate(self) -> float:
         """Return the work done per second since the work began; 0 if unknown."""
-        (before_s, before), (now_s, now) = self._first or self._last, self._last
+        before_s, before = self._first or self._last
+        now_s, now = self._last
         return (now - before) / (now_s - before_s) if now_s > before_s else 0.0
 
 

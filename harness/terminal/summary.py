@@ -192,7 +192,8 @@ def _messages(summary: dict[str, Any]) -> str:
     """
     if not (summary.get("comm/host_bytes_total") and summary.get("comm/bytes_total")):
         return ""
-    size, total = summary["comm/host_bytes_total"], summary["comm/bytes_total"]
+    size = summary["comm/host_bytes_total"]
+    total = summary["comm/bytes_total"]
     amount = f"{written(size / 1e6)} MB ({size / total:.0%} of the payload)"
     return f"{amount} passed through the host over gloo, not from GPU to GPU"
 
@@ -228,7 +229,8 @@ def _uneven(summary: dict[str, Any]) -> str:
     batches = summary.get("async/worker_batches", [])
     if not batches or min(batches) >= sum(batches) / len(batches) / 2:
         return ""
-    least, equal = batches.index(min(batches)), 100 / len(batches)
+    least = batches.index(min(batches))
+    equal = 100 / len(batches)
     share = 100 * batches[least] / sum(batches)
     return f"worker {least} took {share:.2g}% of the batches, where an equal share is {equal:.2g}%"
 
@@ -245,7 +247,8 @@ def _percent(fraction: float, what: str) -> str:
 def _search(summary: dict[str, Any]) -> str:
     if "search/trials" not in summary:
         return ""
-    trials, diverged = summary["search/trials"], summary["search/diverged"]
+    trials = summary["search/trials"]
+    diverged = summary["search/diverged"]
     found = f"{trials} trials" + (f", {diverged} of which diverged" if diverged else "")
     if "search/best_trial" not in summary:
         return found
@@ -302,7 +305,8 @@ def _at_common_value(summary: dict[str, Any]) -> str:
     >>> _at_common_value(found | {"target/common_value": 0.41, "target/common_uncertainty_frac": 0.2})
     'about 1.5x to train/loss 0.41, the best that both reached = 3x throughput x 0.5x statistical efficiency'
     """
-    speedup, efficiency = summary["speedup/time_to_common_value"], summary["stat/efficiency_at_common_value"]
+    speedup = summary["speedup/time_to_common_value"]
+    efficiency = summary["stat/efficiency_at_common_value"]
     about = "about " if summary["target/common_uncertainty_frac"] > ROUGH else ""
     value = f"{Target.of(summary).metric} {summary['target/common_value']:.4g}, the best that both reached"
     factors = f"{speedup / efficiency:.3g}x throughput x {efficiency:.3g}x statistical efficiency"
@@ -356,7 +360,8 @@ def _doubt(summary: dict[str, Any]) -> str:
     >>> _doubt(found | {"speedup/baseline_id": "0", "time/clock": "wall"})
     '6.93x throughput is more than 2 workers can give; a baseline of 12 ms is too short to time: measure it again with baseline=fresh, or raise budget.epochs'
     """  # noqa: E501
-    ratio, base_s = summary.get("speedup/throughput", 0.0), summary.get("speedup/baseline_s", SHORT_S)
+    ratio = summary.get("speedup/throughput", 0.0)
+    base_s = summary.get("speedup/baseline_s", SHORT_S)
     if summary.get("time/clock") != "wall" or summary.get("speedup/baseline_id") == summary["run/id"]:
         return ""
     reasons = []

@@ -59,11 +59,14 @@ def fitted(steps: Mapping[int, Sequence[float]], quantile: Callable[[int], float
     batches, logarithms = np.array([(batch, math.log(each)) for batch, runs in steps.items() for each in runs]).T
     grid = np.geomspace(min(steps) / BEYOND, max(steps) * BEYOND, POINTS)
     implied = logarithms - np.log1p(grid[:, None] / batches)  # log S_min, shape (candidates for B_crit, runs)
-    variances, freedom = implied.var(axis=1), len(batches) - 2
-    best, least = float(grid[variances.argmin()]), math.exp(implied[variances.argmin()].mean())
+    variances = implied.var(axis=1)
+    freedom = len(batches) - 2
+    best = float(grid[variances.argmin()])
+    least = math.exp(implied[variances.argmin()].mean())
     # The interval of an F test.
     inside = grid[variances <= variances.min() * (1 + quantile(freedom) ** 2 / freedom)].tolist()
-    low, high = inside[0] if inside[0] > grid[0] else 0.0, inside[-1] if inside[-1] < grid[-1] else math.inf
+    low = inside[0] if inside[0] > grid[0] else 0.0
+    high = inside[-1] if inside[-1] < grid[-1] else math.inf
     errors = {batch: abs(least * (1 + best / batch) / geometric_mean(runs) - 1) for batch, runs in steps.items()}
     holds = all(error <= max(TOLERANCE, _standard_error(steps[batch])) for batch, error in errors.items())
     return CriticalBatch(least, best, low, high, max(errors.values()), holds)

@@ -109,7 +109,9 @@ class RateSearch:
         return BestRate(rate_at(best), self._mean(best), self._first(best), tried)
 
     def _approach(self, epochs: float) -> Search[None]:
-        centre, left_before, reach = self._best(), 1.0, 1
+        centre = self._best()
+        left_before = 1.0
+        reach = 1
         while True:
             points = [each for each in self._around(centre, COARSE, reach) if each <= centre + COARSE]
             yield from self._try(points, SEEDS[:1], epochs)
@@ -129,7 +131,9 @@ class RateSearch:
                 return
             # Rates that are far too large end on a plateau, such as the loss of a constant prediction, where the best
             # rate is noise. So without progress, ever smaller rates are tried as well.
-            centre, left_before, reach = best, left, min(3 * reach, DEEPEST) if is_stagnant else 1
+            centre = best
+            left_before = left
+            reach = min(3 * reach, DEEPEST) if is_stagnant else 1
             epochs = min(GROWTH * epochs, self._most_epochs)
 
     def _refine(self) -> Search[None]:

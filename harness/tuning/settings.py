@@ -125,7 +125,8 @@ class _Candidate:
 
     def _time(self, best: BestRate) -> Search[None]:
         """Keep a learning rate with its time. An epoch is timed once, if the trials ran on other hardware."""
-        case, timed = self.question.case, best.first
+        case = self.question.case
+        timed = best.first
         if best.epochs < math.inf and (self._epoch_s is None or case == self.question.cheap_case):
             if case != self.question.cheap_case:
                 (timed,) = yield [Trial(case, (*self.others, (RATE, best.rate)), SEEDS[0], UNLUCKY * best.epochs)]
@@ -163,7 +164,8 @@ def _descend(best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
 def _along(key: str, best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
     """Move one setting for as long as a neighbour is clearly faster."""
     while True:
-        found, searches = [], []
+        found = []
+        searches = []
         for others in _untried(best, key, tried):
             growth = dict(others)[key] / dict(best.others)[key] if key == BATCH else 1.0
             epochs = best.found.best.epochs * max(1.0, growth)

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 Settings = tuple[tuple[str, float], ...]  # values by key, such as (("algorithm.learning_rate", 0.5),)
-RATE, BATCH = "algorithm.learning_rate", "algorithm.batch_size"
+RATE = "algorithm.learning_rate"
+BATCH = "algorithm.batch_size"
 
 _Found = TypeVar("_Found")
 

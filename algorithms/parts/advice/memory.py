@@ -39,7 +39,9 @@ def savings(algorithm: Algorithm, problem: Problem, num_workers: int, use: Memor
 def savings_of(algorithm: EarlierHooks, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
     """Return the savings that apply to any algorithm: a smaller batch, bfloat16, a stateless optimizer, or FSDP."""
     assert isinstance(algorithm, Algorithm)
-    found, least, size = [], smallest_batch(algorithm), algorithm.batch_size
+    found = []
+    least = smallest_batch(algorithm)
+    size = algorithm.batch_size
     if size > least:
         fits = max(least, min(use.samples(size), size - 1))
         saved_bytes = (1 - fits / size) * use.passing_bytes
@@ -61,16 +63,21 @@ _of_any = savings_of.dispatch(Algorithm)
 
 @savings_of.register
 def _(algorithm: OuterAlgorithm, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
-    inner, size = algorithm.inner, algorithm.inner.size(num_workers)
+    inner = algorithm.inner
+    size = algorithm.inner.size(num_workers)
     # sizes that leave at least two replicas
     sizes = [each for each in range(2, num_workers // 2 + 1) if num_workers % each == 0]
     if isinstance(inner, InnerFSDP | InnerParallel3D):
         own = savings_of(inner.algorithm(algorithm), problem, size, use)
         found = [replace(each, typed=inner.in_its_words(each.typed)) for each in own if "workers" not in each.typed]
         is_sharded = isinstance(inner, InnerFSDP) and not inner.shard_size
-        group, shards, sizes = "", size, [each for each in sizes if each > size and is_sharded]
+        group = ""
+        shards = size
+        sizes = [each for each in sizes if each > size and is_sharded]
     else:
-        found, group, shards = _of_any(algorithm, problem, 1, use), "algorithm/inner=fsdp ", 1
+        found = _of_any(algorithm, problem, 1, use)
+        group = "algorithm/inner=fsdp "
+        shards = 1
     for more in [each for each in sizes if each >= use.sharers(shards) > 0][:1] or sizes[-1:]:
         found.append(use.kept_less(f"{group}algorithm.inner.num_workers={more}", more / shards))
     return found
@@ -96,7 +103,8 @@ def _(algorithm: FSDP, problem: Problem, num_workers: int, use: MemoryUse) -> li
 
 @savings_of.register
 def _(algorithm: TensorParallel, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
-    found, sequence_parallel = [], algorithm.sequence_parallel
+    found = []
+    sequence_parallel = algorithm.sequence_parallel
     if not sequence_parallel and num_workers > 1 and allows_sequence_parallel(problem, num_workers):
         found.append(use.passing_less("algorithm.sequence_parallel=true", num_workers))
     if more := larger_degree(problem, num_workers, use.sharers(num_workers), sequence_parallel):
@@ -126,8 +134,11 @@ def _(algorithm: ModelParallel, problem: Problem, num_workers: int, use: MemoryU
 
 @savings_of.register
 def _(algorithm: Parallel3D, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
-    shape, mesh, schedule = algorithm.mesh.shape(num_workers), algorithm.mesh, algorithm.pipeline_schedule
-    sequence_parallel, micro_batches = bool(algorithm.sequence_parallel), algorithm.micro_batches
+    shape = algorithm.mesh.shape(num_workers)
+    mesh = algorithm.mesh
+    schedule = algorithm.pipeline_schedule
+    sequence_parallel = bool(algorithm.sequence_parallel)
+    micro_batches = algorithm.micro_batches
     found = [] if algorithm.checkpointing is True else [use.passing_less("algorithm.checkpointing=true")]
     if not sequence_parallel and replace(algorithm, sequence_parallel="auto").uses_sequence_parallel(problem, shape):
         found.append(use.passing_less("algorithm.sequence_parallel=true", shape.tensor))

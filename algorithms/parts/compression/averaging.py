@@ -100,7 +100,8 @@ class MeanInHalf(CollectiveAveraging):
 
     def __init__(self, sender: Sender, dtype: torch.dtype, group: dist.ProcessGroup | None = None) -> None:
         super().__init__(group)
-        self._sender, self._dtype = sender, dtype
+        self._sender = sender
+        self._dtype = dtype
 
     @override
     def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
@@ -117,7 +118,8 @@ class MeanOfMessages(CollectiveAveraging):
 
     def __init__(self, compressor: Compressor, sender: Sender, group: dist.ProcessGroup | None = None) -> None:
         super().__init__(group)
-        self._compressor, self._sender = compressor, sender
+        self._compressor = compressor
+        self._sender = sender
 
     @override
     def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:

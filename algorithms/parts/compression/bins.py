@@ -60,7 +60,8 @@ def quantized(values: torch.Tensor, bits: int) -> torch.Tensor:
     >>> dequantized(quantized(torch.tensor([-4.0, -0.5, 0.0, 2.0, 3.0]), 2)[None], 5, 2, torch.float32)
     tensor([[-4.0000,  0.5000,  0.5000,  0.5000,  3.0000]])
     """
-    num_bins, exact = 2**bits, values.to(wide(values.dtype))
+    num_bins = 2**bits
+    exact = values.to(wide(values.dtype))
     deviation, mean = torch.std_mean(exact, correction=min(1, len(values) - 1))
     step = (_DEVIATIONS / num_bins * deviation).clamp_min(torch.finfo(exact.dtype).tiny)
     bins = (exact - mean).div_(step).add_(num_bins // 2).round_().nan_to_num_().clamp_(0, num_bins - 1).to(torch.uint8)
@@ -70,17 +71,20 @@ def quantized(values: torch.Tensor, bits: int) -> torch.Tensor:
 def dequantized(messages: torch.Tensor, size: int, bits: int, dtype: torch.dtype) -> torch.Tensor:
     """Decode messages of shape (senders, bytes) to values of shape (senders, size)."""
     table_bytes = 2**bits * dtype.itemsize
-    means, bins = viewed_rows(messages[:, :table_bytes], dtype), unpacked_rows(messages[:, table_bytes:], bits, size)
+    means = viewed_rows(messages[:, :table_bytes], dtype)
+    bins = unpacked_rows(messages[:, table_bytes:], bits, size)
     return means.gather(1, bins.long())
 
 
 def _means(values: torch.Tensor, bins: torch.Tensor, num_bins: int) -> torch.Tensor:
     """Return the mean of the values in each bin; 0 for an empty bin."""
-    sums, counts = values.new_zeros(num_bins), values.new_zeros(num_bins)
+    sums = values.new_zeros(num_bins)
+    counts = values.new_zeros(num_bins)
     sizes = [size for size in (len(values) // _ROW * _ROW, len(values) % _ROW) if size]
     for part, its_bins in zip(values.split(sizes), bins.split(sizes), strict=True):
         rows = part.view(-1, min(_ROW, len(part)))
-        index, ones = its_bins.view_as(rows).long(), rows.new_ones(()).expand_as(rows)
+        index = its_bins.view_as(rows).long()
+        ones = rows.new_ones(()).expand_as(rows)
         for total, terms in ((sums, rows), (counts, ones)):
             total += rows.new_zeros(len(rows), num_bins).scatter_add_(1, index, terms).sum(dim=0)
     return sums / counts.clamp_min(1)

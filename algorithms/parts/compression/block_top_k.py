@@ -92,7 +92,8 @@ class BlockTopK(PerTensor):
     @override
     def _mean(self, messages: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
         values, indices = self._entries(messages, like)
-        shape, values = self._blocks(like).shape, values.to(wide(like.dtype))
+        shape = self._blocks(like).shape
+        values = values.to(wide(like.dtype))
         rows = like.new_zeros(len(values), shape[-2] * shape[-1])  # (blocks, entries)
         if len(messages) > 1:
             senders = len(messages) if self.mean_over == "workers" else _sums(torch.ones_like(values), indices, rows)
@@ -104,7 +105,8 @@ class BlockTopK(PerTensor):
 
     def _entries(self, messages: torch.Tensor, like: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the values and the indices in messages, each of shape (blocks, senders * k)."""
-        (num_blocks, k), (sent, low, high) = self._kept(like), messages.split(self._sizes(like), dim=1)
+        num_blocks, k = self._kept(like)
+        sent, low, high = messages.split(self._sizes(like), dim=1)
         size = num_blocks * k
         values = viewed_rows(sent, like.dtype) if self.bits is None else dequantized(sent, size, self.bits, like.dtype)
         indices = unpacked_rows(high, 4, size).long() << 8 | low
@@ -117,8 +119,10 @@ class BlockTopK(PerTensor):
     def _grid(self, piece: torch.Tensor) -> tuple[int, int, int, int]:
         """Return (blocks down the tensor, rows per block, blocks across the tensor, columns per block)."""
         height = len(piece) if piece.shape[1:].numel() > 1 else 1  # a single column is a vector too
-        width, is_long = piece.numel() // height, height == 1 and not (self.dct or self.same_fraction)
-        rows, columns = _side(height, self.block_size), _side(width, self.block_size ** (2 if is_long else 1))
+        width = piece.numel() // height
+        is_long = height == 1 and not (self.dct or self.same_fraction)
+        rows = _side(height, self.block_size)
+        columns = _side(width, self.block_size ** (2 if is_long else 1))
         return height // rows, rows, width // columns, columns
 
     def _blocks(self, piece: torch.Tensor) -> torch.Tensor:

@@ -27,7 +27,8 @@ def check_hook(compression: Compression, problem: Problem, bucket_bytes: int, nu
     hooked = isinstance(compression, Uncompressed | Half | PowerSGD)
     require(hooked, "algorithm/compression", rule, type(compression).__name__)
     if isinstance(compression, Half):
-        precision, feeds_back = compression.precision, compression.error_feedback
+        precision = compression.precision
+        feeds_back = compression.error_feedback
         rule = "must be float16 with algorithm=ddp, as torch's hook for bfloat16 needs NCCL"
         require(precision == "float16", "algorithm.compression.precision", rule, precision)
         rule = "must be false with algorithm=ddp and half, as torch's float16 hook has no error feedback"

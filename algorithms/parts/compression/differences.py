@@ -50,7 +50,8 @@ class KnownByDifferences(Known):
     stateful = ("vector",)
 
     def __init__(self, compressor: Compressor, vector: torch.Tensor) -> None:
-        self._compressor, self.vector = compressor, vector.clone()
+        self._compressor = compressor
+        self.vector = vector.clone()
 
     @override
     def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
@@ -77,7 +78,8 @@ class KnownWhole(Known):
     """
 
     def __init__(self, compressor: Compressor, vector: torch.Tensor) -> None:
-        self._compressor, self.vector = compressor, vector
+        self._compressor = compressor
+        self.vector = vector
 
     @override
     def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:

@@ -73,7 +73,8 @@ class Sender(Stateful):
     def __init__(
         self, compressor: Compressor, generator: torch.Generator, error_feedback: bool, decay: float = 1.0
     ) -> None:
-        self._compressor, self._generator = compressor, generator
+        self._compressor = compressor
+        self._generator = generator
         self.feedback = ErrorFeedback(decay) if error_feedback else None
 
     def encode(self, vector: torch.Tensor) -> torch.Tensor:

@@ -54,7 +54,8 @@ class Float4(Piecewise):
     @override
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return the exponent of each block, then the index of each element among the 15 levels."""
-        blocks, levels = self._blocks(piece), _levels(piece)
+        blocks = self._blocks(piece)
+        levels = _levels(piece)
         largest = blocks.abs().amax(dim=1).float()
         # Rounds to the nearest power of two: 1.5 is midway between 1 and 2.
         nearest = (largest * (4 / 3)).log2().floor()
@@ -94,7 +95,8 @@ class MeanOfSlices(CollectiveAveraging):
 
     def __init__(self, compressor: Piecewise, size: int, worker: Worker, group: dist.ProcessGroup | None) -> None:
         super().__init__(group)
-        self._compressor, self._num_workers = compressor, dist.get_world_size(group)
+        self._compressor = compressor
+        self._num_workers = dist.get_world_size(group)
         self._slice = torch.Size([-(-size // self._num_workers)])
         self._sender = PieceSender(compressor, worker.generator, [self._slice] * self._num_workers)
         self._mean_sender = PieceSender(compressor, worker.generator, [self._slice])

@@ -49,8 +49,12 @@ class CompressedAveraging(Stateful):
         generator: torch.Generator,
         whole: torch.Tensor | None = None,
     ) -> None:
-        self._vector, self._whole, self._row, self._step = vector, whole, row, step
-        self._compressor, self._generator = compressor, generator
+        self._vector = vector
+        self._whole = whole
+        self._row = row
+        self._step = step
+        self._compressor = compressor
+        self._generator = generator
         self._known = KnownByDifferences(compressor, vector)
         self._neighbours_sum = self._for_sums(vector) * sum(row.receives.values())  # h_i in the module docstring
         self._whole_bytes = 0 if whole is None else whole.nbytes

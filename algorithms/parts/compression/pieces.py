@@ -150,7 +150,8 @@ class PieceSender(Sender):
 
     @override
     def encode(self, vector: torch.Tensor) -> torch.Tensor:
-        compressor, shapes = self._compressor, self._pieces
+        compressor = self._compressor
+        shapes = self._pieces
         if shapes is None and (compressor._is_whole(len(vector)) or _has_own_messages(compressor)):
             return super().encode(vector)
         corrected = vector if self.feedback is None else self.feedback.add_(vector)
@@ -179,7 +180,8 @@ class MeanOfPieces(CollectiveAveraging):
         group: dist.ProcessGroup | None,
     ) -> None:
         super().__init__(group)
-        self._compressor, self._pieces = compressor._of_pieces, pieces
+        self._compressor = compressor._of_pieces
+        self._pieces = pieces
         self._sender = PieceSender(compressor, generator, pieces)
 
     @override

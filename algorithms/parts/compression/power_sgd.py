@@ -116,7 +116,8 @@ class MeanOfMatrices(CollectiveAveraging):
 
     def _joined(self, wholes: list[torch.Tensor], p: list[torch.Tensor], q: list[torch.Tensor]) -> torch.Tensor:
         """Reconstruct the flat vector from the uncompressed tensors and the factors."""
-        whole, product = iter(wholes), map(torch.mm, p, (each.T for each in q))
+        whole = iter(wholes)
+        product = map(torch.mm, p, (each.T for each in q))
         return torch.cat([next(product if factors else whole).reshape(-1) for factors in self._in_factors])
 
     def _means(self, total: torch.Tensor, parts: list[torch.Tensor]) -> list[torch.Tensor]:

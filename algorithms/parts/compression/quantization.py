@@ -111,7 +111,8 @@ class QSGD(Piecewise):
     @override
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return a message: the norm, then the levels, shifted to be positive."""
-        norm, chance = piece.norm(), self._uniform(piece, generator)
+        norm = piece.norm()
+        chance = self._uniform(piece, generator)
         exact = piece.abs() * (self._levels / norm.clamp_min(torch.finfo(piece.dtype).tiny))
         # Rounding errors could push a value past the last level.
         level = (exact + chance).floor().clamp_max(self._levels)

@@ -126,5 +126,6 @@ class _EvenlySpaced(RandomK):
 
     @override
     def _indices(self, seed: torch.Tensor, vector: torch.Tensor) -> torch.Tensor:
-        size, kept = len(vector), self._kept(vector)
+        size = len(vector)
+        kept = self._kept(vector)
         return (torch.arange(kept, device=vector.device) * size // kept + seed.to(vector.device)) % size

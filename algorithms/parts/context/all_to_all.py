@@ -18,12 +18,14 @@ from typing_extensions import override
 
 from algorithms.parts.context.attention import Call
 
-_HEADS, _POSITIONS = 1, 2
+_HEADS = 1
+_POSITIONS = 2
 
 
 def all_to_all_attention(group: dist.ProcessGroup, call: Call) -> Tensor:
     """Compute the attention of this rank's queries, which are one chunk, to the keys of all ranks."""
-    call, size = call.prepared(), group.size()
+    call = call.prepared()
+    size = group.size()
     query, key, value = (_Exchange.apply(_divisible(each, size), group, _HEADS, _POSITIONS) for each in call[:3])
     mask = call.attn_mask
     if mask is not None and mask.shape[_HEADS] > 1:
@@ -42,7 +44,8 @@ def _exchanged(tensor: Tensor, group: dist.ProcessGroup, cut: int, joined: int) 
 
     In memory the result has positions before heads, like the inputs and outputs of a linear layer.
     """
-    cut, joined = _HEADS + _POSITIONS - cut, _HEADS + _POSITIONS - joined
+    cut = _HEADS + _POSITIONS - cut
+    joined = _HEADS + _POSITIONS - joined
     sent = tensor.transpose(_HEADS, _POSITIONS).unflatten(cut, (group.size(), -1)).movedim(cut, 0).contiguous()
     dist.all_to_all_single(received := torch.empty_like(sent), sent, group=group)
     return received.movedim(0, joined).flatten(joined, joined + 1).transpose(_HEADS, _POSITIONS)

@@ -30,7 +30,8 @@ class Call(NamedTuple):
 
     def prepared(self) -> "Call":
         """Return the call with the dtypes in which autocast would compute it, and a mask of four dimensions."""
-        device, mask = self.query.device.type, self.attn_mask
+        device = self.query.device.type
+        mask = self.attn_mask
         tensors = [*self[:3], None if mask is None else mask[(None,) * (4 - mask.dim())]]
         if torch.is_autocast_enabled(device) and self.query.dtype != torch.float64:
             dtype = torch.get_autocast_dtype(device)

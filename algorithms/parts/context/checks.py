@@ -28,7 +28,8 @@ def allows_both(problem: Problem, shape: Shape) -> bool:
 
 def is_worth_doubling(problem: Problem, shape: Shape) -> bool:
     """Return whether the sequences are long enough, and divisible, for twice the workers along the context axis."""
-    length, ranks = problem.tokens_per_sample or 0, 2 * shape.context
+    length = problem.tokens_per_sample or 0
+    ranks = 2 * shape.context
     if length < ranks * _LONG or length % (2 * ranks * shape.tensor):
         return False
     try:
@@ -39,7 +40,8 @@ def is_worth_doubling(problem: Problem, shape: Shape) -> bool:
 
 def check_context(problem: Problem, shape: Shape, is_ring: bool, sequence_parallel: bool) -> list[str]:
     """Refuse a model or a length that the workers along the context axis cannot split, and return warnings."""
-    plan, chunks = context_plan(problem), Chunks(shape.context, shape.context - 1, is_ring)
+    plan = context_plan(problem)
+    chunks = Chunks(shape.context, shape.context - 1, is_ring)
     if is_ring:
         require("ring attention")
     if not is_built_in(problem):
@@ -78,7 +80,8 @@ def _check_sizes(sizes: Sizes, shape: Shape, chunks: Chunks) -> None:
 
 def _check_trace(problem: Problem) -> None:
     """Refuse a model whose traced pass shows faults that comparing the blocks' outputs would miss."""
-    blocks, trace = context_plan(problem).blocks, trace_of(problem)
+    blocks = context_plan(problem).blocks
+    trace = trace_of(problem)
     faults = {name: "is called more than once" for name in blocks if trace.called.count(name) > 1}
     faults |= {name: "keeps a result for later, such as an auxiliary loss" for name in blocks if name in trace.leaky}
     faults |= {stack[-1]: "trains the mask of its attention" for stack in trace.trains_masks}
@@ -87,7 +90,8 @@ def _check_trace(problem: Problem) -> None:
             faults[name] = "is a buffer that would be updated from only one shard of a sequence"
     if any(term.is_injected for term in problem.loss_terms.terms.values()):
         faults["the model"] = "adds the gradient of an auxiliary loss"
-    model, owner = shapes_of(problem), blocks[0].rpartition(".")[0]
+    model = shapes_of(problem)
+    owner = blocks[0].rpartition(".")[0]
     if isinstance(model.get_submodule(owner), nn.ModuleList):
         owner = owner.rpartition(".")[0]
     # in torch's own modules, the only values that Python reads are those of masks

@@ -68,7 +68,8 @@ class _Join(torch.autograd.Function):
     @staticmethod
     @override
     def forward(ctx: Any, own: Tensor, chunks: Chunks, group: dist.ProcessGroup) -> Tensor:
-        ctx.chunks, gathered = chunks, own.new_empty(chunks.size * len(own), *own.shape[1:])
+        ctx.chunks = chunks
+        gathered = own.new_empty(chunks.size * len(own), *own.shape[1:])
         dist.all_gather_single(gathered, own.contiguous(), group)
         parts: dict[int, Tensor] = {}
         for rank, its in enumerate(gathered.chunk(chunks.size)):

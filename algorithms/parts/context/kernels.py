@@ -34,7 +34,8 @@ class Kernel(NamedTuple):
 
 def kernel_for(call: Call) -> Kernel:
     """Return the fastest kernel for the chunks of a call."""
-    query, size = call.query, call.query.shape[-1]
+    query = call.query
+    size = call.query.shape[-1]
     if query.device.type == "cpu" and (not call.dropout_p or isinstance(query, FakeTensor)):
         return Kernel(_cpu, _cpu_backward)
     if query.is_cuda and size % 8 == 0:
@@ -77,7 +78,8 @@ def _efficient(call: Call) -> Sequence[Tensor]:
 
 
 def _efficient_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor, *seeds: Tensor) -> Sequence[Tensor]:
-    sums, wanted = pad(sums, (0, -sums.shape[2] % _ALIGNED), value=torch.inf).contiguous(), [True, True, True, False]
+    sums = pad(sums, (0, -sums.shape[2] % _ALIGNED), value=torch.inf).contiguous()
+    wanted = [True, True, True, False]
     given = gradient, *_for_each_head(call), output, sums, *seeds, call.dropout_p, wanted, call.is_causal
     return _of_groups(call, *_aten._scaled_dot_product_efficient_attention_backward(*given, scale=call.scale)[:3])
 
@@ -91,7 +93,8 @@ def _formula(call: Call) -> Sequence[Tensor]:
 
 def _formula_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor, kept: Tensor) -> Sequence[Tensor]:
     scores, query, key, value = _scores(call)
-    weights, gradient = (scores - sums[..., None]).exp(), gradient.to(scores.dtype)
+    weights = (scores - sums[..., None]).exp()
+    gradient = gradient.to(scores.dtype)
     of_weights = _dropped(gradient @ value.mT, kept, call)
     of_scores = weights * (of_weights - (gradient * output).sum(-1, keepdim=True)) * (call.scale or 0.0)
     return _of_groups(call, of_scores @ key, of_scores.mT @ query, _dropped(weights, kept, call).mT @ gradient)
@@ -113,7 +116,9 @@ def _dropped(weights: Tensor, kept: Tensor, call: Call) -> Tensor:
 
 def _for_each_head(call: Call) -> tuple[Any, ...]:
     """Return the query, key, value and mask of a call, with keys and values repeated for each query head."""
-    query, mask, groups = call.query, call.attn_mask, call.query.shape[1] // call.key.shape[1]
+    query = call.query
+    mask = call.attn_mask
+    groups = call.query.shape[1] // call.key.shape[1]
     key, value = (each.repeat_interleave(groups, 1) if groups > 1 else each for each in call[1:3])
     return query, key, value, None if mask is None else mask.expand(*query.shape[:3], -1)
 

@@ -78,7 +78,8 @@ class _RingAttention(torch.autograd.Function):
     @staticmethod
     @override
     def forward(ctx: Any, ring: Ring, query: Tensor, own: Tensor, mask: Tensor | None, *options: Any) -> Tensor:
-        kernel, present = kernel_for(Call(query, own[0], own[1], mask, *options)), own
+        kernel = kernel_for(Call(query, own[0], own[1], mask, *options))
+        present = own
         results: dict[int, tuple[Tensor, Tensor]] = {}  # the output and log-sum-exp of each query chunk
         states: list[list[Tensor]] = []
         for step in range(ring.chunks.size):
@@ -90,18 +91,25 @@ class _RingAttention(torch.autograd.Function):
             present = arrival.wait() if arrival else present
         output = torch.cat([results[i][0].to(query.dtype).transpose(1, 2) for i in (0, 1)], 1)
         sums = torch.stack([results[i][1] for i in (0, 1)])
-        ctx.ring, ctx.kernel, ctx.options, ctx.state_size = ring, kernel, options, len(states[0])
+        ctx.ring = ring
+        ctx.kernel = kernel
+        ctx.options = options
+        ctx.state_size = len(states[0])
         ctx.save_for_backward(query, own, mask, output, sums, *(each for state in states for each in state))
         return output
 
     @staticmethod
     @override
     def backward(ctx: Any, gradient: Tensor) -> tuple[Tensor | None, ...]:
-        ring, (query, present, mask, output, sums, *saved) = ctx.ring, ctx.saved_tensors
+        ring = ctx.ring
+        query, present, mask, output, sums, *saved = ctx.saved_tensors
         gradients, outputs = (each.transpose(1, 2).chunk(2, 2) for each in (gradient.contiguous(), output))
-        of_query, states, behind = torch.zeros_like(query, dtype=sums.dtype), iter(saved), None
+        of_query = torch.zeros_like(query, dtype=sums.dtype)
+        states = iter(saved)
+        behind = None
         for step in range(ring.chunks.size):
-            arrival, terms = ring.pass_on(present) if step < ring.chunks.size - 1 else None, []
+            arrival = ring.pass_on(present) if step < ring.chunks.size - 1 else None
+            terms = []
             for i, j, call in ring.calls(step, Call(query, present[0], present[1], mask, *ctx.options)):
                 state = [next(states) for _ in range(ctx.state_size)]
                 of_chunk, *of_keys = ctx.kernel.backward(call, gradients[i], outputs[i], sums[i], *state)

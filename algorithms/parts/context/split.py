@@ -32,9 +32,13 @@ class ContextSplit:
     """
 
     def __init__(self, problem: Problem, mesh: WorkerMesh, is_ring: bool, device: torch.device) -> None:
-        self._problem, self._plan, self._device = problem, context_plan(problem), device
-        self._group, self._chunks = mesh.group("context"), Chunks(mesh.size("context"), mesh.index("context"), is_ring)
-        ring, exchange = Ring(self._group, self._chunks), partial(all_to_all_attention, self._group)
+        self._problem = problem
+        self._plan = context_plan(problem)
+        self._device = device
+        self._group = mesh.group("context")
+        self._chunks = Chunks(mesh.size("context"), mesh.index("context"), is_ring)
+        ring = Ring(self._group, self._chunks)
+        exchange = partial(all_to_all_attention, self._group)
         self._attend: Attend = ring if is_ring else exchange
         self._arguments: dict[nn.Module, Arguments] = {}
         self._cut_layers: set[int] | None = None
@@ -47,7 +51,8 @@ class ContextSplit:
 
     def split_(self, model: nn.Module) -> None:
         """Apply context parallelism to a model in place. Tensor parallelism must be applied first."""
-        blocks, cuts_tokens = [*map(model.get_submodule, self._plan.blocks)], self._plan.cuts_tokens
+        blocks = [*map(model.get_submodule, self._plan.blocks)]
+        cuts_tokens = self._plan.cuts_tokens
         inside = {each for module in ([model] if cuts_tokens else blocks) for each in module.modules()}
         self._separate_streams_(model, inside)
         for module in positioned(inside):
@@ -80,7 +85,8 @@ class ContextSplit:
     def _separate_streams_(self, model: nn.Module, inside: set[nn.Module]) -> None:
         """Give each rank its own dropout masks for its positions. A mask for whole samples stays equal on all ranks."""
         if draws := trace_of(self._problem).draws:
-            streams, samples = ShardedRandomness(self._device, self._chunks.rank), len(first_samples(self._problem))
+            streams = ShardedRandomness(self._device, self._chunks.rank)
+            samples = len(first_samples(self._problem))
             for name, shapes in draws.items():
                 if (module := model.get_submodule(name)) in inside:
                     sharded = any(shape.numel() > samples for shape in shapes)

@@ -40,7 +40,8 @@ def tried(problem: Problem, chunks: Chunks) -> Sizes | None:
     Raises:
         UserError: if a rank with these chunks would not compute its part of the unsplit result.
     """
-    names, draws = context_plan(problem).blocks, trace_of(problem).draws
+    names = context_plan(problem).blocks
+    draws = trace_of(problem).draws
     with suppress(torch.OutOfMemoryError), trial_model(problem, needs_values=True) as model, torch.no_grad():
         trial = _Trial(names, chunks)
         for name in draws:  # dropout masks would differ between the two passes
@@ -65,15 +66,19 @@ class _Trial:
     """Runs each block unsplit and split. The model gets NaN between blocks, to expose other uses of their outputs."""
 
     def __init__(self, names: Sequence[str], chunks: Chunks) -> None:
-        self._names, self._chunks, self._name = names, chunks, ""
+        self._names = names
+        self._chunks = chunks
+        self._name = ""
         self._recorded = deque[tuple[Call, Tensor]]()
         # the NaN stand-in that a block has returned to the model, and the block's true output
         self._passed: tuple[Tensor, Tensor] | None = None
-        self.length, self.heads = 0, set[int]()
+        self.length = 0
+        self.heads = set[int]()
 
     def block(self, name: str, module: nn.Module, forward: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         hidden = self._input(name, args[0] if args else None)
-        self._name, self.length = name, hidden.shape[1]
+        self._name = name
+        self.length = hidden.shape[1]
         output = with_attention(self._record, forward, hidden.clone(), *args[1:], **kwargs)
         whole = hidden_of(output)
         if not isinstance(whole, Tensor) or whole.shape[:2] != hidden.shape[:2]:
@@ -126,7 +131,8 @@ class _Trial:
 
     def _replay(self, call: Call) -> Tensor:
         whole, output = self._recorded.popleft()
-        mask, expected = call.attn_mask, whole.attn_mask
+        mask = call.attn_mask
+        expected = whole.attn_mask
         if (mask is None) != (expected is None) or (mask is not None and not torch.equal(mask, expected)):  # type: ignore[arg-type]
             fix = f"use is_causal=True, or pass the mask to the block, or {NO_SPLIT}"
             _refuse(f"the mask of the whole sequence, and {self._name} makes its own", fix)

@@ -52,9 +52,12 @@ def through_split_experts(
     """Return the weighted sum of each token's expert outputs, shape (tokens, width). Other ranks hold some experts."""
     if (group := route.sharing) is None:
         return _Pass(module, route, *chosen.shape).through(route.hops, route.load.experts, tokens, chosen, weights)
-    count, missing = len(tokens), (0, 0, 0, -len(tokens) % group.size)
+    count = len(tokens)
+    missing = (0, 0, 0, -len(tokens) % group.size)
     if any(missing):
-        tokens, chosen, weights = pad(tokens, missing), pad(chosen, missing, value=-1), pad(weights, missing)
+        tokens = pad(tokens, missing)
+        chosen = pad(chosen, missing, value=-1)
+        weights = pad(weights, missing)
     own = [group.cut_positions(each[None])[0] for each in (tokens, chosen, weights)]
     return group.join_positions(through_split_experts(module, route._replace(sharing=None), *own)[None])[0, :count]
 
@@ -76,12 +79,14 @@ class _Pass(NamedTuple):
         weights: torch.Tensor,
     ) -> torch.Tensor:
         """Send rows over the remaining hops to the experts 0 .. `experts` - 1, and return the results."""
-        load, once = self.route.load, self.route.once
+        load = self.route.load
+        once = self.route.once
         senders_tokens = self.num_tokens * load.experts // experts  # the number of tokens that the rows come from
         if not hops:
             expected = senders_tokens * load.choices(experts, self.per_token)
             return through_experts(self.module, rows, chosen, weights, expected)
-        group, span = hops[0], experts // hops[0].size()
+        group = hops[0]
+        span = experts // hops[0].size()
         peers = _peers(chosen, span, group.size(), once)
         order, counts = sorted_choices(peers, group.size())
         sent, received = _sizes(counts, group)
@@ -89,9 +94,11 @@ class _Pass(NamedTuple):
         order = first_of(order, group.size() * max(1, round(expected)) if sent is None else sum(sent))
         sources = order // chosen.shape[1]
         if once:
-            chosen, weights = chosen[sources], copied(weights, sources)
+            chosen = chosen[sources]
+            weights = copied(weights, sources)
         else:
-            chosen, weights = chosen.flatten()[order, None], copied(weights.flatten(), order)[:, None]
+            chosen = chosen.flatten()[order, None]
+            weights = copied(weights.flatten(), order)[:, None]
         wide = torch.promote_types(weights.dtype, torch.float32)  # this dtype holds the indices of experts exactly
         routing = torch.stack([(chosen - span * peers.flatten()[order, None]).to(wide), weights.to(wide)], 1)
         if sent is None:
@@ -138,5 +145,6 @@ class _AllToAll(torch.autograd.Function):
     @staticmethod
     @override
     def backward(ctx: Any, *gradients: torch.Tensor) -> tuple[torch.Tensor | None, ...]:
-        (group, sent, received), pairs = ctx.way_back, zip(gradients, ctx.needs_input_grad[3:], strict=True)
+        group, sent, received = ctx.way_back
+        pairs = zip(gradients, ctx.needs_input_grad[3:], strict=True)
         return None, None, None, *(_exchanged(group, sent, received, each) if needs else None for each, needs in pairs)

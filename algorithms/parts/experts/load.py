@@ -43,7 +43,9 @@ class Load(NamedTuple):
         (0.833, 0.5)
         """
         size = self.experts // self.groups
-        here, allowed, missed = -(-span // size), max(self.chosen_groups * size, per_token), 0.0
+        here = -(-span // size)
+        allowed = max(self.chosen_groups * size, per_token)
+        missed = 0.0
         for count in range(min(here, self.chosen_groups) + 1):  # `count` of the token's chosen groups lie in the span
             ways = comb(here, count) * comb(self.groups - here, self.chosen_groups - count)
             missed += ways * comb(allowed - count * span // here, per_token) / comb(allowed, per_token)

@@ -47,21 +47,22 @@ class ExpertSplit:
     ) -> None:
         tensor, mesh = mesh.group_or_none("tensor"), mesh.of_experts(size)
         self._sequence_layers = sequence_layers
-        self._sharing, self._once, self._skew = (
-            TensorGroup(tensor, False) if tensor else None,
-            dispatch == "per_token",
-            skew,
-        )
-        self._group, self.replicas = mesh.group("expert"), mesh.group("expert_data")
+        self._sharing = TensorGroup(tensor, False) if tensor else None
+        self._once = dispatch == "per_token"
+        self._skew = skew
+        self._group = mesh.group("expert")
+        self.replicas = mesh.group("expert_data")
         self._hops = [self._group]
         in_host = gcd(size, *(len([*ranks]) for _, ranks in groupby(hosts)))
         if self._once and 1 < in_host < size:
-            ranks, (host, place) = mesh.ranks("expert"), divmod(mesh.index("expert"), in_host)
+            ranks = mesh.ranks("expert")
+            host, place = divmod(mesh.index("expert"), in_host)
             self._hops = [mesh.group_of(ranks[place::in_host]), mesh.group_of(ranks[host * in_host :][:in_host])]
 
     def split_(self, model: nn.Module, parameters: Sequence[LocalParameter], held: nn.Module | None = None) -> None:
         """Drop other ranks' experts from the modules that this rank runs, and record the shards in `parameters`."""
-        shards, kept = {}, {*(model if held is None else held).modules()}
+        shards = {}
+        kept = {*(model if held is None else held).modules()}
         for path, module in experts_in(model).items():
             if module not in kept:
                 continue

@@ -82,7 +82,8 @@ class Trace(Availability):
     @override
     def timetable(self, num_clients: int, seed: int) -> "Timetable":
         rows = self.intervals
-        last, end_s = int(rows[:, 0].max()), float(rows[:, 2].max())
+        last = int(rows[:, 0].max())
+        end_s = float(rows[:, 2].max())
         require(last < num_clients, "algorithm.num_clients", f"must be above client {last} of {self.path}", num_clients)
         fits = self.repeat_s is None or self.repeat_s >= end_s
         require(fits, "algorithm.availability.repeat_s", f"must be >= {end_s:g}, where {self.path} ends", self.repeat_s)

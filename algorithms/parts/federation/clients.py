@@ -37,7 +37,9 @@ from harness.rules import Count, NonNegative, Positive
 from harness.sampling.splits import Split
 from harness.state.random_streams import RandomStream
 
-_ORDER, _NOISE = 9_107_483, 2_750_159  # salts that separate these random streams from others with the same seed
+# salts that separate these random streams from others with the same seed
+_ORDER = 9_107_483
+_NOISE = 2_750_159
 
 
 @dataclass(frozen=True)
@@ -111,7 +113,9 @@ class Clients:
     """
 
     def __init__(self, algorithm: WithClients, worker: Worker, problem: Problem) -> None:
-        self._algorithm, self._worker, self._problem = algorithm, worker, problem
+        self._algorithm = algorithm
+        self._worker = worker
+        self._problem = problem
         self._parts = algorithm.partition.split(problem, algorithm.num_clients, worker.seed)
         self.sizes = np.array([len(part) for part in self._parts])
         self.owners = np.flatnonzero(self.sizes)
@@ -130,7 +134,8 @@ class Clients:
 
     def batches(self, task: Task) -> Iterator[torch.Tensor]:
         """Yield the batches of a task, in a new order in every epoch."""
-        random, left = np.random.default_rng([self._worker.seed, _ORDER, task.number, task.client]), task.samples
+        random = np.random.default_rng([self._worker.seed, _ORDER, task.number, task.client])
+        left = task.samples
         while left:
             order = random.permutation(self._parts[task.client])[:left]
             yield from self._worker.sampler.batches_of(torch.from_numpy(order), self._algorithm.batch_size)
@@ -146,9 +151,13 @@ class ClientTrainer:
     """
 
     def __init__(self, algorithm: WithClients, worker: Worker, problem: Problem, clients: Clients) -> None:
-        self._algorithm, self._worker, self._problem, self._clients = algorithm, worker, problem, clients
+        self._algorithm = algorithm
+        self._worker = worker
+        self._problem = problem
+        self._clients = clients
         self._model = FlatModel(algorithm, problem, problem.build_model(worker.device, worker.seed))
-        self.weights, self.buffers = self._model.weights, SentBuffers(self._model.module)
+        self.weights = self._model.weights
+        self.buffers = SentBuffers(self._model.module)
         self._noise = torch.Generator()
         self._errors = ClientStates(worker, "error feedback", algorithm.num_clients)
 
@@ -162,11 +171,14 @@ class ClientTrainer:
         Returns:
             the compressed message of x - y, and the sum of the steps' learning rates, K eta_l.
         """
-        algorithm, seed, model = self._algorithm, self._worker.seed, self._model
+        algorithm = self._algorithm
+        seed = self._worker.seed
+        model = self._model
         random = self._problem.traits.drawing_from(RandomStream(seed, _NOISE, task.number, task.client))
         with self._worker.timing.slowed(algorithm.devices.slowdown(task.client, seed)), random:
             self.weights.copy_(common)
-            learning_rate, steps = self._clients.learning_rate(task.left), 0
+            learning_rate = self._clients.learning_rate(task.left)
+            steps = 0
             flat_optimizer = FlatOptimizer(algorithm.optimizer, self.weights, model.gradient, learning_rate)
 
             def take_step(batch: torch.Tensor) -> None:

@@ -48,7 +48,9 @@ def do_tasks(worker: Worker, like: torch.Tensor, play: Callable[[torch.Tensor, T
         like: a vector of the shape and dtype that the server sends.
         play: a function that takes a vector and a task and returns the answer: uint8, always of the same length.
     """
-    server, inbox, sending = worker.num_workers, message(like, GOODBYE), list[dist.Work | None]()
+    server = worker.num_workers
+    inbox = message(like, GOODBYE)
+    sending = list[dist.Work | None]()
     coming = dist.irecv(inbox, server)
     while True:
         wait([coming])

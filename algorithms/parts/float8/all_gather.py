@@ -29,12 +29,14 @@ class Float8Shards:
 
     def __init__(self, root: nn.Module, weights: Sequence[Float8Weight], recipe: Recipe) -> None:
         torch_private.require("FSDP in float8")
-        self._recipe, self._shards = recipe, list[_Shard]()
+        self._recipe = recipe
+        self._shards = list[_Shard]()
         by_parameter = {id(each.parameter): each for each in weights}
         for module in [each for each in root.modules() if isinstance(each, FSDPModule)]:
             for state in (each for group in module._get_fsdp_state()._fsdp_param_groups for each in group.fsdp_params):
                 sharded: Any = state.sharded_param
-                weight, mesh = by_parameter.get(id(sharded)), sharded.device_mesh
+                weight = by_parameter.get(id(sharded))
+                mesh = sharded.device_mesh
                 if weight and sharded.dim() == 2 and mesh.size(-1) > 1 and len(sharded) % mesh.size(-1) == 0:
                     self._group = mesh.get_all_groups()[-1]
                     self._shards.append(shard := _Shard(weight, sharded._local_tensor))
@@ -49,7 +51,8 @@ class Float8Shards:
         dist.all_reduce(largest, dist.ReduceOp.MAX, group=self._group)
         factors = self._recipe.factors(largest, E4M3).view(-1, 1, 1)
         for shard, factor in zip(self._shards, factors, strict=True):
-            shard.factor, shard.weight.scale = factor, factor.reciprocal()
+            shard.factor = factor
+            shard.weight.scale = factor.reciprocal()
 
 
 class _Shard:
@@ -58,8 +61,10 @@ class _Shard:
     factor: Tensor
 
     def __init__(self, weight: Float8Weight, local: Any) -> None:
-        self.weight, self.values = weight, local.detach()
-        local.fsdp_pre_all_gather, local.fsdp_post_all_gather = self._before, self._after
+        self.weight = weight
+        self.values = local.detach()
+        local.fsdp_pre_all_gather = self._before
+        local.fsdp_post_all_gather = self._after
 
     def allow_gradient(self, state: Any, *_: Any) -> None:
         """Let the gathered parameter have a gradient of the dtype in which the model computes."""

@@ -28,19 +28,24 @@ class Input:
     """
 
     def __init__(self, recipe: Recipe, x: Tensor, group: TensorGroup | None) -> None:
-        x, self._own, self.overlaps = autocasted(x), None, group is not None and group.pieces > 0
-        values, self.restorer = x.detach(), Restorer(None)
+        x = autocasted(x)
+        self._own = None
+        self.overlaps = group is not None and group.pieces > 0
+        values = x.detach()
+        self.restorer = Restorer(None)
         exchange = None if group is None else Exchange(recipe, group, x.shape)
         if exchange and group and group.sequence_parallel:
             packed = exchange.packed(values, E4M3)
             self.operand = exchange.gathered(packed, E4M3)
             if group.pieces:
-                self._own, self.restorer = packed, Restorer(exchange)
+                self._own = packed
+                self.restorer = Restorer(exchange)
         else:
             self.operand = Operand(recipe, E4M3, values.reshape(-1, x.shape[-1]))
         self.tensor = Deferred.apply(x, placeholder(x, x.shape), exchange.finish_sum if exchange else _same, ())
         if exchange:
-            waited, whole = self.tensor, placeholder(x, (*exchange.whole, x.shape[-1]))
+            waited = self.tensor
+            whole = placeholder(x, (*exchange.whole, x.shape[-1]))
 
             def begin(gradient: Tensor) -> Tensor:
                 return exchange.begin_sum(iter(gradient.reshape(-1, gradient.shape[-1]).chunk(exchange.num_pieces)))
@@ -65,7 +70,9 @@ class Restorer:
     """
 
     def __init__(self, exchange: Exchange | None) -> None:
-        self._exchange, self.gathers, self.weights = exchange, exchange is not None, 0
+        self._exchange = exchange
+        self.gathers = exchange is not None
+        self.weights = 0
         self._gathered: Operand | None = None
 
     def begin(self, saved: Sequence[Tensor]) -> None:

@@ -67,7 +67,9 @@ class Float8Layers:
     """
 
     def __init__(self, problem: Problem, recipe: Recipe | None, skipped: Sequence[str]) -> None:
-        self._problem, self._recipe, self._skipped = problem, recipe, skipped
+        self._problem = problem
+        self._recipe = recipe
+        self._skipped = skipped
         self._weights: dict[str, Float8Weight] = {}  # keyed by parameter name
 
     def convert_(self, model: nn.Module, held: nn.Module | None = None) -> None:
@@ -79,13 +81,15 @@ class Float8Layers:
         if self._recipe is None:
             return
         names = {*chosen_layers(shapes_of(self._problem), self._skipped)}
-        kept, last = {*(model if held is None else held).modules()}, LastInput()
+        kept = {*(model if held is None else held).modules()}
+        last = LastInput()
         for name, module in model.named_modules():
             if name in names and module in kept and are_experts(module):
                 self._convert_experts_(name, module, self._recipe, last)
             elif name in names and module in kept:
                 weight = Float8Weight(module, "weight", is_transposed(module), self._recipe, last)
-                self._weights[f"{name}.weight"], module.forward = weight, _forward_of(weight)
+                self._weights[f"{name}.weight"] = weight
+                module.forward = _forward_of(weight)
 
     def _convert_experts_(self, name: str, module: Any, recipe: Recipe, last: LastInput) -> None:
         module.grouped_matmuls = {}

@@ -33,7 +33,11 @@ class Float8Weight:
     """
 
     def __init__(self, module: Any, name: str, is_transposed: bool, recipe: Recipe, last: LastInput) -> None:
-        self.module, self.name, self.is_transposed, self.recipe, self.last = module, name, is_transposed, recipe, last
+        self.module = module
+        self.name = name
+        self.is_transposed = is_transposed
+        self.recipe = recipe
+        self.last = last
         self.kept: tuple[Cast, Cast] | None = None
         self.scale: Tensor | None = None
 
@@ -90,8 +94,13 @@ class _Call:
     def __init__(
         self, weight: Float8Weight, given: Input, ends: Tensor | None = None, exchange: Exchange | None = None
     ) -> None:
-        self._weight, self._given, self._ends, self._exchange = weight, [given], ends, exchange
-        self._shape, self._dtype, is_recorded = given.tensor.shape, given.tensor.dtype, torch.is_grad_enabled()
+        self._weight = weight
+        self._given = [given]
+        self._ends = ends
+        self._exchange = exchange
+        self._shape = given.tensor.shape
+        self._dtype = given.tensor.dtype
+        is_recorded = torch.is_grad_enabled()
         self._for_input, self._for_weight = (
             is_recorded and each.requires_grad for each in (given.tensor, weight.parameter)
         )
@@ -99,13 +108,18 @@ class _Call:
 
     def output(self) -> Tensor:
         """Run the forward pass."""
-        given, parameter, exchange = self._given.pop(), self._weight.parameter, self._exchange
+        given = self._given.pop()
+        parameter = self._weight.parameter
+        exchange = self._exchange
         rows = exchange.own if exchange else self._shape[:-1]
         like = placeholder(given.tensor, (*rows, parameter.shape[-1 if self._weight.is_transposed else -2]))
         saved: tuple[Tensor, ...] = ()
-        restorer, of_input, of_weight = given.restorer, None, None
+        restorer = given.restorer
+        of_input = None
+        of_weight = None
         if self._for_weight:
-            saved, restorer.weights = (*given.saved(),), restorer.weights + 1
+            saved = (*given.saved(),)
+            restorer.weights = restorer.weights + 1
             of_weight = Deferred.apply(parameter, like, partial(self._weight_gradient, restorer), saved)
             if given.overlaps:
                 run_after(of_weight, given.tensor, 1)
@@ -118,11 +132,13 @@ class _Call:
         multiply = partial(self._product, right=self._weight.cast(self._weight.parameter.detach(), False))
         if (exchange := self._exchange) is None:
             return operand.times(multiply).view(shape)
-        whole, count = operand.piece(0), exchange.num_pieces
+        whole = operand.piece(0)
+        count = exchange.num_pieces
         return exchange.finish_sum(exchange.begin_sum(multiply(whole.piece(each, count)) for each in range(count)))
 
     def _receive(self, gradient: Tensor) -> None:
-        recipe, dtype = self._weight.recipe, self._weight.recipe.gradient_dtype
+        recipe = self._weight.recipe
+        dtype = self._weight.recipe.gradient_dtype
         if self._exchange:
             operand = self._exchange.gathered(self._exchange.packed(gradient, dtype), dtype)
         else:
@@ -139,7 +155,8 @@ class _Call:
         return self._gradients.pop("input").times(multiply).view(self._shape)
 
     def _weight_gradient(self, restorer: Restorer, _: Tensor, *saved: Tensor) -> Tensor:
-        gradient, inputs = self._gradients.pop("weight").transposed(), restorer.transposed(saved)
+        gradient = self._gradients.pop("weight").transposed()
+        inputs = restorer.transposed(saved)
         return self._product(inputs, gradient) if self._weight.is_transposed else self._product(gradient, inputs)
 
     def _product(self, left: Cast, right: Cast) -> Tensor:

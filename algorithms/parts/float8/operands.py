@@ -28,9 +28,12 @@ class Operand:
     """
 
     def __init__(self, recipe: Recipe, dtype: torch.dtype, matrix: Tensor | Cast, arriving: Sequence[Any] = ()) -> None:
-        self._recipe, self._dtype, self._arriving = recipe, dtype, [*arriving]
+        self._recipe = recipe
+        self._dtype = dtype
+        self._arriving = [*arriving]
         self._matrix = recipe.cast(matrix, dtype) if recipe.is_tensorwise and isinstance(matrix, Tensor) else matrix
-        self.num_pieces, self._pieces = max(1, len(arriving)), list[Cast]()
+        self.num_pieces = max(1, len(arriving))
+        self._pieces = list[Cast]()
         self._transposed: Cast | None = None
 
     def piece(self, number: int) -> Cast:
@@ -75,22 +78,29 @@ class Exchange:
     """
 
     def __init__(self, recipe: Recipe, group: TensorGroup, own: Sequence[int]) -> None:
-        self._recipe, self._group, self.own, self._sums = recipe, group, tuple(own[:-1]), list[Any]()
-        self.whole, self.num_pieces = self.own, 1
+        self._recipe = recipe
+        self._group = group
+        self.own = tuple(own[:-1])
+        self._sums = list[Any]()
+        self.whole = self.own
+        self.num_pieces = 1
         if group.sequence_parallel:
             self.whole = own[0], own[1] * group.size, *own[2:-1]
             self.num_pieces = gcd(group.pieces or 1, own[0] * own[1])
 
     def packed(self, own: Tensor, dtype: torch.dtype) -> Sequence[Tensor]:
         """Return a rank's input to an all-gather: its matrix, or a cast with a scale that all ranks share."""
-        matrix, recipe = own.reshape(-1, own.shape[-1]), self._recipe
+        matrix = own.reshape(-1, own.shape[-1])
+        recipe = self._recipe
         if not recipe.is_tensorwise:
             return (matrix.contiguous(),)
         return recipe.cast_by(matrix, recipe.factors(self._group.largest(largest_of(matrix, (0, 1))), dtype), dtype)
 
     def gathered(self, packed: Sequence[Tensor], dtype: torch.dtype) -> Operand:
         """Start an all-gather of the result of `packed`."""
-        (own, *scale), group, arriving = packed, self._group, []
+        own, *scale = packed
+        group = self._group
+        arriving = []
         own = own.view(torch.uint8) if scale else own  # gloo does not support float8
         if group.pieces:
             whole = own.new_empty((group.size * len(own), own.shape[1]))
@@ -102,7 +112,8 @@ class Exchange:
 
     def begin_sum(self, terms: Iterator[Tensor]) -> Tensor:
         """Begin to sum the pieces of a matrix over ranks, and return the tensor that will hold this rank's shard."""
-        group, first = self._group, next(terms).contiguous()
+        group = self._group
+        first = next(terms).contiguous()
         if not group.pieces:
             return (group.scatter if group.sequence_parallel else group.sum)(first.view(*self.whole, -1))
         if not group.sequence_parallel:

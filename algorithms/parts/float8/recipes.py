@@ -88,7 +88,8 @@ class Recipe:
         """
         if self.is_tensorwise:
             return self.cast_by(matrix, self.factors(largest_of(matrix, (-2, -1)), dtype), dtype)
-        height, width = matrix.shape[-2], self.block or max(1, matrix.shape[-1])
+        height = matrix.shape[-2]
+        width = self.block or max(1, matrix.shape[-1])
         missing = 0, -matrix.shape[-1] % width, 0, -height % rows
         padded = pad(matrix, missing) if any(missing) else matrix
         shape = padded.shape[-2] // rows, rows, padded.shape[-1] // width, width

@@ -14,7 +14,8 @@ _ARGUMENTS = "Tensor left, Tensor right, Tensor left_scale, Tensor right_scale"
 _LIBRARY = torch.library.Library("twinclock", "FRAGMENT")
 _LIBRARY.define(f"scaled_mm({_ARGUMENTS}, int block, ScalarType dtype) -> Tensor")
 _LIBRARY.define(f"scaled_grouped_mm({_ARGUMENTS}, Tensor ends, int block, ScalarType dtype) -> Tensor")
-SCALED_MM, _GROUPED = torch.ops.twinclock.scaled_mm.default, torch.ops.twinclock.scaled_grouped_mm.default
+SCALED_MM = torch.ops.twinclock.scaled_mm.default
+_GROUPED = torch.ops.twinclock.scaled_grouped_mm.default
 
 
 def product(left: Cast, right: Cast, block: int, dtype: torch.dtype, ends: Tensor | None = None) -> Tensor:
@@ -69,7 +70,8 @@ def _on_cuda(
 def _emulated_groups(
     left: Tensor, right: Tensor, left_scale: Tensor, right_scale: Tensor, ends: Tensor, block: int, dtype: torch.dtype
 ) -> Tensor:
-    left, right = _scaled(left, left_scale, block, dtype), _scaled(right, right_scale, block, dtype)
+    left = _scaled(left, left_scale, block, dtype)
+    right = _scaled(right, right_scale, block, dtype)
     cuts = ends[:-1].tolist()
     with torch.autocast(left.device.type, enabled=False):
         if right.dim() == 3:

@@ -40,7 +40,8 @@ def notes_of_blocks(problem: Problem) -> list[str]:
     """Return a warning if a model's control flow prevents dividing it into blocks."""
     if problem.is_fake:
         return []
-    trace, model = trace_of(problem), model_to_look_at(problem)
+    trace = trace_of(problem)
+    model = model_to_look_at(problem)
     if in_blocks(model, problem)[1] or not trace.branches or not [*model.children()]:
         return []
     where = "".join(min(trace.branches, key=len)[-1:]) or "the loss or the model's `forward`"

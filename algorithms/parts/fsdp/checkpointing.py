@@ -29,13 +29,15 @@ class ForwardState:
         self._copying = copying if owned else nullcontext
         with self._copying():
             self._buffers = [(owner, name, buffer.detach().clone()) for owner, name, buffer in owned]
-        self._python, self._numpy = random.getstate(), np.random.get_state()
+        self._python = random.getstate()
+        self._numpy = np.random.get_state()
 
     @contextmanager
     def replayed(self) -> Iterator[None]:
         """Run a recomputation from the saved state, and restore the current state afterwards."""
         present = [(owner, name, getattr(owner, name)) for owner, name, _ in self._buffers]
-        python, numpy = random.getstate(), np.random.get_state()
+        python = random.getstate()
+        numpy = np.random.get_state()
         with self._copying():
             copies = [(owner, name, buffer.clone()) for owner, name, buffer in self._buffers]
         _set(copies, self._python, self._numpy)

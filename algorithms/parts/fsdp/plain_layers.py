@@ -51,8 +51,12 @@ class LayerShard:
         owned: nn.Module | None = None,
         marks_unused: bool = False,
     ) -> None:
-        self.module, self.shard, self.gradient, self.unused = module, shard, gradient, list[str]()
-        owned, self.is_frozen = module if owned is None else owned, not len(shard)
+        self.module = module
+        self.shard = shard
+        self.gradient = gradient
+        self.unused = list[str]()
+        owned = module if owned is None else owned
+        self.is_frozen = not len(shard)
         vector = shard.new_zeros(dist.get_world_size() * len(shard))
         self.whole, self.whole_gradient = flatten_(owned, vector, layout=layout_of(owned), guard=False)
         self._watcher = UnusedParameters(owned) if marks_unused else None
@@ -89,7 +93,9 @@ class ShardedModel(Generic[Kind]):
     """
 
     def __init__(self, settings: Settings, problem: Any, worker: Worker, kind: type[Kind]) -> None:
-        model, modules, self.in_place = (built := Unfilled(problem, worker)).model, [], []
+        model = (built := Unfilled(problem, worker)).model
+        modules = []
+        self.in_place = []
         with worker.clock.paused():
             if not why_no_chain(problem):
                 with built.with_zeros():
@@ -105,20 +111,24 @@ class ShardedModel(Generic[Kind]):
                 shards.flat = torch.zeros_like(shards.flat, device=worker.device)
                 built.set_zeros_([*trainable(model).values()])
                 built.fill_(model)  # fills the frozen parameters, which are not sharded
-        self.gradient, marks = torch.zeros_like(shards.flat), worker.sees_values and not settings.optimizer.is_plain
+        self.gradient = torch.zeros_like(shards.flat)
+        marks = worker.sees_values and not settings.optimizer.is_plain
         cut = zip(
             [*modules, model], shards.flat.split(shards.sizes), self.gradient.split(shards.sizes), lists, strict=True
         )
         *self.layers, self.root = [kind(*each, marks) for each in cut]
         with worker.clock.paused():
-            layout, parameters = shard_layout_(self._owned, shards.sizes), [*chain.from_iterable(self._owned)]
+            layout = shard_layout_(self._owned, shards.sizes)
+            parameters = [*chain.from_iterable(self._owned)]
             self.part = observed_part(parameters, worker)
             weights = [shards.flat[slot.start : slot.stop] for slot in layout]
             built.fill_shards_(parameters, weights)
             self._gradients = [self.gradient[slot.start : slot.stop] for slot in layout]
-        groups, flat = Groups(shard=world_group(worker)), (shards.flat, self.gradient, layout)
+        groups = Groups(shard=world_group(worker))
+        flat = (shards.flat, self.gradient, layout)
         self.optimizer = SplitOptimizer(settings, worker, groups, parameters, weights, flat)
-        self.problem, self._marked = problem, set[str]()
+        self.problem = problem
+        self._marked = set[str]()
         self._weighing = weighing_of(problem, model, WorkerMesh.of_all_ranks())
 
     def accumulating(self, batch: Samples, passes: int, loss_of: Loss) -> Iterator[tuple[Samples, Weighted]]:
@@ -139,7 +149,8 @@ class ShardedModel(Generic[Kind]):
             yield batch, weighted[0]
             self._marked = self._marked_in_last_pass()
             return
-        total, marked = torch.full_like(self.gradient, MARK), []
+        total = torch.full_like(self.gradient, MARK)
+        marked = []
         for micro_batch, weigh in zip(micro_batches, weighted, strict=True):
             yield micro_batch, weigh
             marked.append(self._marked_in_last_pass())
@@ -174,7 +185,9 @@ def owned_parameters(modules: Sequence[nn.Module], parameters: Sequence[LocalPar
 
 def shard_layout_(owned: Sequence[Sequence[LocalParameter]], sizes: Sequence[int]) -> list[Slot]:
     """Record in each parameter which elements this worker keeps, and return their slots in the joined shards."""
-    layout, offset, world = [], 0, dist.group.WORLD
+    layout = []
+    offset = 0
+    world = dist.group.WORLD
     assert world is not None
     for parameters, size in zip(owned, sizes, strict=True):
         first = dist.get_rank() * size

@@ -37,7 +37,9 @@ class _Selecting(TorchDispatchMode):
 
     def __init__(self, kept: deque[Any], reuses: bool) -> None:
         super().__init__()
-        self._kept, self._reuses, self._matmuls = kept, reuses, 0
+        self._kept = kept
+        self._reuses = reuses
+        self._matmuls = 0
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         is_matmul = func in _MATMULS

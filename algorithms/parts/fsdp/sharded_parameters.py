@@ -42,8 +42,11 @@ class ShardedParameters(LocalWeights):
         sharding: Sharding,
         footprint: Footprint | None = None,
     ) -> None:
-        self._root, self._footprint = root, footprint
-        self._parameters, self._tensors, self._device = parameters, [each.tensor for each in parameters], worker.device
+        self._root = root
+        self._footprint = footprint
+        self._parameters = parameters
+        self._tensors = [each.tensor for each in parameters]
+        self._device = worker.device
         self.data_groups = [group for group in sharding.mesh.get_all_groups() if group.size() > 1]
         self._scalars = [index for index, each in enumerate(parameters) if not each.shape]
         with worker.clock.paused():
@@ -78,7 +81,8 @@ class ShardedParameters(LocalWeights):
     def reduce(self, sum_partial: Callable[[], None]) -> Gradients:
         sum_partial()
         unused = self._used.unused_by_all(self.data_groups, self._device) if self._used else ()
-        gradients, marked = [], []
+        gradients = []
+        marked = []
         for each, tensor, weight in zip(self._parameters, self._tensors, self._weights, strict=True):
             if tensor.grad is None or each.name in unused:
                 marked.append(each.name)
@@ -119,7 +123,9 @@ class _UsedParameters:
     """Records which gathered parameters get a gradient. FSDP hides this by reducing zeros for unused ones."""
 
     def __init__(self, parameters: Sequence[LocalParameter], root: nn.Module) -> None:
-        self._names, self._unhooked, self._used = [each.name for each in parameters], [*parameters], set[str]()
+        self._names = [each.name for each in parameters]
+        self._unhooked = [*parameters]
+        self._used = set[str]()
         for module in root.modules():
             if isinstance(module, FSDPModule):
                 module.register_forward_pre_hook(self._hook_gathered)

@@ -26,8 +26,11 @@ class JoinedShards:
 
     def __init__(self, vectors: Sequence[torch.Tensor], rank: int, num_shards: int) -> None:
         shards = [shard_of(vector, rank, num_shards) for vector in vectors]
-        self.flat, self.sizes = torch.cat(shards), [len(shard) for shard in shards]
-        self._kept, self._begins, start = [], [], 0
+        self.flat = torch.cat(shards)
+        self.sizes = [len(shard) for shard in shards]
+        self._kept = []
+        self._begins = []
+        start = 0
         for vector, size in zip(vectors, self.sizes, strict=True):
             begin, end = (min(place * size, len(vector)) for place in (rank, rank + 1))
             self._kept.append(end - begin)

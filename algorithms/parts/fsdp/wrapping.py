@@ -28,7 +28,8 @@ class LossRoot(nn.Module):
 
     def __init__(self, model: nn.Module, loss: Loss) -> None:
         super().__init__()
-        self.model, self._loss = model, loss
+        self.model = model
+        self._loss = loss
 
     def loss(self, batch: Samples) -> torch.Tensor:
         """Return the loss of a batch. The batch is hidden from FSDP, which would search it for tensors."""
@@ -93,7 +94,9 @@ class Sharding:
 
         If the number of experts is not divisible by the number of ranks, each expert's weights are sharded.
         """
-        found, ranks, own_mesh = dict[nn.Parameter, Any](), mesh.size(), FSDPMeshInfo(mesh, shard_mesh_dim=0)
+        found = dict[nn.Parameter, Any]()
+        ranks = mesh.size()
+        own_mesh = FSDPMeshInfo(mesh, shard_mesh_dim=0)
         for each in (parameter for module in experts for parameter in module.parameters()):
             shard = Shard(int(len(each) % ranks > 0 and each.shape[1] % ranks == 0))
             found[each] = shard if mesh is self.mesh else ShardPlacementResult(shard, own_mesh)

@@ -141,7 +141,8 @@ def _pair(num_workers: int, degree: int, random: np.random.Generator) -> list[se
 
 
 def _is_connected(graph: list[set[int]]) -> bool:
-    seen, reached = set(), {0}
+    seen = set()
+    reached = {0}
     while reached:
         seen |= reached
         reached = {neighbour for rank in reached for neighbour in graph[rank]} - seen

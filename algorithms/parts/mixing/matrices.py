@@ -102,8 +102,10 @@ def spectral_gap(matrices: Sequence[np.ndarray]) -> float:
 def preflight_of(mixing: Mixing, num_workers: int) -> Preflight:
     """Return a `Preflight` with the graph's spectral gap, warnings, edges and period."""
     matrices = mixing.matrices(num_workers)
-    gap, edges = spectral_gap(matrices), frozenset((i, j) for i, j in np.argwhere(sum(matrices)).tolist() if i != j)
-    metrics, notes = {"mixing/spectral_gap": gap}, mixing.notices(num_workers)
+    gap = spectral_gap(matrices)
+    edges = frozenset((i, j) for i, j in np.argwhere(sum(matrices)).tolist() if i != j)
+    metrics = {"mixing/spectral_gap": gap}
+    notes = mixing.notices(num_workers)
     return Preflight(metrics=metrics, notes=notes, direct_pairs=edges, period=len(matrices))
 
 
@@ -138,7 +140,8 @@ class Exchange:
     """
 
     def __init__(self, vector: torch.Tensor, row: Row) -> None:
-        self._vector, self._row = vector, row
+        self._vector = vector
+        self._row = row
         self._buffers = {rank: torch.empty_like(vector) for rank in row.receives}
         self._works = begin_messages(dict.fromkeys(row.sends, vector), self._buffers)
 

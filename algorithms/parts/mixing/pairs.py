@@ -9,7 +9,8 @@ from algorithms.parts.mixing.matrices import Mixing, spectral_gap
 def preflight_of_pairs(mixing: Mixing, num_workers: int) -> Preflight:
     """Return a `Preflight` with the spectral gap of pairwise averaging, and a note about unused edges."""
     (matrix,) = mixing.matrices(num_workers)
-    side, joined = sides(matrix), np.argwhere(np.triu(matrix, 1))
+    side = sides(matrix)
+    joined = np.argwhere(np.triu(matrix, 1))
     left_out = sum(side[one] == side[other] for one, other in joined)
     edges = "edges of algorithm/mixing join workers of one side (active or passive)"
     note = f"{left_out} of {len(joined)} {edges} and are left out"
@@ -54,7 +55,8 @@ def expected_exchange(matrix: np.ndarray) -> np.ndarray:
 
 def _distances(matrix: np.ndarray) -> list[int]:
     """Return the number of edges from rank 0 to each worker; -1 if there is no path."""
-    found, reached = [-1] * len(matrix), [0]
+    found = [-1] * len(matrix)
+    reached = [0]
     distance = 0
     while reached:
         for rank in reached:

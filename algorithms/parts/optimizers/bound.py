@@ -32,7 +32,8 @@ class BoundOptimizer:
         learning_rate: float,
         parameters: Mapping[str, nn.Parameter] | None = None,
     ) -> None:
-        self.optimizers, self.first_learning_rate = optimizers, float(learning_rate)
+        self.optimizers = optimizers
+        self.first_learning_rate = float(learning_rate)
         groups = [group for optimizer in optimizers for group in optimizer.param_groups]
         self._factors = [(group, group["lr"] / learning_rate if learning_rate else 1.0) for group in groups]
         self.names: dict[Any, str] = {parameter: name for name, parameter in (parameters or {}).items()}

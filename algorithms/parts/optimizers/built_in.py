@@ -183,11 +183,15 @@ class FlatOptimizer:
         learning_rate: float,
         layout: Sequence[Slot] | None = None,
     ) -> None:
-        self._optimizer, self._weights, self._gradient = optimizer, weights, gradient
-        self._learning_rate, self.first_learning_rate = learning_rate, float(learning_rate)
+        self._optimizer = optimizer
+        self._weights = weights
+        self._gradient = gradient
+        self._learning_rate = learning_rate
+        self.first_learning_rate = float(learning_rate)
         self.layout = layout_behind(gradient) if layout is None else layout
         self._views: dict[str, tuple[nn.Parameter, torch.Tensor]] = {}  # (weights, gradient) by name
-        self.is_plain, self.bound = optimizer.is_plain, BoundOptimizer([], learning_rate)
+        self.is_plain = optimizer.is_plain
+        self.bound = BoundOptimizer([], learning_rate)
         if optimizer.groups or not optimizer.is_elementwise:
             self.bind_views()
         elif not self.is_plain:

@@ -64,9 +64,11 @@ def is_seen_to_couple(optimizer: Optimizer) -> bool:
 def _tried(optimizer: Optimizer, other_scale: float) -> torch.Tensor:
     """Return a trial matrix after a few optimizer steps along with a second matrix. Gradients keep their direction."""
     with forked_generators(0):
-        one, other = nn.Parameter(torch.randn(4, 4)), nn.Parameter(torch.randn(4, 4))
+        one = nn.Parameter(torch.randn(4, 4))
+        other = nn.Parameter(torch.randn(4, 4))
         bound = optimizer.bind({"one": one, "other": other}, 0.1)
         for _ in range(_TRIED_STEPS):
-            one.grad, other.grad = 1 + torch.randn(4, 4), other_scale * (1 + torch.randn(4, 4))
+            one.grad = 1 + torch.randn(4, 4)
+            other.grad = other_scale * (1 + torch.randn(4, 4))
             bound.step(0.1)
     return one.detach()

@@ -52,8 +52,10 @@ def held_in(vector: torch.Tensor, layout: Sequence[Slot], start: int = 0) -> lis
     """Return the parameters in `vector`, which holds the flat model's elements from offset `start` on."""
     found = []
     for slot in layout:
-        begin, end = max(slot.start, start), min(slot.stop, start + len(vector))
-        elements, indices = range(begin - slot.start, end - slot.start), [[range(size)] for size in slot.shape]
+        begin = max(slot.start, start)
+        end = min(slot.stop, start + len(vector))
+        elements = range(begin - slot.start, end - slot.start)
+        indices = [[range(size)] for size in slot.shape]
         if len(elements) == slot.shape.numel():
             found.append(Held(slot.name, slot.shape, vector[begin - start : end - start].view(slot.shape)))
         elif elements:
@@ -80,7 +82,9 @@ class ModelAndOptimizer(NamedState):
         updated: Sequence[Held] | None = None,
         copies: Sequence[Held] = (),
     ) -> None:
-        self._settings, self._optimizer, self._weights = settings, optimizer, weights
+        self._settings = settings
+        self._optimizer = optimizer
+        self._weights = weights
         self._updated = {each.name: each for each in (weights if updated is None else updated)}
         self._copies = [*(updated or ()), *copies]
 

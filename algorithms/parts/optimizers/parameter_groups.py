@@ -51,7 +51,8 @@ def torch_groups(
     """Return the first argument of a torch optimizer: parameter groups, or a plain list of parameters."""
     if not groups:
         return list(parameters.values())
-    found, rest = [], dict(parameters)
+    found = []
+    rest = dict(parameters)
     for group in [*groups, {}]:
         if selected := [rest.pop(name) for name in list(rest) if selects(group, name, shapes[name])]:
             options = {key: value for key, value in group.items() if key not in OWN_KEYS}

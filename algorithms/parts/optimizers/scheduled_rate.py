@@ -41,7 +41,9 @@ class ScheduledRate(float):
     def __new__(cls, scale: float, groups: Sequence[GroupRate], numbers: Mapping[str, int]) -> Self:
         """Return the learning rate, which all code but the optimizer uses as a plain float."""
         rate = super().__new__(cls, scale * groups[-1].factor)
-        rate.scale, rate.groups, rate.numbers = scale, groups, numbers
+        rate.scale = scale
+        rate.groups = groups
+        rate.numbers = numbers
         return rate
 
     def options_of(self, parameter: str) -> dict[str, Any]:

@@ -83,7 +83,8 @@ class TorchSchedule(Schedule):
         if not worker.sees_values:  # a prediction times a few steps, for which the learning rate does not matter
             return 1.0
         program = worker.program
-        size, known = program.problem.num_samples, _of_workers.setdefault(worker, {})
+        size = program.problem.num_samples
+        known = _of_workers.setdefault(worker, {})
         key = id(self), round(total_epochs * size)
         if key not in known:
             with worker.clock.paused():
@@ -123,14 +124,17 @@ class Scheduler:
     def __init__(
         self, schedule: TorchSchedule, algorithm: "Algorithm", problem: "Problem", step_samples: int, budget: int
     ) -> None:
-        self._schedule, self._learning_rate = schedule, algorithm.learning_rate
+        self._schedule = schedule
+        self._learning_rate = algorithm.learning_rate
         self._optimizer = algorithm.known_settings.optimizer or PlainSGD(0.0)
         self._shapes: Mapping[str, torch.Size] = {"": torch.Size([1])}
         if self._optimizer.groups or not self._optimizer.is_elementwise:
             self._shapes = _shapes(problem)
         self.interval = schedule.interval_samples(step_samples, problem.num_samples)
-        self.steps, self._epoch_steps = -(-budget // self.interval), -(-problem.num_samples // self.interval)
-        self._what, self._is_fake = f"algorithm.schedule={schedule.name}", problem.is_fake
+        self.steps = -(-budget // self.interval)
+        self._epoch_steps = -(-problem.num_samples // self.interval)
+        self._what = f"algorithm.schedule={schedule.name}"
+        self._is_fake = problem.is_fake
         self._begin()
 
     def rate(self, samples: int) -> ScheduledRate:

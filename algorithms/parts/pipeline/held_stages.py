@@ -120,7 +120,8 @@ def hold_stages(
             give_memory_(model, worker.device, own)
         others = {*nn.ModuleList(stages).modules()} - {*own.modules()}
         run_elsewhere(path for path, module in model.named_modules() if module in others)
-        held_by, parameters = holders(stages), local_parameters(model, own)
+        held_by = holders(stages)
+        parameters = local_parameters(model, own)
         stages_of = {each.name: held_by[each.tensor] for each in parameters}
         if experts is not None:
             experts.split_(model, [*parameters, *(built.slots if built else ())], own)

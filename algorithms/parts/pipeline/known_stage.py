@@ -57,11 +57,14 @@ class KnownStage(PipelineStage):
     ) -> None:
         shapes = input_args, output_args, output_grads, input_grads
         super().__init__(submodule, stage_index, num_stages, device, *shapes, group, dw_builder, get_mesh)
-        self._output, self._chunk, self.splits_backward = output_args, 0, True
+        self._output = output_args
+        self._chunk = 0
+        self.splits_backward = True
         self.unreached: set[int] = set()
         self.autocast: torch.dtype | None = None
         self.unpadded: Sequence[Sequence[torch.Tensor]] = ()
-        self.passes, self.frees_outputs = StagePasses(), False
+        self.passes = StagePasses()
+        self.frees_outputs = False
         self.sends: tuple[Sends, Sends] | None = None
         self.watching: Callable[[int], AbstractContextManager[Any]] = nullcontext
         self.expecting: Callable[[int], AbstractContextManager[Any]] = nullcontext

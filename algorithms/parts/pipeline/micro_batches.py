@@ -64,10 +64,17 @@ class Passes:
         replica: int = 0,
         mesh: WorkerMesh | None = None,
     ) -> None:
-        self._problem, self._schedule, self._micro_batches, self._worker = problem, order, micro_batches, worker
-        self._held, self._objective, self._group = held, objective or problem.objective, group
-        self._accumulate, self._autocast = accumulate, getattr(torch, autocast) if autocast else None
-        self._is_first, self._is_last = 0 in held.numbers, len(held.stages) - 1 in held.numbers
+        self._problem = problem
+        self._schedule = order
+        self._micro_batches = micro_batches
+        self._worker = worker
+        self._held = held
+        self._objective = objective or problem.objective
+        self._group = group
+        self._accumulate = accumulate
+        self._autocast = getattr(torch, autocast) if autocast else None
+        self._is_first = 0 in held.numbers
+        self._is_last = len(held.stages) - 1 in held.numbers
         self._read = BatchReader(problem, worker, replica if worker.num_workers > 1 else None)
         self._hides_padding = problem.runs_user_code or bool(trace_of(problem).changed_buffers)
         self._passes: dict[tuple[int, int], StagePasses] = {}  # keyed by micro-batch size and stage
@@ -82,7 +89,8 @@ class Passes:
 
     def run(self, batch: Samples) -> None:
         """Run a batch forward and backward, and accumulate the gradients in this worker's stages."""
-        self._samples, at_once = len(batch), self._micro_batches
+        self._samples = len(batch)
+        at_once = self._micro_batches
         counts = micro_batch_sizes(self._problem, self._samples, self._accumulate * at_once)
         rounds = [counts[first : first + at_once] for first in range(0, len(counts), at_once)]
         rows = self._read(batch) if self._is_first or self._is_last else []
@@ -111,7 +119,9 @@ class Passes:
 
     def _run_schedule(self, rows: Sequence[torch.Tensor], counts: Sequence[int], first: int) -> None:
         """Run the schedule once. `first` is the index in the batch of this run's first micro-batch."""
-        self._counts, self._size, is_padded = enumerate(counts, first), counts[0], counts[-1] < counts[0]
+        self._counts = enumerate(counts, first)
+        self._size = counts[0]
+        is_padded = counts[-1] < counts[0]
         if self._size not in self._prepared:
             with self._worker.clock.paused():
                 self._prepared[self._size] = self._prepare()
@@ -157,13 +167,17 @@ class Passes:
         if count == 0:
             return (outputs * 0).sum()
         if count < self._size:
-            outputs, targets = outputs if self._hides_padding else outputs[:count], targets[:count]
+            outputs = outputs if self._hides_padding else outputs[:count]
+            targets = targets[:count]
         with torch.autocast(outputs.device.type, self._autocast) if self._autocast else nullcontext():
             compute = partial(self._objective, outputs, targets)
             return (self._weighing.loss(number, compute) if self._weighing else compute()) * (count / self._samples)
 
     def _prepare(self) -> tuple[Any, list[KnownStage]]:
-        held, device, trace, stages = self._held, self._worker.device, trace_of(self._problem), []
+        held = self._held
+        device = self._worker.device
+        trace = trace_of(self._problem)
+        stages = []
         shapes = self._shapes[self._size] = held.shapes(self._size)
         reuses = any(trace.uses[name] > len(numbers) for name, numbers in held.stages_of.items())
         # Torch's split backward pass finds only weights on the path from the input, miscounts reused weights, and calls
@@ -174,7 +188,8 @@ class Passes:
             stage = KnownStage(
                 held.stages[number], number, len(held.stages), device, inputs, outputs, group=self._group
             )
-            stage.autocast, stage.unreached = self._autocast, self._unreached
+            stage.autocast = self._autocast
+            stage.unreached = self._unreached
             stage.splits_backward = inputs.requires_grad and may_split
             splits = self._schedule.delays_weights
             # FSDP adds to existing gradients, so its passes differ from each other

@@ -61,5 +61,6 @@ class Neighbors:
         if (expected := self._deferred.pop(peer, None)) is None:
             return dist.batch_isend_irecv([*sends])
         works = dist.batch_isend_irecv([*sends, dist.P2POp(dist.irecv, expected.tensor, peer)])
-        expected.work, expected.begin = works[-1], None
+        expected.work = works[-1]
+        expected.begin = None
         return works

@@ -33,8 +33,12 @@ class StageShapes:
         autocast: str | None = None,
         cut: Callable[[int, torch.Tensor], torch.Tensor] | None = None,
     ) -> None:
-        self._problem, self._layers, self._frozen, self._autocast = problem, layers, frozen, autocast
-        self._ends, self._cut = list(accumulate(sizes)), cut or (lambda _, whole: whole)
+        self._problem = problem
+        self._layers = layers
+        self._frozen = frozen
+        self._autocast = autocast
+        self._ends = list(accumulate(sizes))
+        self._cut = cut or (lambda _, whole: whole)
 
     def __call__(self, samples: int) -> list[torch.Tensor]:
         """Return a tensor on the device "meta" for the input of each stage, and one for the output of the last stage.

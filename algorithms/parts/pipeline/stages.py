@@ -54,7 +54,8 @@ def check_stages(problem: Problem, num_workers: int, stages_per_worker: int, fie
     """
     problem = check_layered(problem)
     layers = most_stages(problem)
-    most, needed = layers // stages_per_worker, num_workers * stages_per_worker
+    most = layers // stages_per_worker
+    needed = num_workers * stages_per_worker
     if needed > layers:
         ways = [f"{field}={most}"] if most > 0 else []
         if deeper := problem.deepened(needed):
@@ -166,6 +167,7 @@ def overwrite_inputs(problem: Layered, parts: Sequence[nn.Sequential]) -> list[b
     """Return for each part whether it may overwrite its input. That input is a leaf, so the part needs a copy."""
     if problem.is_fake:
         return [False] * len(parts)
-    layers, ends = outlines(problem, 2), [0, *accumulate(map(len, parts))]
+    layers = outlines(problem, 2)
+    ends = [0, *accumulate(map(len, parts))]
     # Any in-place layer counts, since the layers before it may return their input or a view of it.
     return [any(layer.in_place for layer in layers[begin:end]) for begin, end in pairwise(ends)]

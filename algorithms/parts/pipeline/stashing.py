@@ -40,10 +40,8 @@ class Stashed:
             if original.grad is not None:
                 copy.grad = original.grad  # the gradient's version counter shows whether the parameter was used
         slots = [(module._parameters, *item) for module in stage.modules() for item in module._parameters.items()]
-        self._stage, self._slots = (
-            stage,
-            [(table, key, each, copies[each]) for table, key, each in slots if each in copies],
-        )
+        self._stage = stage
+        self._slots = [(table, key, each, copies[each]) for table, key, each in slots if each in copies]
 
     def stage(self, inputs: torch.Tensor) -> torch.Tensor:
         """Return the stage's outputs with these weights. `torch.func.functional_call` does that with more overhead."""
@@ -96,9 +94,13 @@ class StashingStage:
         worker: Worker,
         autocasting: Block = nullcontext,
     ) -> None:
-        self._autocasting, self._read = autocasting, BatchReader(problem, worker, 0 if worker.num_workers > 1 else None)
-        self._problem, self._held, self._worker = problem, held, worker
-        self._is_first, self._is_last = worker.rank == 0, worker.rank == worker.num_workers - 1
+        self._autocasting = autocasting
+        self._read = BatchReader(problem, worker, 0 if worker.num_workers > 1 else None)
+        self._problem = problem
+        self._held = held
+        self._worker = worker
+        self._is_first = worker.rank == 0
+        self._is_last = worker.rank == worker.num_workers - 1
         self.depth = worker.num_workers - worker.rank
         self._free = deque(Stashed(held.stages[worker.rank], gradient) for _ in range(self.depth))
         self._shapes: dict[int, list[torch.Tensor]] = {}  # keyed by batch size, since the last batch may be smaller
@@ -137,7 +139,8 @@ class StashingStage:
         if not self._free:  # the oldest batch's backward pass comes next
             self._expect_gradient(self._in_flight[0])
         stashed.weights.copy_(weights)
-        batch.version, rank = steps, self._worker.rank
+        batch.version = steps
+        rank = self._worker.rank
         rows = self._read(batch.samples) if self._is_first or self._is_last else ()
         shapes = self._shapes[len(batch.samples)]
         inputs = rows[0] if batch.arrival is None else batch.arrival.wait().requires_grad_(shapes[rank].requires_grad)

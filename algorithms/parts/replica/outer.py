@@ -119,10 +119,8 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         size = self.inner.size(num_workers)
-        outer, inner = (
-            self.outer_preflight(problem, num_workers, epochs),
-            self.inner.preflight(self, problem, size, epochs),
-        )
+        outer = self.outer_preflight(problem, num_workers, epochs)
+        inner = self.inner.preflight(self, problem, size, epochs)
         if is_ours(type(self).outer_preflight.__module__) and not is_ours(type(self).__module__):
             outer = replace(outer, axes=(), period=None)  # a user's subclass may exchange at other steps
         across = [replace(axis, name="replica") for axis in outer.axes or [Axis(num_workers // size)]]

@@ -48,9 +48,13 @@ class Replica(ABC):
     group: dist.ProcessGroup | None = None
 
     def __init__(self, algorithm: GradientAlgorithm, mesh: WorkerMesh, worker: Worker, problem: Problem) -> None:
-        self._algorithm, self._worker, self._problem = algorithm, worker, problem
-        self._schedule, self.mesh = algorithm.known_settings.schedule, mesh
-        self.index, self.count = mesh.index("replica"), mesh.size("replica")
+        self._algorithm = algorithm
+        self._worker = worker
+        self._problem = problem
+        self._schedule = algorithm.known_settings.schedule
+        self.mesh = mesh
+        self.index = mesh.index("replica")
+        self.count = mesh.size("replica")
         self.size = worker.num_workers // self.count
         self.is_leader = worker.rank % self.size == 0
 
@@ -127,7 +131,8 @@ class SingleReplica(Replica):
     ) -> None:
         super().__init__(algorithm, mesh, worker, problem)
         model = self._model = FlatModel(algorithm, problem, problem.build_model(worker.device, worker.seed), mesh=mesh)
-        self.module, self.whole_layout = model.module, [*model.layout]
+        self.module = model.module
+        self.whole_layout = [*model.layout]
         with worker.clock.paused():
             pieces = [Piece(each, each.tensor.detach()) for each in local_parameters(model.module)]
             self.weights = Weights(pieces, model.weights.new_empty(0), flat=model.weights)

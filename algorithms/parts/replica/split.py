@@ -34,13 +34,17 @@ class SplitReplica(Replica):
         self, algorithm: GradientAlgorithm, mesh: WorkerMesh, worker: Worker, problem: Problem, step: SplitStep
     ) -> None:
         super().__init__(algorithm, mesh, worker, problem)
-        self._step, self._local, self.module = step, step.local, step.model
+        self._step = step
+        self._local = step.local
+        self.module = step.model
         inside = [axis for axis in mesh.axes if axis.name != "replica"]
         self._batches = prod(axis.size for axis in inside if axis.own_batches)
         worker.state.track(shards=step.local)
         with worker.clock.paused():
-            self.group, self._inside = mesh.group("replica"), mesh.group(*(axis.name for axis in inside))
-            self.whole_layout, self._dtype = whole_layout(problem), step.local.flat().dtype
+            self.group = mesh.group("replica")
+            self._inside = mesh.group(*(axis.name for axis in inside))
+            self.whole_layout = whole_layout(problem)
+            self._dtype = step.local.flat().dtype
             groups = [group for group in (mesh.group_or_none("tensor"), *step.local.data_groups) if group is not None]
             pieces = [Piece.of(parameter, held, groups) for parameter, held in step.local.held()]
             self.weights = Weights(pieces, torch.empty(0, device=worker.device), step.local.reload)
@@ -95,7 +99,8 @@ class SplitReplica(Replica):
         length = self.whole_layout[-1].stop if passes_on else 0
         whole = torch.full((length,), -0.0, dtype=getattr(torch, self._problem.dtype), device=self._worker.device)
         for piece, rows in zip(self.weights.pieces, self.weights.split(vector), strict=True):
-            parameter, full = piece.parameter, piece.parameter.gather(piece.gather(rows))
+            parameter = piece.parameter
+            full = piece.parameter.gather(piece.gather(rows))
             if passes_on and parameter.tied_ranks[:1] in ((), (self._worker.rank,)):
                 whole[parameter.offset : parameter.offset + full.numel()] = full.flatten()
         if passes_on and len(stages) > 1:  # adding -0.0 changes no value
@@ -106,7 +111,8 @@ class SplitReplica(Replica):
     @inner_work
     def scatter(self, whole: torch.Tensor) -> torch.Tensor:
         """Broadcast the parameters one by one, so that only the leader needs memory for the whole model."""
-        pieces, shards = {piece.parameter.name: piece for piece in self.weights.pieces}, {}
+        pieces = {piece.parameter.name: piece for piece in self.weights.pieces}
+        shards = {}
         for slot in self.whole_layout:
             full = slot.view(whole) if self.is_leader else whole.new_empty(slot.shape)
             dist.broadcast(full, self.index * self.size, group=self._inside)

@@ -84,7 +84,10 @@ class Weights:
         reload: Callable[[Collection[str]], None] = lambda names: None,
         flat: torch.Tensor | None = None,
     ) -> None:
-        self.pieces, self._empty, self._reload, self._flat = pieces, empty, reload, flat
+        self.pieces = pieces
+        self._empty = empty
+        self._reload = reload
+        self._flat = flat
         self.shapes = [piece.take(piece.held).shape for piece in pieces]
         ends = accumulate(shape.numel() for shape in self.shapes)
         self.layout = [

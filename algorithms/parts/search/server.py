@@ -32,12 +32,16 @@ class SearchServer(Stateful):
         initial: torch.Tensor,
         load: Callable[[torch.Tensor], torch.Tensor] = lambda state: state,
     ) -> None:
-        self._worker, self._jobs, self._load = worker, jobs, load
+        self._worker = worker
+        self._jobs = jobs
+        self._load = load
         self._workers = Correspondence(worker, torch.zeros(2, dtype=torch.float64))
         # Each worker's job and receive buffer.
         self._running: dict[int, tuple[Job, torch.Tensor, dist.Work | None]] = {}
         self._waiting: list[int] = []
-        self._best, self._score, self._best_s = initial, (math.inf, 0), 0.0
+        self._best = initial
+        self._score = (math.inf, 0)
+        self._best_s = 0.0
         self._weights: dict[int, torch.Tensor] = {}  # the weights of each trial
         self._samples: dict[int, int] = {}
         self._losses: dict[int, float] = {}
@@ -67,14 +71,13 @@ class SearchServer(Stateful):
         assert work is not None  # None only for a rank outside the group
         work.wait()
         self._weights[job.trial] = weights
-        self._samples[job.trial], self._losses[job.trial] = job.end, loss
+        self._samples[job.trial] = job.end
+        self._losses[job.trial] = loss
         self._jobs.report(job, loss)
         if math.isfinite(loss) and (loss, job.trial) < self._score:
-            self._best, self._score, self._best_s = (
-                weights,
-                (loss, job.trial),
-                self._worker.timing.run_s,
-            )
+            self._best = weights
+            self._score = (loss, job.trial)
+            self._best_s = self._worker.timing.run_s
         self._worker.observe(self._load(self._best), job.end - job.begin, int(steps))
 
     def _give_out(self) -> None:
@@ -104,7 +107,8 @@ class SearchServer(Stateful):
             self._worker.progress.publish()
 
     def _conclude(self, settings: Callable[[int], dict[str, float]]) -> None:
-        conclude, (loss, best) = self._worker.conclude, self._score
+        conclude = self._worker.conclude
+        loss, best = self._score
         conclude("search/trials", len(self._losses))
         conclude("search/diverged", sum(not math.isfinite(each) for each in self._losses.values()))
         conclude("search/results", [self._result(trial, settings(trial)) for trial in sorted(self._losses)])

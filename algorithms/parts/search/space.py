@@ -43,7 +43,8 @@ class Range:
         form = re.fullmatch(FORM, text.strip())
         require(form is not None, field, rule, text)
         assert form is not None
-        kind, parts = form[1], [part.strip() for part in form[2].split(",")]
+        kind = form[1]
+        parts = [part.strip() for part in form[2].split(",")]
         try:
             numbers = tuple(int(part) if re.fullmatch(r"[+-]?\d+", part) else float(part) for part in parts)
         except ValueError:

@@ -94,7 +94,9 @@ class Rungs(Jobs):
             self._begin(best(self._losses)[: self.sizes[len(self.sizes) - len(self._budgets)]])
 
     def _begin(self, trials: Sequence[int]) -> None:
-        budget, self._awaited, self._losses = self._budgets.pop(0), len(trials), {}
+        budget = self._budgets.pop(0)
+        self._awaited = len(trials)
+        self._losses = {}
         if not trials:  # all trials have diverged
             self._budgets.clear()
         for trial, share in zip(trials, _shares(budget, len(trials)), strict=True):
@@ -116,13 +118,16 @@ class Asha(Jobs):
     stateful = ("_losses", "_promoted", "_left", "_begun")
 
     def __init__(self, least: float, most: float, reduction: int, budget: int) -> None:
-        self._ends, end = list[int](), least
+        self._ends = list[int]()
+        end = least
         while end <= most * (1 + ROUNDING):
             self._ends.append(round(end))
             end *= reduction
         self._losses: list[dict[int, float]] = [{} for _ in self._ends]
         self._promoted: list[set[int]] = [set() for _ in self._ends]
-        self._reduction, self._left, self._begun = reduction, budget, 0
+        self._reduction = reduction
+        self._left = budget
+        self._begun = 0
 
     @property
     @override

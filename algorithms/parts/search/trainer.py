@@ -20,20 +20,26 @@ if TYPE_CHECKING:
     from algorithms.hyperparameter_search import HyperparameterSearch
 
 VALIDATED_AT_ONCE = 4096  # the batch size of validation
-_ORDER, _HELD_OUT = 2_750_159, 6_291_469  # salts that separate these random streams from others of the same seed
+# salts that separate these random streams from others of the same seed
+_ORDER = 2_750_159
+_HELD_OUT = 6_291_469
 
 
 class Trainer:
     """Trains and validates trials on one worker, which has one model for all of them."""
 
     def __init__(self, search: "HyperparameterSearch", worker: Worker, problem: Problem) -> None:
-        self._search, self._worker, self._problem = search, worker, problem
+        self._search = search
+        self._worker = worker
+        self._problem = problem
         self._model = FlatModel(search, problem, problem.build_model(worker.device, worker.seed))
-        self.weights, self._buffers = self._model.weights, SentBuffers(self._model.module)
+        self.weights = self._model.weights
+        self._buffers = SentBuffers(self._model.module)
         self._initial = self.state().clone()
         samples = np.random.default_rng([worker.seed, _HELD_OUT]).permutation(problem.num_samples).astype(np.int32)
         held_out = min(max(1, round(search.validation_fraction * len(samples))), len(samples) - 1)
-        self._validation, self._training = torch.from_numpy(samples[:held_out]), samples[held_out:]
+        self._validation = torch.from_numpy(samples[:held_out])
+        self._training = samples[held_out:]
 
     def state(self) -> torch.Tensor:
         """Return the weights and buffers as one message. For a model without buffers this is `weights` itself."""
@@ -49,7 +55,8 @@ class Trainer:
         if begin == 0:
             self.load(self._initial)
         optimizer, learning_rate, batch_size = self._search.of(self._search.settings(self._worker.seed, trial))
-        flat_optimizer, steps = FlatOptimizer(optimizer, self.weights, self._model.gradient, learning_rate), 0
+        flat_optimizer = FlatOptimizer(optimizer, self.weights, self._model.gradient, learning_rate)
+        steps = 0
         with self._problem.traits.drawing_from(RandomStream(self._worker.seed, _ORDER, begin)):
             for batch in self._batches(begin, end, batch_size):
                 self._model.backward(batch)
@@ -69,7 +76,8 @@ class Trainer:
     @torch.no_grad()
     def _loss(self) -> float:
         """Return the loss of the held-out samples, in eval mode."""
-        model, problem = self._model.module, self._problem
+        model = self._model.module
+        problem = self._problem
         modes = {module: module.training for module in model.modules()}
         model.eval()
         batches = self._worker.sampler.batches_of(self._validation, VALIDATED_AT_ONCE)

@@ -35,7 +35,8 @@ class SentBuffers(Stateful):
         ]
         sent = {name: each.detach() if name in rewritten else each for name, each in named if name in saved}
         sent = {name: each for name, each in sent.items() if each.layout == torch.strided}
-        self._model, self._sizes = model if sent else nn.Module(), {name: each.nbytes for name, each in sent.items()}
+        self._model = model if sent else nn.Module()
+        self._sizes = {name: each.nbytes for name, each in sent.items()}
         self.nbytes = sum(self._sizes.values())
         self._blended = [widened(buffer.clone()) for buffer in sent.values()]
         self._dtypes = [buffer.dtype for buffer in sent.values()]

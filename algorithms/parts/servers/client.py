@@ -31,12 +31,16 @@ class Client:
         layout: Sequence[Slot],
         shards: Sequence[slice],
     ) -> None:
-        self._compressor, self._layout, self._shards = compressor, layout, dict(enumerate(shards, worker.num_workers))
+        self._compressor = compressor
+        self._layout = layout
+        self._shards = dict(enumerate(shards, worker.num_workers))
         self._weights = {server: weights[shard] for server, shard in self._shards.items()}
         self._senders = {server: compressor.sender(worker.generator) for server in self._shards}
         self._headers = {code: weights.new_full((1,), code) for code in (LEAVES, GOES_ON, LISTS_UNUSED)}
         self._sent: dict[str, list[str]] = {}  # after the first push, "unused" has the last list of unused parameters
-        self._gradient, self._parts = weights, self._weights  # the last gradient, and its view for each server
+        # the last gradient, and its view for each server
+        self._gradient = weights
+        self._parts = self._weights
         worker.state.track(sent=self._sent, **{f"sender{server}": each for server, each in self._senders.items()})
 
     def pull(self) -> Works:
@@ -46,7 +50,8 @@ class Client:
     def push(self, gradient: torch.Tensor, unused: Collection[str]) -> Works:
         """Begin to send each server a copy of its shard of a gradient."""
         if gradient is not self._gradient:
-            self._gradient, self._parts = gradient, {server: gradient[each] for server, each in self._shards.items()}
+            self._gradient = gradient
+            self._parts = {server: gradient[each] for server, each in self._shards.items()}
         listed = self._sent.get("unused", [])
         is_delayed = bool(self._sent) and not self._compressor.is_exact  # compression delays parts of earlier gradients
         self._sent["unused"] = unused = [name for name in unused if name in listed or not is_delayed]

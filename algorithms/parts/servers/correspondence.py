@@ -29,7 +29,8 @@ class Correspondence:
     """
 
     def __init__(self, worker: Worker, like: torch.Tensor) -> None:
-        self._worker, self._like = worker, like
+        self._worker = worker
+        self._like = like
         self._spare: list[torch.Tensor] = []  # receive buffers that can be reused
         self._last_inbox: torch.Tensor | None = None  # the receive buffer of the last message
         self._coming: deque[tuple[torch.Tensor, Callable[[], int]]] = deque()

@@ -22,8 +22,11 @@ if TYPE_CHECKING:
     from algorithms.parameter_server import ParameterServer
 
 # The header values of a push; LISTS_UNUSED announces a new list of unused parameters.
-LEAVES, GOES_ON, LISTS_UNUSED = 0, 1, 2
-UNUSED_TAG, NORM_TAG = 1, 2
+LEAVES = 0
+GOES_ON = 1
+LISTS_UNUSED = 2
+UNUSED_TAG = 1
+NORM_TAG = 2
 
 
 class Server(Stateful):
@@ -47,8 +50,12 @@ class Server(Stateful):
         num_shards: int = 1,
         push_epochs: float = 0.0,
     ) -> None:
-        self._algorithm, self._worker, self._weights = algorithm, worker, weights
-        self._ranks, self._push_epochs = algorithm.leaders(worker.num_workers), push_epochs  # the workers that push
+        self._algorithm = algorithm
+        self._worker = worker
+        self._weights = weights
+        # the workers that push
+        self._ranks = algorithm.leaders(worker.num_workers)
+        self._push_epochs = push_epochs
         self._compressor = messages(algorithm.compression, "parameter_server")
         self._gradient = torch.zeros_like(weights)
         self._sum = widened(self._gradient) if algorithm.by_rounds else self._gradient
@@ -74,12 +81,14 @@ class Server(Stateful):
 
     def run(self) -> None:
         """Serve until all workers have left."""
-        by_rounds, self._present = self._algorithm.by_rounds, set(self._ranks)
+        by_rounds = self._algorithm.by_rounds
+        self._present = set(self._ranks)
         for _ in self._present:
             self._workers.expect()
         while self._workers.expected:
             source, push = self._workers.receive()
-            version, (header, payload) = self._version, self._read(push)
+            version = self._version
+            header, payload = self._read(push)
             (code,) = self._workers.read(header)
             if code == LISTS_UNUSED:
                 self._receive_unused(source)

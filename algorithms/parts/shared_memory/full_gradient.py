@@ -25,7 +25,9 @@ class Gradients(Stateful, ABC):
     """
 
     def __init__(self, worker: Worker, problem: Problem, replica: Replica, start: torch.Tensor) -> None:
-        self.worker, self.problem, self.replica = worker, problem, replica
+        self.worker = worker
+        self.problem = problem
+        self.replica = replica
         self.common = worker.memory.shared("full gradient", widened(torch.zeros_like(start)))
         self.own = widened(torch.zeros_like(start))
         self.mean = SharedVector(self.common, worker.device, worker.memory.host)

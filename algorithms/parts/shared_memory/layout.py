@@ -82,19 +82,24 @@ def hottest(kernel: Kernel, count: int) -> torch.Tensor:
 
 @lru_cache(maxsize=1)
 def _built(kernel: Kernel, layout: str, number_bytes: int, seed: int, num_hot: int) -> Layout:
-    coordinates, block = kernel.num_coordinates, kernel.block
+    coordinates = kernel.num_coordinates
+    block = kernel.block
     if layout == "padded":
         # the distance between coordinates that begin a cache line
         stride = LINE_BYTES // gcd(LINE_BYTES, block * number_bytes)
-        places, size = np.arange(coordinates) * stride, coordinates * stride
+        places = np.arange(coordinates) * stride
+        size = coordinates * stride
         rule = "must not be padded where that takes 2^31 coordinates or more"
         require(size < 2**31, "algorithm.layout", rule, layout)
     elif layout == "by_heat":
-        places, size = hottest(kernel, coordinates).argsort().numpy(), coordinates
+        places = hottest(kernel, coordinates).argsort().numpy()
+        size = coordinates
     elif layout == "as_given":
         order = hottest(kernel, coordinates)
-        places, size = torch.cat([order[:num_hot], order[num_hot:].sort().values]).argsort().numpy(), coordinates
+        places = torch.cat([order[:num_hot], order[num_hot:].sort().values]).argsort().numpy()
+        size = coordinates
     else:
-        places, size = np.random.default_rng(seed).permutation(coordinates), coordinates
+        places = np.random.default_rng(seed).permutation(coordinates)
+        size = coordinates
     moved = torch.from_numpy(places)  # (coordinates,)
     return Layout(kernel.renumbered(moved, size), parameters_of(kernel, moved))

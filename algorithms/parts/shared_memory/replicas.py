@@ -126,7 +126,9 @@ class Shared(Replica):
     ) -> None:
         self.model: torch.Tensor = worker.memory.shared("model", encode(weights, precision, access.quantum))
         self.access = access
-        self._worker, self._precision, self._restore = worker, precision, restore
+        self._worker = worker
+        self._precision = precision
+        self._restore = restore
         self.stateful = ("model",) if worker.rank == 0 else ()
 
     @override
@@ -166,15 +168,22 @@ class Merged(Replica):
     ) -> None:
         self.common = worker.memory.shared(part, weights)
         self.model: torch.Tensor = _of_member(worker, f"{part} of replica", weights, member, members)
-        self.access, self.max_chunk, self.is_private = access, every, members == worker.num_workers
-        self._worker, self._member, self._members, self._rule, self._every = worker, member, members, rule, every
+        self.access = access
+        self.max_chunk = every
+        self.is_private = members == worker.num_workers
+        self._worker = worker
+        self._member = member
+        self._members = members
+        self._rule = rule
+        self._every = every
         self._known = _of_member(worker, f"{part} known to replica", weights, member, members)
         self._turn = worker.memory.shared("turn", torch.zeros((), dtype=torch.int64))
         self._workers = worker.memory.shared("workers of replicas", torch.zeros(members, dtype=torch.int64))
         with worker.lock("merge"):
             self._workers[member] += 1
         worker.barrier()
-        self._whole, self._restore = whole or (lambda: self.common), restore
+        self._whole = whole or (lambda: self.common)
+        self._restore = restore
         self._samples = self._updates = 0
         self.stateful = ("model", "_known", "_samples", "_updates", *(("common", "_turn") if worker.rank == 0 else ()))
         with worker.clock.paused():
@@ -183,7 +192,8 @@ class Merged(Replica):
 
     @override
     def processed(self, samples: int, updates: int = 1) -> None:
-        self._samples, self._updates = self._samples + samples, self._updates + updates
+        self._samples = self._samples + samples
+        self._updates = self._updates + updates
         if self._samples >= self._every:
             with self._worker.lock("merge"):
                 if self._rule == "ring" and int(self._turn) != self._member:
@@ -252,8 +262,10 @@ class HotReplica(Replica):
     ) -> None:
         self._cold = worker.memory.shared("model", weights)
         own = (worker, weights[hot], access, worker.rank, worker.num_workers, rule, every)
-        self._hot, self._places = Merged(*own, "hot coordinates", self._laid, restore), hot
-        self.max_chunk, self.stateful = every, ("_hot", "_cold") if worker.rank == 0 else ("_hot",)
+        self._hot = Merged(*own, "hot coordinates", self._laid, restore)
+        self._places = hot
+        self.max_chunk = every
+        self.stateful = ("_hot", "_cold") if worker.rank == 0 else ("_hot",)
         slots = torch.full((len(weights),), -1, dtype=torch.int32)
         slots[hot] = torch.arange(len(hot), dtype=torch.int32)
         prefix = len(hot) if torch.equal(hot, torch.arange(len(hot))) else 0

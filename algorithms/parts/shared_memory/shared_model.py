@@ -62,7 +62,8 @@ class SharedModelAlgorithm(Algorithm):
         if self.why_full:
             require(self.precision == "full", "algorithm.precision", f"must be full: {self.why_full}", self.precision)
         if self.sharing != "shared":
-            averaged, rule = self.merge == "average", f"must be delta_sum or ring: {self.why_summed}"
+            averaged = self.merge == "average"
+            rule = f"must be delta_sum or ring: {self.why_summed}"
             require(not (self.why_summed and averaged), "algorithm.merge", rule, self.merge)
             rule = f"must be full with algorithm.sharing={self.sharing}: quantized replicas cannot be merged"
             require(self.precision == "full", "algorithm.precision", rule, self.precision)
@@ -107,7 +108,8 @@ class SharedModelAlgorithm(Algorithm):
         return [f"algorithm.hot_coordinates={self.hot_coordinates} {replicates}"]
 
     def _unused(self) -> dict[str, str]:
-        sharing, precision = f"algorithm.sharing={self.sharing}", f"algorithm.precision={self.precision}"
+        sharing = f"algorithm.sharing={self.sharing}"
+        precision = f"algorithm.precision={self.precision}"
         found = {} if self.precision == "int8" else {"quantum": precision}
         if self.sharing == "shared":
             found |= dict.fromkeys(("merge", "merge_every"), sharing)

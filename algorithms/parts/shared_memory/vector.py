@@ -16,7 +16,8 @@ class SharedVector:
     """
 
     def __init__(self, shared: torch.Tensor, device: torch.device, host: HostMemory | None) -> None:
-        self._shared, self._host = shared, host
+        self._shared = shared
+        self._host = host
         self.local = shared if host is None else torch.zeros_like(shared, device=device)
 
     def pull(self) -> torch.Tensor:

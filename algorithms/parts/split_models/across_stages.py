@@ -37,7 +37,10 @@ class AcrossStages(BoundOptimizer):
         sent: Sequence[str],
         dtype: torch.dtype,
     ) -> None:
-        self._stages, self._own, self._sent, self._sees_values = stages, own, set(sent), worker.sees_values
+        self._stages = stages
+        self._own = own
+        self._sent = set(sent)
+        self._sees_values = worker.sees_values
         with worker.clock.paused():
             self._layout = whole_layout(worker.program.problem)
         length = self._layout[-1].stop

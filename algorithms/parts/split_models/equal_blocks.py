@@ -12,14 +12,18 @@ from harness.problems.outline import kind_of
 
 def skip_equal_blocks_(model: nn.Module) -> dict[str, str]:
     """Make each block that equals an earlier one reuse that block's result. Map skipped names to earlier names."""
-    names, first, results, skipped = decoder_names(model), dict[str, str](), dict[str, Any](), {}
+    names = decoder_names(model)
+    first = dict[str, str]()
+    results = dict[str, Any]()
+    skipped = {}
     for name in names.blocks if names else ():
         block = model.get_submodule(name)
         kind = repr((kind_of(block), [each.requires_grad for each in block.parameters()]))
         if (earlier := first.setdefault(kind, name)) == name:
             block.forward = partial(_keeping, results, name, block.forward)
         else:
-            block.forward, skipped[name] = partial(_kept, results, earlier), earlier
+            block.forward = partial(_kept, results, earlier)
+            skipped[name] = earlier
     return skipped
 
 
@@ -28,7 +32,8 @@ def fill_in_(trace: Any, skipped: dict[str, str]) -> None:
     of_block = {earlier: _within(trace, earlier) for earlier in {*skipped.values()}}
     for name, earlier in skipped.items():
         for key, entries in of_block[earlier].items():
-            recorded, added = getattr(trace, key), _renamed(entries, earlier, name)
+            recorded = getattr(trace, key)
+            added = _renamed(entries, earlier, name)
             if key == "called":
                 recorded[(at := recorded.index(name)) : at + 1] = added
             elif isinstance(recorded, list):

@@ -38,14 +38,17 @@ class FlatParameters(LocalWeights):
         parameters: Sequence[LocalParameter],
         replicas: dist.ProcessGroup | None = None,
     ) -> None:
-        self._parameters, self.data_groups = parameters, [] if replicas is None else [replicas]
-        listed, layout = nn.ParameterList(each.tensor for each in parameters), slots_of(parameters)
+        self._parameters = parameters
+        self.data_groups = [] if replicas is None else [replicas]
+        listed = nn.ParameterList(each.tensor for each in parameters)
+        layout = slots_of(parameters)
         vector = None if parameters else torch.empty(0, device=worker.device)
         self.weights, self.gradient = flatten_(listed, vector, guard=False)
         with worker.clock.paused():
             # Plain SGD changes nothing for a zero gradient, so it need not know which parameters are unused.
             self._unused = UnusedParameters(listed) if worker.sees_values and not settings.optimizer.is_plain else None
-            self._gradients, weights = [each.grad for each in listed], [each.data for each in listed]
+            self._gradients = [each.grad for each in listed]
+            weights = [each.data for each in listed]
         flat = self.weights, self.gradient, layout
         self._optimizer = SplitOptimizer(settings, worker, groups, parameters, weights, flat)
 

@@ -35,7 +35,9 @@ class DimShard:
 
     def take_ranges(self, ranges: Sequence[range]) -> list[range]:
         """Return this rank's shard of the indices along `dim`, which are given and returned as ranges."""
-        length, rank, size = sum(map(len, ranges)) // self.fused, self.group.rank(), self.group.size()
+        length = sum(map(len, ranges)) // self.fused
+        rank = self.group.rank()
+        size = self.group.size()
         begin, end = (min(each * -(-length // size), length) for each in (rank, rank + 1))
         found = []
         for matrix in range(self.fused):
@@ -47,7 +49,8 @@ class DimShard:
 
     def gather(self, shard: torch.Tensor) -> torch.Tensor:
         """Return the unsharded tensor, by an all-gather."""
-        size, shard = dist.get_world_size(self.group), shard.movedim(self.dim, 0)
+        size = dist.get_world_size(self.group)
+        shard = shard.movedim(self.dim, 0)
         padded = shard.new_zeros(-(-self.length // size), *shard.shape[1:])
         padded[: len(shard)] = shard
         full = shard.new_empty(size * len(padded), *shard.shape[1:])
@@ -113,7 +116,8 @@ class LocalParameter:
 
     def pieces(self, local: torch.Tensor) -> list[Piece]:
         """Split a local shard into views, each with its offset in the unsplit shape."""
-        indices, elements = [[range(size)] for size in self.shape], None
+        indices = [[range(size)] for size in self.shape]
+        elements = None
         for shard in self.shards:
             if isinstance(shard, FlatShard):
                 elements = (range(shard.shape.numel()) if elements is None else elements)[shard.elements]
@@ -130,7 +134,8 @@ class LocalParameter:
 
 def local_parameters(model: nn.Module, held: nn.Module | None = None) -> list[LocalParameter]:
     """Return the trainable parameters of an unsplit model, or only the ones in the modules `held`."""
-    known, offset = {}, 0
+    known = {}
+    offset = 0
     for name, parameter in trainable(model).items():
         known[parameter] = name, parameter.shape, offset
         offset += parameter.numel()

@@ -64,13 +64,15 @@ class MasterParameters(LocalWeights):
         precision: Precision,
         distributed: bool,
     ) -> None:
-        self._parameters, self.data_groups = parameters, [] if replicas is None else [replicas]
+        self._parameters = parameters
+        self.data_groups = [] if replicas is None else [replicas]
         experts = [each for each in parameters if each.expert_replicas is not None]
         others = [each for each in parameters if each.expert_replicas is None]
         self._buckets = [
             _Bucket(own, own[0].expert_replicas or replicas, distributed) for own in (experts, others) if own
         ]
-        listed, lengths = nn.ParameterList(each.tensor for each in parameters), [each.length for each in self._buckets]
+        listed = nn.ParameterList(each.tensor for each in parameters)
+        lengths = [each.length for each in self._buckets]
         with worker.clock.paused():
             self._weights = torch.cat([part for bucket in self._buckets for part in bucket.padded_weights()])
             master_dtype, gradient_dtype = precision.dtypes(self._weights.dtype)
@@ -136,11 +138,14 @@ class _Bucket:
     def __init__(
         self, parameters: Sequence[LocalParameter], replicas: dist.ProcessGroup | None, distributed: bool
     ) -> None:
-        self._parameters, self._replicas = parameters, replicas if replicas and replicas.size() > 1 else None
-        self.shards, self.layout = self._replicas if distributed else None, slots_of(parameters)
+        self._parameters = parameters
+        self._replicas = replicas if replicas and replicas.size() > 1 else None
+        self.shards = self._replicas if distributed else None
+        self.layout = slots_of(parameters)
         rank, size = (0, 1) if self.shards is None else (self.shards.rank(), self.shards.size())
         length = -(-self.layout[-1].stop // size)
-        self._own, self.length = slice(rank * length, (rank + 1) * length), size * length
+        self._own = slice(rank * length, (rank + 1) * length)
+        self.length = size * length
         self.master_layout = [
             slot._replace(start=self._within(slot.start), stop=self._within(slot.stop)) for slot in self.layout
         ]
@@ -152,11 +157,13 @@ class _Bucket:
 
     def move_into_(self, weights: torch.Tensor, gradient: torch.Tensor, master_dtype: torch.dtype) -> None:
         """Make the parameters and their gradients views into these vectors."""
-        self._weights, self._gradient = weights, gradient
+        self._weights = weights
+        self._gradient = gradient
         for each in (listed := nn.ParameterList(each.tensor for each in self._parameters)):
             each.grad_dtype = None  # so that autograd adds to a gradient of another dtype
         flatten_(listed, weights, gradient, self.layout, guard=False)
-        self.master, self.master_gradient = weights[self._own].to(master_dtype), gradient[self._own].to(master_dtype)
+        self.master = weights[self._own].to(master_dtype)
+        self.master_gradient = gradient[self._own].to(master_dtype)
 
     def held(self) -> Iterator[tuple[LocalParameter, torch.Tensor, torch.Tensor]]:
         """Yield each parameter as the optimizer has it, with its master weights and their gradient."""

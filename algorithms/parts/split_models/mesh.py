@@ -49,7 +49,8 @@ class Shape(_Sizes):
     def __new__(cls, tensor: int, data: int, pipeline: int, context: int = 1, expert: int = 1) -> Self:
         """Return the shape with these sizes."""
         shape = super().__new__(cls, tensor, data, pipeline)
-        shape.context, shape.expert = context, expert
+        shape.context = context
+        shape.expert = expert
         return shape
 
     def __eq__(self, other: object) -> bool:

@@ -59,13 +59,15 @@ def without_effect(algorithm: Parallel3D, problem: Problem, shape: Shape) -> lis
 
 def check_mesh(algorithm: Parallel3D, problem: Problem, shape: Shape) -> list[str]:
     """Refuse a model that an axis cannot split, and return warnings."""
-    schedule, shards = algorithm.pipeline_schedule, shape.replicas if algorithm.shard_data else 1
+    schedule = algorithm.pipeline_schedule
+    shards = shape.replicas if algorithm.shard_data else 1
     notes = notes_of_gathering(
         algorithm.optimizer,
         shape.expert * shape.tensor * (shape.replicas if algorithm.distributed_optimizer else shards),
     )
     if shape.context > 1:
-        is_ring, sequence_parallel = algorithm.context_attention == "ring", algorithm.sequence_parallel is True
+        is_ring = algorithm.context_attention == "ring"
+        sequence_parallel = algorithm.sequence_parallel is True
         notes += check_context(problem, shape, is_ring, sequence_parallel)
     if shape.expert > 1:
         check_experts(problem, shape.expert)

@@ -28,6 +28,7 @@ def as_after_run(problem: Problem, buffers: Sequence[str], counters: Counters) -
 
     later = copy.copy(problem)
     vars(later).update(_trials={}, build_model=build_model, model_facts=problem.model_facts._replace(key=""))
-    known, changed = dict(shapes_of(problem).named_buffers(remove_duplicate=False)), trace_of(later).changed_buffers
+    known = dict(shapes_of(problem).named_buffers(remove_duplicate=False))
+    changed = trace_of(later).changed_buffers
     changed += [name for name in buffers if name in known and name not in changed]
     return later

@@ -21,7 +21,8 @@ class BatchReader:
     """
 
     def __init__(self, problem: Problem, worker: Worker, replica: int | None) -> None:
-        self._problem, self._device = problem, worker.device
+        self._problem = problem
+        self._device = worker.device
         self._stream = None if replica is None else RandomStream(worker.seed, _AUGMENTATION, replica)
         if self._stream is not None:
             worker.state.track_streams(augmentation=self._stream)

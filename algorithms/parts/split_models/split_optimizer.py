@@ -77,11 +77,15 @@ class SplitOptimizer:
     ) -> None:
         optimizer = self._settings = settings.optimizer
         self._max_norm = settings.max_grad_norm
-        self._worker, self._groups, self._parameters, self._weights = worker, groups, parameters, weights
+        self._worker = worker
+        self._groups = groups
+        self._parameters = parameters
+        self._weights = weights
         self._tied = sorted((each.offset, index) for index, each in enumerate(parameters) if each.tied_ranks)
         self._replicas = [_replicas(each, groups) for each in parameters]
         self._gathers = not optimizer.is_elementwise and any(each.shards for each in parameters)
-        self._flat_gradient, self._flat_optimizer = flat[1] if flat else None, None
+        self._flat_gradient = flat[1] if flat else None
+        self._flat_optimizer = None
         self.updated: dict[str, nn.Parameter] = {}
         stages = groups.pipeline if groups.pipeline is not None and takes_whole_model(optimizer, worker) else None
         if flat and not self._gathers and stages is None:
@@ -120,7 +124,8 @@ class SplitOptimizer:
 
     def named(self, copies: Sequence[tuple[LocalParameter, torch.Tensor]] = ()) -> ModelAndOptimizer:
         """Return the weights and the optimizer state by name. A resumed run also fills `copies` of the weights."""
-        weights, updated = [_held(*each) for each in self.held()], None
+        weights = [_held(*each) for each in self.held()]
+        updated = None
         further = [_held(*each) for each in copies]
         if self._gathers:
             updated = [each._replace(tensor=self.updated[each.name], cut=None) for each in weights]
@@ -205,7 +210,8 @@ class SplitOptimizer:
         if self._flat_gradient is None or not terms:
             return terms
         # Take the norm of the whole flat vector, then correct for the replicated parameters that it overcounts.
-        most, small = max(weight for _, weight in terms), defaultdict(list)
+        most = max(weight for _, weight in terms)
+        small = defaultdict(list)
         merged = [(self._flat_gradient, most)]
         for gradient, weight in terms:
             if weight < most and gradient.numel() < _SMALL:

@@ -83,7 +83,9 @@ def trace_of(problem: Problem) -> Trace:
 
 def record(problem: Problem, model: nn.Module) -> Trace:
     """Return the trace of the loss of a trial model."""
-    recorder, traced, samples = _Recorder(model), copy.copy(problem), first_samples(problem)
+    recorder = _Recorder(model)
+    traced = copy.copy(problem)
+    samples = first_samples(problem)
     vars(traced)["gather"] = partial(recorder.gather, problem.gather)
     buffers = None if problem.is_fake else ChangedBuffers(model, frozen_too=False)
     versions = {name: each._version for name, each in model.named_parameters()}
@@ -113,7 +115,8 @@ class _ValueReads(TorchFunctionMode):
 
     def __init__(self, report: Callable[[], None], attend: Callable[[Any], None]) -> None:
         super().__init__()
-        self._report, self._attend = report, attend
+        self._report = report
+        self._attend = attend
 
     def __torch_function__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if getattr(func, "__name__", "") in _READS:
@@ -130,7 +133,10 @@ class _Recorder(TorchDispatchMode):
 
     def __init__(self, model: nn.Module) -> None:
         super().__init__()
-        self.trace, self._model, self._generators, self._gathering = Trace(), model, _python_states(), False
+        self.trace = Trace()
+        self._model = model
+        self._generators = _python_states()
+        self._gathering = False
         self._stack: Stack = ()
         self._made_in = WeakIdKeyDictionary()  # for each activation, the module stack in which it may be used
         # For each tensor that is computed from parameters alone, the names of these parameters.
@@ -159,7 +165,8 @@ class _Recorder(TorchDispatchMode):
         self.check_generators()
         self._gathering = True
         rows = gather(samples)
-        self._gathering, self._generators = False, _python_states()
+        self._gathering = False
+        self._generators = _python_states()
         return rows
 
     def attend(self, mask: torch.Tensor | None) -> None:
@@ -186,7 +193,8 @@ class _Recorder(TorchDispatchMode):
             return func(*args)
         state = _torch_state() if torch.Tag.nondeterministic_seeded in func.tags else None
         result = func(*args, **(kwargs or {}))
-        inputs, outputs = tensors_in((args, kwargs)), tensors_in(result)
+        inputs = tensors_in((args, kwargs))
+        outputs = tensors_in(result)
         if self._gathering or not outputs:
             return result
         if state is not None and self._stack and state != _torch_state():

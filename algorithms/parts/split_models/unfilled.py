@@ -25,7 +25,8 @@ class Unfilled:
     """
 
     def __init__(self, problem: Problem, worker: Worker) -> None:
-        self._device, self.slots = worker.device, list[LocalParameter]()
+        self._device = worker.device
+        self.slots = list[LocalParameter]()
         self._built: OnMeta | None = None
         if not problem.is_large:
             self.model = problem.build_model(worker.device, worker.seed)

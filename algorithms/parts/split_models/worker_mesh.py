@@ -35,7 +35,8 @@ class WorkerMesh:
     """
 
     def __init__(self, axes: Sequence[Axis], rank: int, has_one_model: bool = False) -> None:
-        self.axes, self.rank = axes, rank
+        self.axes = axes
+        self.rank = rank
         self._averaged = [axis.name for axis in axes if axis.own_batches and (has_one_model or axis.name != "replica")]
         self._sizes = {axis.name: axis.size for axis in axes}
         self._strides = {axis.name: prod(each.size for each in axes[at + 1 :]) for at, axis in enumerate(axes)}
@@ -103,9 +104,11 @@ class WorkerMesh:
 
     def device_mesh(self, device: torch.device, *names: str) -> DeviceMesh:
         """Return torch's mesh of the workers along these axes, which are given outermost first."""
-        shape, ranks = tuple(map(self.size, names)), self.ranks(*names)
+        shape = tuple(map(self.size, names))
+        ranks = self.ranks(*names)
         with _disable_current_modes():  # a mesh reads the values of its ranks, which fake tensors lack
             if len(ranks) == dist.get_world_size():
                 return init_device_mesh(device.type, shape, mesh_dim_names=names)
-            groups, mesh = [*map(self.group, names)], torch.tensor(ranks, dtype=torch.int).view(shape)
+            groups = [*map(self.group, names)]
+            mesh = torch.tensor(ranks, dtype=torch.int).view(shape)
             return DeviceMesh.from_group(groups if names[1:] else groups[0], device.type, mesh, mesh_dim_names=names)

@@ -31,7 +31,8 @@ def passes_then_average(
     first_forward: Block,
 ) -> Average:
     """Return a function that averages the flat gradient after all backward passes, unless `averaging` is None."""
-    loss_of, unused = algorithm.loss_of(problem, model), UnusedParameters(model)
+    loss_of = algorithm.loss_of(problem, model)
+    unused = UnusedParameters(model)
     weighing = weighing_of(problem, model, WorkerMesh.of_all_ranks())
 
     def average(batch: Samples) -> list[str]:
@@ -54,7 +55,8 @@ class WithLoss(nn.Module):
 
     def __init__(self, model: nn.Module, loss_of: Loss) -> None:
         super().__init__()
-        self.model, self.forward = model, loss_of
+        self.model = model
+        self.forward = loss_of
         self.saves_buffers = not model.state_dict(keep_vars=True).keys().isdisjoint(dict(model.named_buffers()))
         for module in model.modules():
             if isinstance(module, nn.Embedding | nn.EmbeddingBag):
@@ -71,7 +73,8 @@ def passes_through(
 ) -> Average:
     """Return a function that runs a batch through DDP around a `WithLoss`, whose backward pass averages gradients."""
     model = parallel.module.model
-    parameters, unused = trainable(model), UnusedParameters(model)
+    parameters = trainable(model)
+    unused = UnusedParameters(model)
     unused_in_last_pass = UnusedParameters(model) if algorithm.accumulate > 1 else unused
     weighing = weighing_of(problem, model, WorkerMesh.of_all_ranks())
 

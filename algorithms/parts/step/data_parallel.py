@@ -116,7 +116,8 @@ class DataParallel(GradientAlgorithm, Replicated, ABC):
 
     def model_and_optimizer(self, worker: Worker, problem: Problem) -> tuple[FlatModel, FlatOptimizer]:
         """Return a worker's copy of the model, which is equal on all workers, and its optimizer."""
-        module, is_compressed = problem.build_model(worker.device, worker.seed), not self.compression.is_exact
+        module = problem.build_model(worker.device, worker.seed)
+        is_compressed = not self.compression.is_exact
         model = FlatModel(self, problem, module, worker=worker, is_compressed=is_compressed)
         worker.watch.expect_equal_replicas(module)
         return model, FlatOptimizer(self.optimizer, model.weights, model.gradient, self.scaled_learning_rate(worker))

@@ -70,10 +70,13 @@ class FlatModel:
         is_compressed: bool = False,
         mesh: WorkerMesh | None = None,
     ) -> None:
-        self.module, self._algorithm, self._problem = module, algorithm, problem
+        self.module = module
+        self._algorithm = algorithm
+        self._problem = problem
         self._is_guarded = not is_ours(type(algorithm).__module__)
         self.weights, self.gradient = flatten_(module, weights, layout=layout, guard=self._is_guarded)
-        self.layout, self.unused = layout_behind(self.gradient), UnusedParameters(module)
+        self.layout = layout_behind(self.gradient)
+        self.unused = UnusedParameters(module)
         self._loss = algorithm.loss_of(problem, module)
         self._is_data_parallel = bool(worker) or _has_one_model(algorithm)
         mesh = mesh or (WorkerMesh.of_all_ranks() if self._is_data_parallel else None)
@@ -108,7 +111,8 @@ class FlatModel:
         """Set the gradient to zero, and count all parameters as unused."""
         self.gradient.zero_()
         self.unused.reset()
-        self._marked, self._zeroed = None, self.gradient._version
+        self._marked = None
+        self._zeroed = self.gradient._version
 
     @inner_work
     def step(self, flat_optimizer: FlatOptimizer, learning_rate: float | None = None) -> None:

@@ -30,7 +30,8 @@ class Footprint:
     """
 
     def __init__(self, worker: Worker) -> None:
-        self._worker, self.is_recorded = worker, False
+        self._worker = worker
+        self.is_recorded = False
         self._activation_bytes = 0
 
     def forward(self, parameters: Iterable[torch.Tensor]) -> AbstractContextManager[None]:

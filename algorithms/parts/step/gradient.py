@@ -106,7 +106,8 @@ def add_gradient(
     first_forward: Block = nullcontext,
 ) -> None:
     """Call `backward` with the problem's loss, for algorithms that do not derive from `GradientAlgorithm`."""
-    loss_of, weighing = partial(problem.loss, model), weighing_of(problem, model)
+    loss_of = partial(problem.loss, model)
+    weighing = weighing_of(problem, model)
     backward(loss_of, batch, min(passes, len(batch)), before_last, first_forward, weighing)
 
 
@@ -116,7 +117,9 @@ def squared_norm(gradient: torch.Tensor) -> torch.Tensor:
     Torch's `norm` adds one element after the other on a CPU. For a flat float32 gradient of 80 million elements the
     result is off by a percent, so this function takes the norms of rows first.
     """
-    flat, dtype, row = gradient.reshape(-1), torch.promote_types(gradient.dtype, torch.float32), 2**16
+    flat = gradient.reshape(-1)
+    dtype = torch.promote_types(gradient.dtype, torch.float32)
+    row = 2**16
     rest = len(flat) % row
     if rest == len(flat):
         return torch.linalg.vector_norm(flat, dtype=dtype).square()

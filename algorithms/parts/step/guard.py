@@ -62,10 +62,12 @@ class _Guard:
         self._parameters: list[Any] = [weakref.ref(each) for each in parameters]
         self._gradients: list[Any] = [each.grad for each in parameters]
         self._storages = [each.untyped_storage() for each in parameters]
-        self._flat, self._layout = flat, layout
+        self._flat = flat
+        self._layout = layout
         # the parameters that this worker has not used since they were marked as unused
         self._unused = set(range(len(parameters)))
-        self._model, self._is_after_step = weakref.ref(model), False
+        self._model = weakref.ref(model)
+        self._is_after_step = False
 
     def before_accumulation(self, index: int, _: torch.Tensor) -> None:
         if self._checked(index).grad is None:

@@ -27,17 +27,21 @@ class OptimizerShard:
     """
 
     def __init__(self, algorithm: ShardedOptimizerState, model: FlatModel, worker: Worker) -> None:
-        self._model, self._max_norm = model, algorithm.max_grad_norm
+        self._model = model
+        self._max_norm = algorithm.max_grad_norm
         self.weights = shard_of(model.weights, worker.rank, worker.num_workers).clone()
-        self.gradient, length = torch.zeros_like(self.weights), len(self.weights)
-        self._settings, self._start = algorithm.optimizer, worker.rank * length
+        self.gradient = torch.zeros_like(self.weights)
+        length = len(self.weights)
+        self._settings = algorithm.optimizer
+        self._start = worker.rank * length
         self._layout = layout_of_shard(model.layout, worker.rank * length, (worker.rank + 1) * length)
         learning_rate = algorithm.scaled_learning_rate(worker)
         self.optimizer = FlatOptimizer(algorithm.optimizer, self.weights, self.gradient, learning_rate, self._layout)
 
     def named(self) -> ModelAndOptimizer:
         """Return the whole model and this shard of its optimizer, for checkpoints."""
-        whole, layout = self._model.weights, self._model.layout
+        whole = self._model.weights
+        layout = self._model.layout
         return ModelAndOptimizer(
             self._settings, self.optimizer, held_in(whole, layout), held_in(self.weights, layout, self._start)
         )
@@ -57,7 +61,8 @@ def padded(module: nn.Module, optimizer: Optimizer, num_shards: int) -> tuple[to
 
     An optimizer that is not elementwise gets shards of whole parameters, each padded to the length of the longest.
     """
-    weights, layout = flat_parameters(module), layout_of(module)
+    weights = flat_parameters(module)
+    layout = layout_of(module)
     if optimizer.is_elementwise:
         return pad(weights, (0, -len(weights) % num_shards)), layout
     shards = whole_parameter_shards(layout, num_shards)

@@ -79,7 +79,8 @@ class NeverUsed(Stateful):
     stateful = ("_names",)
 
     def __init__(self, candidates: Sequence[str], device: torch.device) -> None:
-        self._names, self._device = list(candidates), device
+        self._names = list(candidates)
+        self._device = device
 
     def after_step(self, unused: Collection[str]) -> list[str]:
         """Return the parameters that no worker has used yet, given this worker's unused ones. It is a collective."""

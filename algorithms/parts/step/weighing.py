@@ -40,7 +40,9 @@ class Weighing:
     """
 
     def __init__(self, problem: Problem, model: nn.Module, mesh: WorkerMesh | None) -> None:
-        self._problem, self._model, self.terms = problem, model, problem.loss_terms
+        self._problem = problem
+        self._model = model
+        self.terms = problem.loss_terms
         self._ranks = len(mesh.averaging_ranks()) if mesh else 1
         self._group = mesh.averaging_group() if mesh and self._ranks > 1 and self.terms.counted else None
         self._sizes: Sequence[int] = ()
@@ -77,7 +79,8 @@ class Weighing:
 
     def begin_uncounted(self, sizes: Sequence[int]) -> None:
         """Begin a batch whose micro-batches have these numbers of samples, without counting labels."""
-        self._sizes, self._counts = sizes, None
+        self._sizes = sizes
+        self._counts = None
 
     def counts(self, rows: Sequence[torch.Tensor], loss: Callable[[], Any]) -> Counts:
         """Return the denominators of a micro-batch's loss terms, from its rows or from an extra forward pass."""
@@ -98,7 +101,8 @@ class Weighing:
         elif self._group is not None:
             dist.all_reduce(summed := torch.tensor(totals, dtype=torch.float64, device=device), group=self._group)
             totals = summed.tolist()
-        self._counts, self._totals = counts, dict(zip(self.terms.counted, totals, strict=True))
+        self._counts = counts
+        self._totals = dict(zip(self.terms.counted, totals, strict=True))
 
     def loss(self, number: int, compute: Callable[[], torch.Tensor], is_scaled: bool = True) -> torch.Tensor:
         """Return a micro-batch's loss, weighted so that the caller need only scale it by its fraction of the samples.
@@ -139,7 +143,8 @@ class Weighing:
         for site, count in self._counts_in(found).items():
             check_later(partial(self._refuse_other, site, loss.dtype), count, self._counts[number][site])
         for site, each in found.items() if self._ranks * len(self._sizes) > 1 else ():
-            term, size = self.terms.terms.get(site), self._sizes[number]
+            term = self.terms.terms.get(site)
+            size = self._sizes[number]
             is_new = site not in self.terms.sites and site[:3] not in self.terms.loops and not self.terms.site_of(site)
             if is_new and each.node is not None and _needs_weight(each, size):
                 fix = "compute it without an `if`, since the mean of an empty tensor is 0 here"

@@ -38,8 +38,10 @@ class TensorGroup:
     pieces = 0  # the number of chunks of a collective that overlaps matmuls; 0 for no overlap
 
     def __init__(self, group: dist.ProcessGroup, by_position: bool) -> None:
-        self.group, self.sequence_parallel = group, by_position
-        self.size, self.rank = dist.get_world_size(group), dist.get_rank(group)
+        self.group = group
+        self.sequence_parallel = by_position
+        self.size = dist.get_world_size(group)
+        self.rank = dist.get_rank(group)
         self._entered: list[tuple[torch.Tensor, int, Any]] = []  # the cache of `once_for`: (input, its version, result)
 
     def column(self, x: torch.Tensor, weight: torch.Tensor, bias: torch.Tensor | None) -> torch.Tensor:
@@ -139,7 +141,8 @@ class Features:
     """
 
     def __init__(self, exchange: TensorGroup, size: int) -> None:
-        self._group, self.first = exchange, size * exchange.rank
+        self._group = exchange
+        self.first = size * exchange.rank
 
     def sum(self, parts: torch.Tensor) -> torch.Tensor:
         """Return the sum over all workers of the group, differentiably."""

@@ -26,7 +26,8 @@ class UnequalShard(DimShard):
 
     @override
     def take_ranges(self, ranges: Sequence[range]) -> list[range]:
-        (rest,), found = ranges, list[range]()
+        (rest,) = ranges
+        found = list[range]()
         for size in _sizes(self.length, self.ratios):
             found, rest = found + DimShard(self.group, self.dim, size).take_ranges([rest[:size]]), rest[size:]
         return found

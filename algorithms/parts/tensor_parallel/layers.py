@@ -85,17 +85,21 @@ class LayerSplit:
         device: torch.device,
         pieces: int = 0,
     ) -> None:
-        self._problem, self._device, self._plan = problem, device, {} if group is None else plan_of(problem)
+        self._problem = problem
+        self._device = device
+        self._plan = {} if group is None else plan_of(problem)
         self.sequence_layers = sequence_layers(problem) if sequence_parallel and self._plan else set()
         self._partial: list[tuple[nn.Module, str]] = []  # replicated parameters whose gradients have to be summed
-        self._sharded_loss, self.then = False, list[Callable[[nn.Module, nn.Module | None], None]]()
+        self._sharded_loss = False
+        self.then = list[Callable[[nn.Module, nn.Module | None], None]]()
         if group is not None:
             self._unsplit = shapes_of(problem)
             kind: Any = partial(OverlappingGroup, pieces=pieces) if pieces else TensorGroup
             self._group: TensorGroup = kind(group, sequence_parallel)
             # the group for layers outside of sequence parallelism
             self._outside: TensorGroup = kind(group, False) if sequence_parallel else self._group
-            self._final, self._sharded_loss = final_columns(problem, self._unsplit), shards_loss(problem)
+            self._final = final_columns(problem, self._unsplit)
+            self._sharded_loss = shards_loss(problem)
 
     def indices(self, model: nn.Module) -> list[torch.Tensor]:
         """Return the indices of this rank's shard of each trainable parameter in the unsplit flat model, int64."""
@@ -239,7 +243,8 @@ class LayerSplit:
 
     def _cut_and_join_(self, model: nn.Module) -> None:
         """Shard the sequence before sequence-parallel layers, gather it after them, and gather sharded outputs."""
-        group, ends_inside = self._group, cut_and_join_(model, self.sequence_layers, self._group)
+        group = self._group
+        ends_inside = cut_and_join_(model, self.sequence_layers, self._group)
         if not self._sharded_loss and (self._final or ends_inside):
             join = group.join_features if self._final else group.join_positions
             heads = [*map(model.get_submodule, self._final)] or [output_layer(model)]

@@ -45,7 +45,8 @@ class OverlappingGroup(TensorGroup):
     @override
     def column(self, x: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
         inside, own, shared = self.once_for(x, self._enter_early)
-        weight, bias = autocasted(weight), None if bias is None else autocasted(bias)
+        weight = autocasted(weight)
+        bias = None if bias is None else autocasted(bias)
         later = None
         if weight.requires_grad and torch.is_grad_enabled():
             later = _WeightGradient.apply(weight, own, shared, (*inside.shape[:-1], len(weight)))
@@ -74,7 +75,8 @@ class OverlappingGroup(TensorGroup):
 
     @override
     def scatter(self, x: Tensor) -> Tensor:
-        shared, own = _InFlight(self), x.new_empty((len(x), x.shape[1] // self.size, *x.shape[2:]))
+        shared = _InFlight(self)
+        own = x.new_empty((len(x), x.shape[1] // self.size, *x.shape[2:]))
         for part, terms in zip(self._own_pieces(own), self._whole_pieces(x), strict=True):
             shared.scatter(part, terms)
         _finish(shared.sums)
@@ -90,7 +92,8 @@ class OverlappingGroup(TensorGroup):
 
     def _enter_early(self, x: Tensor) -> tuple[Tensor, Tensor, "_InFlight"]:
         """Return the input of column-parallel layers, whose all-gather may be in flight, and this rank's part of it."""
-        own, shared = autocasted(x), _InFlight(self)
+        own = autocasted(x)
+        shared = _InFlight(self)
         if self.sequence_parallel:
             own = self._own_pieces(own)
         waited = _Wait.apply(own, shared)
@@ -110,7 +113,8 @@ class _InFlight:
     """
 
     def __init__(self, group: TensorGroup) -> None:
-        self.group, self.weights = group, 0
+        self.group = group
+        self.weights = 0
         self.gathers: list[Any] = []
         self.sums: list[Any] = []
         self.regathered: Tensor | None = None
@@ -177,7 +181,8 @@ class _Begin(torch.autograd.Function):
     def backward(ctx: Any, gradient: Tensor | None) -> tuple[Tensor | None, None]:
         if gradient is None:
             return None, None
-        shared, gradient = ctx.shared, gradient.contiguous()
+        shared = ctx.shared
+        gradient = gradient.contiguous()
         if not shared.group.sequence_parallel:
             shared.sums.append(dist.all_reduce(gradient, group=shared.group.group, async_op=True))
             return gradient, None
@@ -203,7 +208,9 @@ class _Column(torch.autograd.Function):
     def backward(ctx: Any, gradient: Tensor | None) -> tuple[Tensor | None, ...]:
         if gradient is None:
             return (None,) * 6
-        (weight, own), gradient, needs = ctx.saved_tensors, gradient.contiguous(), ctx.needs_input_grad
+        weight, own = ctx.saved_tensors
+        gradient = gradient.contiguous()
+        needs = ctx.needs_input_grad
         if own is not None:
             ctx.shared.regather(own)
         grad_bias = gradient.reshape(-1, len(weight)).sum(0) if needs[2] else None
@@ -225,7 +232,8 @@ class _WeightGradient(torch.autograd.Function):
     @staticmethod
     @override
     def backward(ctx: Any, gradient: Tensor | None) -> tuple[Tensor | None, ...]:
-        shared, grad_weight = ctx.shared, None
+        shared = ctx.shared
+        grad_weight = None
         if gradient is not None:
             whole = shared.regather(*ctx.saved_tensors)
             _finish(shared.gathers)
@@ -256,7 +264,8 @@ class _Row(torch.autograd.Function):
     def backward(ctx: Any, gradient: Tensor | None) -> tuple[Tensor | None, ...]:
         if gradient is None:
             return None, None, None
-        (x, weight), shared = ctx.saved_tensors, ctx.shared
+        x, weight = ctx.saved_tensors
+        shared = ctx.shared
         whole = shared.gather(gradient.contiguous())
         grad_input = shared.multiplied(whole, weight.T) if ctx.needs_input_grad[0] else None
         _finish(shared.gathers)

@@ -33,7 +33,8 @@ def row_parallel_linear(module: nn.Linear, group: TensorGroup, transposed: bool,
 
 def vocab_parallel_embedding(module: nn.Embedding, group: TensorGroup, tokens: torch.Tensor) -> torch.Tensor:
     """Look up the tokens whose rows this rank has, take zeros for the others, and sum over ranks."""
-    rows, padding = len(module.weight), module.padding_idx
+    rows = len(module.weight)
+    padding = module.padding_idx
     first = -(-module.num_embeddings // group.size) * group.rank
     own = tokens - first
     elsewhere = (own < 0) | (own >= rows)

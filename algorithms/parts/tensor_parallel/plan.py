@@ -45,7 +45,8 @@ def plan_of(problem: Layered) -> dict[str, str]:
     Raises:
         UserError: for an unknown module or style, or a module that cannot have its style.
     """
-    modules, plan = dict(shapes_of(problem).named_modules()), dict[str, str]()
+    modules = dict(shapes_of(problem).named_modules())
+    plan = dict[str, str]()
     for pattern, style in problem.tensor_plan().items():
         require(style in STYLES, f"tensor_plan[{pattern!r}]", f"must be one of {', '.join(STYLES)}", style)
         if not (names := matching(modules, str(pattern))):
@@ -160,7 +161,8 @@ def partial_parameters(
 
 def final_columns(problem: Layered, model: nn.Module, without: Collection[str] = ()) -> list[str]:
     """Return the column-parallel modules that no row-parallel one follows, if the layers `without` are left out."""
-    plan, order = plan_of(problem), trace_of(problem).called or dict(model.named_modules())
+    plan = plan_of(problem)
+    order = trace_of(problem).called or dict(model.named_modules())
     split = [name for name in order if plan.get(name) in (*FUSED, ROW) and name.partition(".")[0] not in without]
     return list(dict.fromkeys(takewhile(lambda name: plan[name] != ROW, reversed(split))))
 
@@ -247,7 +249,8 @@ def _vocabularies(problem: Layered) -> list[str]:
 @cached_on_problem
 def _divisors(problem: Layered, sequence_parallel: bool) -> dict[str, int]:
     """Return the sizes that the degree must divide: first the problem's own, then the sizes of all split weights."""
-    model, sizes = shapes_of(problem), dict(problem.tensor_divisors(sequence_parallel))
+    model = shapes_of(problem)
+    sizes = dict(problem.tensor_divisors(sequence_parallel))
     for name, style in plan_of(problem).items():
         where = module_placement(style, module := model.get_submodule(name), "weight")
         if isinstance(where, Shard) and name not in _vocabularies(problem):

@@ -44,7 +44,8 @@ def check_tensor_parallel(problem: Problem, degree: int, field: str, sequence_pa
 
 
 def _check_parameters(problem: Layered, model: nn.Module, inside: set[str]) -> None:
-    plan, summed = plan_of(problem), partial_parameters(model, plan_of(problem), inside, every_name=True)
+    plan = plan_of(problem)
+    summed = partial_parameters(model, plan_of(problem), inside, every_name=True)
     aliases: dict[nn.Parameter, dict[str, str]] = {}  # for each parameter, its names and the names of its modules
     for owner, module in model.named_modules():
         for name, parameter in module.named_parameters(owner, recurse=False):

@@ -100,7 +100,9 @@ class _OneRank:
 
     def __init__(self, problem: Layered, degree: int, rank: int) -> None:
         self._ratios = {name: fused_ratios(problem, style) for name, style in plan_of(problem).items()}
-        self._rank, self._degree, self.last = rank, degree, next(iter(self._ratios))
+        self._rank = rank
+        self._degree = degree
+        self.last = next(iter(self._ratios))
         self._latents = {name for name, style in plan_of(problem).items() if style == LATENT}
         self._recorded: dict[str, deque[torch.Tensor]] = defaultdict(deque)
 
@@ -116,7 +118,8 @@ class _OneRank:
         return fused_shard(full, full.dim() - 1, self._rank, self._degree, self._ratios.get(name, (1,)))
 
     def shard(self, name: str, full: torch.Tensor) -> torch.Tensor:
-        self.last, recorded = name, self._recorded[name].popleft()
+        self.last = name
+        recorded = self._recorded[name].popleft()
         if name in self._latents:  # a latent stays replicated, and gets the gradient of all ranks' heads
             if full.requires_grad:
                 full.register_hook(lambda _: recorded.grad)

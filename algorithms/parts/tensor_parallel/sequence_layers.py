@@ -22,7 +22,8 @@ _SHARD = "shard_of_positions"  # the attribute in which a stand-in holds the rea
 
 def cut_and_join_(model: nn.Module, inside: Collection[str], group: TensorGroup) -> bool:
     """Shard the sequence before the layers `inside`, and gather it after them. Return True if it ends sharded."""
-    decoder, before = decoder_names(model), False
+    decoder = decoder_names(model)
+    before = False
     for name in decoder.in_order if decoder else dict(model.named_children()):
         layer = model.get_submodule(name)
         if name in inside and not before and not isinstance(layer, nn.Embedding):

@@ -22,7 +22,8 @@ def guarded() -> Iterator[int]:
     Yields:
         a pipe that takes the process ids of children, each with a space behind it. The children close it.
     """
-    before, (reads, writes) = children(os.getpid()), os.pipe()
+    before = children(os.getpid())
+    reads, writes = os.pipe()
     adopt()
     if not fork():
         _wait(reads, writes)

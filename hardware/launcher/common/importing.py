@@ -20,7 +20,9 @@ class _Finder:
     """Lets the other finders find one module, and adds a call to its loader."""
 
     def __init__(self, name: str, change: Callable[[ModuleType], None]) -> None:
-        self._name, self._change, self._is_finding = name, change, False
+        self._name = name
+        self._change = change
+        self._is_finding = False
 
     def find_spec(self, name: str, *_: Any) -> ModuleSpec | None:
         if name != self._name or self._is_finding:

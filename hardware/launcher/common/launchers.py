@@ -101,9 +101,11 @@ def translated(command: Sequence[str]) -> Translated | None:
     >>> translated(["/bin/deepspeed", "--num_gpus=2", "train.py", "--lr", "1"])[1:3]
     (['--nproc-per-node', '2'], ['train.py', '--lr', '1'])
     """
-    name, rest = os.path.basename(command[0]), [*command[1:]]
+    name = os.path.basename(command[0])
+    rest = [*command[1:]]
     if name in _WITH_SUBCOMMAND and rest[:1] == ["launch"]:
-        name, rest = "accelerate-launch", rest[1:]
+        name = "accelerate-launch"
+        rest = rest[1:]
     if (launcher := _LAUNCHERS.get(name)) is None:
         return None
     found = Translated(launcher, [], rest, [], [], [], launcher.rank_flag)
@@ -137,7 +139,8 @@ def drop_dashes(script: list[str]) -> None:
 
 def refuse_in_script() -> None:
     """Refuse, from now on, a launcher that this process starts or calls."""
-    popen, system = subprocess.Popen.__init__, os.system
+    popen = subprocess.Popen.__init__
+    system = os.system
 
     @wraps(popen)
     def checked_popen(process: subprocess.Popen, args: Any, *others: Any, **options: Any) -> None:

@@ -23,7 +23,8 @@ class MemoryGuard:
     """
 
     def __init__(self, remedy: str) -> None:
-        self._remedy, self._free_bytes = remedy, free_bytes()
+        self._remedy = remedy
+        self._free_bytes = free_bytes()
         self._reserve_bytes = min(RESERVE_BYTES, self._free_bytes // 4)
 
     def look(self) -> None:

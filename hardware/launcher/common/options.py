@@ -92,7 +92,8 @@ class Options:
         """Return the file that runs as `__main__`, without importing anything; None if there is none."""
         if not self.is_module:
             return self.script if self.script.is_file() else None
-        name, folders = str(self.script), [os.getcwd(), *sys.path]
+        name = str(self.script)
+        folders = [os.getcwd(), *sys.path]
         for part in (*name.split("."), "__main__"):
             found = PathFinder.find_spec(part, folders)
             if found is None and part == name.partition(".")[0] and part.isidentifier():

@@ -32,8 +32,10 @@ class Output:
     """
 
     def __init__(self, rank: int, target: TextIO, is_shown: bool = True) -> None:
-        self._is_shown, self.relays = is_shown, False
-        self._prefix, self._target = f"[rank{rank}] ", target
+        self._is_shown = is_shown
+        self.relays = False
+        self._prefix = f"[rank{rank}] "
+        self._target = target
         self._file = memory_file(f"output of rank {rank}")
         self._shown_bytes = self._freed_bytes = 0
         self._begun = b""  # a line without an end
@@ -79,7 +81,8 @@ class Output:
             for line in lines:
                 is_relayed = self.relays and _LABELLED.match(line)
                 if line != b"\r" and (self._is_shown or is_relayed):
-                    prefix, end = "" if is_relayed else self._prefix, "" if line[-1:] in b"\r\n" else "\n"
+                    prefix = "" if is_relayed else self._prefix
+                    end = "" if line[-1:] in b"\r\n" else "\n"
                     self._target.write(f"{prefix}{line.decode('utf-8', 'replace')}{end}")
             self._target.flush()
         except BrokenPipeError:

@@ -59,8 +59,11 @@ class Script:
         is_module: bool = False,
         advice: Callable[[Exception], str] = lambda error: "",
     ) -> None:
-        self._path, self._folder = path.absolute(), Path.cwd().resolve() if is_module else path.resolve().parent
-        self._arguments, self._is_module, self._advice = [str(path), *arguments], is_module, advice
+        self._path = path.absolute()
+        self._folder = Path.cwd().resolve() if is_module else path.resolve().parent
+        self._arguments = [str(path), *arguments]
+        self._is_module = is_module
+        self._advice = advice
 
     def run(self, rank: int) -> None:
         """Run the script, as the module `__main__`; see `explain` for what it raises."""
@@ -160,7 +163,9 @@ def seed_rank(seed: int, rank: int, spawn: int = 0) -> None:
 
 def note_of(error: BaseException, rank: int) -> Note:
     """Serialise a rank's failure into plain types, for the launcher."""
-    kind, words, status = "user" if isinstance(error, UserError) else "failed", str(error), 0
+    kind = "user" if isinstance(error, UserError) else "failed"
+    words = str(error)
+    status = 0
     if isinstance(error, TwinclockError):
         details = getattr(error, "details", "")
         status = error.status if isinstance(error, Exited) else 0

@@ -59,7 +59,8 @@ class _Reach:
     """Collects the names that some functions of the user's use, and those of all that they may call."""
 
     def __init__(self, owner: type) -> None:
-        self.names, self.has_code = set[str](), False
+        self.names = set[str]()
+        self.has_code = False
         self._owners: list[Any] = [*owner.__mro__]  # the modules and classes in which attributes are looked up
         self._seen: dict[int, object] = {}
 
@@ -81,7 +82,8 @@ class _Reach:
         if kind is FunctionType:
             if thing.__code__.co_filename.startswith(LIBRARIES):
                 return [getattr(thing, "__wrapped__", None)]
-            names, self.has_code = _names(thing.__code__), True
+            names = _names(thing.__code__)
+            self.has_code = True
             self.names |= names
             return [*map(thing.__globals__.get, names), *map(_content, thing.__closure__ or ())]
         if issubclass(kind, type):
@@ -112,8 +114,10 @@ def take_over(
         start_processes: replaces torch's function of this name, which `spawn` calls. It gets that function first.
         start_rank: starts a `Process` that is a rank. It gets the process and Python's own method.
     """
-    module, pid = sys.modules["torch.multiprocessing.spawn"], os.getpid()
-    of_torch, start = module.start_processes, BaseProcess.start
+    module = sys.modules["torch.multiprocessing.spawn"]
+    pid = os.getpid()
+    of_torch = module.start_processes
+    start = BaseProcess.start
 
     def start_all(*arguments: Any, **options: Any) -> Any:
         __tracebackhide__ = True  # from pytest

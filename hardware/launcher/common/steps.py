@@ -48,13 +48,17 @@ class Steps:
 
     def __init__(self, ended: Callable[[list[Any]], None], limit: int | None = None) -> None:
         self.count = 0
-        self._ended, self._limit = ended, limit
+        self._ended = ended
+        self._limit = limit
         self._owner = os.getpid(), threading.get_ident()
         self._has_begun = self._is_marked = self._is_in_backward = False
         self._stepped = set[int]()  # the optimizers that have stepped since the end of the last step
         self._hooks = register_optimizer_step_pre_hook(self._before), register_optimizer_step_post_hook(self._after)
-        self._updates, self._infers, self._passes = Updates(), True, 0
-        self._backward, self._grad = torch.autograd.backward, torch.autograd.grad
+        self._updates = Updates()
+        self._infers = True
+        self._passes = 0
+        self._backward = torch.autograd.backward
+        self._grad = torch.autograd.grad
         self._watching = {"backward": self._watched(self._backward), "grad": self._watched(self._grad)}
         vars(torch.autograd).update(self._watching)
         _counting.append(self)

@@ -57,10 +57,13 @@ class Collectives:
     """
 
     def __init__(self, meter: Meter, rank: int, on_gpu: Callable[[Any], None]) -> None:
-        self._meter, self._on_gpu, self._unknown = meter, on_gpu, f"other waits of rank {rank}"
+        self._meter = meter
+        self._on_gpu = on_gpu
+        self._unknown = f"other waits of rank {rank}"
         self._entries: WeakKeyDictionary[dist.Work, tuple[Log, int]] = WeakKeyDictionary()
         self._latest: dist.Work | None = None  # kept, so that the caller of its operator gets the same Python object
-        self.sent, self._ranks = SentLog(), dict[str, tuple[list[int], Group]]()
+        self.sent = SentLog()
+        self._ranks = dict[str, tuple[list[int], Group]]()
         self._wait = dist.Work.wait
         self.attach()
 
@@ -106,9 +109,12 @@ class Collectives:
         self._functional.impl("wait_tensor", wait, key, allow_override=True)
 
     def _recorded(self, name: str, operator: Any, kernel: Any, is_on_gpu: bool) -> Callable[..., Any]:
-        (kind, given), meter = OPERATORS[name], self._meter
+        kind, given = OPERATORS[name]
+        meter = self._meter
         at = {argument.name: position for position, argument in enumerate(operator._schema.arguments)}
-        at_group, at_async, at_peer = at["process_group"], at.get("async_op"), at.get("dst", at.get("src"))
+        at_group = at["process_group"]
+        at_async = at.get("async_op")
+        at_peer = at.get("dst", at.get("src"))
 
         def call(keys: Any, *arguments: Any) -> Any:
             if is_on_gpu:
@@ -116,7 +122,8 @@ class Collectives:
             group = dist.ProcessGroup.unbox(arguments[at_group])
             size_bytes = 0 if kind == "barrier" else _count_bytes(arguments[given])
             if "tag" in at:
-                log, peer = meter.messages, ANYONE if at_peer is None else arguments[at_peer]
+                log = meter.messages
+                peer = ANYONE if at_peer is None else arguments[at_peer]
                 route = (group.rank(), peer) if kind == "send" else (peer, group.rank())
                 described = kind, size_bytes, group.group_name, arguments[at["tag"]], *route
                 place = meter.start(log, size_bytes if kind == "send" else 0, described)

@@ -128,7 +128,8 @@ def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
         log: what torchrun has printed.
     """
     attempts: list[Attempt] = []
-    statuses, began_s = [(int(rank), int(status)) for status, rank in _FAILED.findall(log)], None
+    statuses = [(int(rank), int(status)) for status, rank in _FAILED.findall(log)]
+    began_s = None
     for number in count():
         files = [RankFiles(folder, number, rank) for rank in range(num_ranks)]
         events = [each.events() for each in files]
@@ -205,7 +206,8 @@ def _add_ledgers(attempt: Attempt, ledgers: Sequence[Ledger], start_s: float) ->
         replace(one, details=replace(own, steps=own.steps[: own.kept]))
         for one, own in zip(ledgers, details, strict=True)
     ]
-    names, clock = [f"rank {rank}" for rank in range(len(ledgers))], RunClock(start_s, [[]], [0.0])
+    names = [f"rank {rank}" for rank in range(len(ledgers))]
+    clock = RunClock(start_s, [[]], [0.0])
     attempt.timeline = partial(timeline.write, ledgers=shown, clock=clock, names=names)
 
 

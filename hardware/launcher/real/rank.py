@@ -75,7 +75,8 @@ class _Cores(CoreWatch):
 
     @override
     def _cpu_times(self) -> tuple[float, float]:
-        ended, ticks = os.times(), 0
+        ended = os.times()
+        ticks = 0
         for child in descendants(os.getpid()):
             with suppress(OSError):  # it has ended
                 ticks += sum(map(int, Path(f"/proc/{child}/stat").read_text().rpartition(")")[2].split()[11:15]))
@@ -90,14 +91,17 @@ class Recorder:
     """
 
     def __init__(self, job: Job, rank: int, files: RankFiles) -> None:
-        self._job, self._files, self._pid = job, files, os.getpid()
+        self._job = job
+        self._files = files
+        self._pid = os.getpid()
         self.after_step: Callable[[], None] = lambda: None
         self._journal = os.open(files.journal, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         self._stopwatch = ScriptStopwatch()
         self._meter = Meter(self._stopwatch)
         self._meter.calls_left = self._kept = events_kept(int(os.environ.get("WORLD_SIZE", 1)))
         self._collectives = Collectives(self._meter, rank, self._stopwatch.see)
-        self._steps, self._ends = Steps(self._stepped, job.options.steps), list[float]()
+        self._steps = Steps(self._stepped, job.options.steps)
+        self._ends = list[float]()
         self._first = self._last = self._start = time.thread_time(), 0  # CPU seconds, and bytes sent
         self._cores = _Cores(os.sched_getaffinity(0))
         self._peak_bytes = 0  # on the GPU, before the script last reset torch's counter
@@ -142,7 +146,9 @@ class Recorder:
 
     def finish(self) -> None:
         """Write the ledger, whose CPU time and bytes cover what `Attempt.workers` does."""
-        meter, seconds, device = self._meter, self._stopwatch.seconds, self._stopwatch.device
+        meter = self._meter
+        seconds = self._stopwatch.seconds
+        device = self._stopwatch.device
         finish_s = float(seconds(np.array([self._stopwatch.now()]))[0])
         whole = self._start, (time.thread_time(), meter.sent_bytes)
         first, last = (self._first, self._last) if len(self._ends) > 1 else whole
@@ -168,8 +174,10 @@ class Recorder:
 
 def main() -> None:
     """Run the job in the folder that the command line names, as the rank that torchrun's environment names."""
-    folder, rank = Path(sys.argv[1]), int(os.environ["RANK"])
-    job, attempt = Job.read(folder), int(os.environ["TORCHELASTIC_RESTART_COUNT"])
+    folder = Path(sys.argv[1])
+    rank = int(os.environ["RANK"])
+    job = Job.read(folder)
+    attempt = int(os.environ["TORCHELASTIC_RESTART_COUNT"])
     options = job.options
     parent = Parent(folder, attempt, rank, is_alone=rank == 0, knows_rank=bool(options.rank_flag))
     if not parent.is_needed():

@@ -66,7 +66,8 @@ def execute(hardware: Hardware, options: Options) -> list[Attempt]:
     num_ranks = hardware.workers_offered
     allow_files_for(max(num_ranks, _SPAWNED))
     with tempfile.TemporaryDirectory(prefix="twinclock-") as name, ExitStack() as stack:
-        folder, streams = Path(name), (sys.stdout, sys.stderr)
+        folder = Path(name)
+        streams = (sys.stdout, sys.stderr)
         outputs = {
             rank: [stack.enter_context(closing(Output(rank, stream))) for stream in streams]
             for rank in options.shown(max(num_ranks, _SPAWNED))

@@ -138,7 +138,9 @@ class Parent:
     """
 
     def __init__(self, folder: Path, attempt: int, rank: int, is_alone: bool, knows_rank: bool = False) -> None:
-        self._folder, self._attempt, self._rank = folder, attempt, rank
+        self._folder = folder
+        self._attempt = attempt
+        self._rank = rank
         self._files = RoleFiles(folder, attempt)
         self._environment = dict(os.environ)
         self._spawn = _Spawn(folder, attempt, 0, 0, may_group=False, is_awaited=False)  # the last one
@@ -168,7 +170,8 @@ class Parent:
             seated: makes a forked process a rank.
             note: adds a sentence to the report.
         """
-        self._seated, self._note = seated, note
+        self._seated = seated
+        self._note = note
         spawning.take_over(self._start_processes, self._start_rank)
         signal.signal(STOP, self._stop)
         watch_groups(self._before_group)

@@ -21,7 +21,8 @@ def _remember(module: ModuleType) -> None:
     names = vars(module)
     if not {_FLAG, "_StridedShard"} <= names.keys():
         return
-    propagate, strided = names[_FLAG], names["_StridedShard"]
+    propagate = names[_FLAG]
+    strided = names["_StridedShard"]
     plain: list[Any] = [None]  # the latest arguments without a strided shard, for which the function does nothing
 
     def unless_plain(strategy: Any, schema: Any) -> None:

@@ -21,7 +21,8 @@ def environments(hosts: np.ndarray, agent: Agent = _USUAL, restarts: Sequence[in
     names = {host: index for index, host in enumerate(dict.fromkeys(hosts.tolist()))}
     unless_set = {"OMP_NUM_THREADS": "1", "TORCH_NCCL_ASYNC_ERROR_HANDLING": "1"}
     defaults = {name: value for name, value in unless_set.items() if name not in os.environ}
-    found, seen = [], dict.fromkeys(names, 0)
+    found = []
+    seen = dict.fromkeys(names, 0)
     for rank, host in enumerate(hosts.tolist()):
         values = {
             "RANK": rank,

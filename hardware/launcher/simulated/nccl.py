@@ -32,8 +32,11 @@ class NcclRules:
         self, name: str, backend: str, rank: int, device: RankHost, store: RankStore, is_eager: bool = False
     ) -> None:
         self.is_eager = is_eager
-        self._name, self._is_alone, self._rank = name, backend == dist.Backend.NCCL, rank
-        self._device, self._store = device, store.view(space="nccl")
+        self._name = name
+        self._is_alone = backend == dist.Backend.NCCL
+        self._rank = rank
+        self._device = device
+        self._store = store.view(space="nccl")
         self._gpus = set[int]()  # the GPUs with which the rank has joined the group
 
     @property
@@ -118,7 +121,8 @@ class ProcessGroupNCCL:
         """The options of a group."""
 
         def __init__(self, is_high_priority_stream: bool = False) -> None:
-            self.is_high_priority_stream, self.config = is_high_priority_stream, SimpleNamespace()
+            self.is_high_priority_stream = is_high_priority_stream
+            self.config = SimpleNamespace()
 
 
 @contextmanager

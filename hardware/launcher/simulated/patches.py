@@ -195,7 +195,9 @@ def _simulated_groups() -> Iterator[None]:
         if not ranks:  # the default group
             _joined(rank, size)
         if size < 0:  # torch leaves it to MPI
-            size, rank, store = _here.num_ranks, _here.rank or 0, _here.store
+            size = _here.num_ranks
+            rank = _here.rank or 0
+            store = _here.store
         group, store = new_group(size, rank, ranks, dist.Backend(BACKEND), store, *arguments, **options)
         if group is not dist.GroupMember.NON_GROUP_MEMBER:
             c10d._world.pg_map[group] = backend, c10d._world.pg_map[group][1]  # `get_backend` returns it
@@ -230,7 +232,8 @@ def _split_group(parent_pg: Any = None, split_ranks: Any = (), timeout: Any = No
     own = next((ranks for ranks in split_ranks if parent.rank() in ranks), None)
     if own is None:
         return None
-    ranks, backend = [dist.get_global_rank(parent, rank) for rank in own], dist.get_backend(parent)
+    ranks = [dist.get_global_rank(parent, rank) for rank in own]
+    backend = dist.get_backend(parent)
     return dist.new_group(ranks, timeout, backend, use_local_synchronization=True, sort_ranks=False)
 
 

@@ -110,7 +110,8 @@ class Life:
         _begin_anew(self.environments[rank], has_gpus(self.simulation.machine.compute))
         seed_rank(self.options.seed, rank, self.spawn)
         debugger.prepare(engine, self.terminal if rank == self.debugged else None)
-        costs, reads = ScriptCosts(device, machine.compute, self.names_gpus), Reads()
+        costs = ScriptCosts(device, machine.compute, self.names_gpus)
+        reads = Reads()
         try:
             with self._faking(reads):
                 self._compute(engine, device, costs, reads, parent)
@@ -134,7 +135,8 @@ class Life:
         return Parent(engine, server, self.options, self.environments, not all_run, self.began_s, has_deaths)
 
     def _device(self, rank: int, engine: RankEngine) -> RankHost:
-        machine, pace = self.simulation.machine, self.simulation.paces[rank]
+        machine = self.simulation.machine
+        pace = self.simulation.paces[rank]
         if machine.compute.streams:
             return RankAccelerator(engine, pace, machine.compute.launch_s)
         return RankHost(engine, pace, SharedCore.of(machine.fabric.protocol, machine.num_ranks))
@@ -154,7 +156,8 @@ class Life:
         self, engine: RankEngine, device: RankHost, costs: ScriptCosts, reads: Reads, parent: Parent | None
     ) -> None:
         """Run the script; its operators cost virtual time."""
-        options, activity = self.options, engine.current
+        options = self.options
+        activity = engine.current
         activity.pay, activity.measure = partial(device.charge, 0.0), self.simulation.machine.compute.meter()
         dtensor_speed.speed_up()
         Steps(partial(_end_step, engine, parent), options.steps)
@@ -162,8 +165,12 @@ class Life:
         marks = wandb_calls.Marks(tags, self.identity, lambda: self.start_s + engine.now_s())
         wandb_calls.listen(lambda values: engine.tell("logged", engine.now_s(), values), marks)
         with costs.watch():
-            arguments, explained = options.arguments_of_rank(), lambda error: advice(error) or reads.advice(error)
-            self._run(Script(options.script, arguments, options.is_module, explained), activity.rank, parent)
+            arguments = options.arguments_of_rank()
+
+            def explain_error(error: BaseException) -> str:
+                return advice(error) or reads.advice(error)
+
+            self._run(Script(options.script, arguments, options.is_module, explain_error), activity.rank, parent)
             device.futures.settle()
 
     def _run(self, script: Script, rank: int, parent: Parent | None) -> None:
@@ -203,7 +210,8 @@ def _forget_the_launcher() -> None:
     atexit.register(multiprocessing.util._exit_function)
     multiprocessing.process._children.clear()
     _left_alone.append(weakref.finalize._registry)
-    weakref.finalize._registry, weakref.finalize._registered_with_atexit = {}, False
+    weakref.finalize._registry = {}
+    weakref.finalize._registered_with_atexit = False
     torch.set_num_threads(torch.get_num_threads())  # else the script's threads race to replace the pool, and one fails
 
 

@@ -23,7 +23,9 @@ def execute(hardware: Simulated, options: Options, identity: Mapping[str, Any]) 
     Args:
         identity: describes the run to readers of the script's own W&B runs.
     """
-    agent, attempts, start_s = options.agent, list[Attempt](), 0.0
+    agent = options.agent
+    attempts = list[Attempt]()
+    start_s = 0.0
     restarts = [0] * ((options.num_nodes or 1) if agent.is_elastic else 1)
     while True:
         last, node = attempt(later(hardware, start_s), options, identity, restarts, start_s)

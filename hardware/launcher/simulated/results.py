@@ -22,7 +22,8 @@ def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) 
         proxies: those of all ranks.
         host_s: the time that the simulation took.
     """
-    places, told = simulation.places, [proxy.told for proxy in proxies]
+    places = simulation.places
+    told = [proxy.told for proxy in proxies]
     attempt = Attempt(
         failure=simulation.failure,
         end_s=max(place.finish_s for place in places),
@@ -57,7 +58,8 @@ def _add_workers(attempt: Attempt, simulation: Simulation, proxies: Sequence[Pro
     begin_s, end_s = measured(attempt.steps_s, attempt.end_s)
     splits: list[Split] = []
     for place, proxy in zip(simulation.places, proxies, strict=True):
-        account, until_s = place.timelines.account, min(max(place.finish_s, begin_s), end_s)
+        account = place.timelines.account
+        until_s = min(max(place.finish_s, begin_s), end_s)
         splits.append(split := account.split(until_s).since(account.split(begin_s)))
         whole_bytes = simulation.machine.fabric.sent_bytes[place.rank]
         sent_bytes = proxy.steps[-1][1] - proxy.steps[0][1] if len(proxy.steps) > 1 else whole_bytes

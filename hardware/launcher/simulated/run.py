@@ -60,7 +60,8 @@ def check(hardware: Simulated, options: Options) -> list[str]:
     torch_private.require("the launcher")
     if options.fake:
         torch_private.require("a script with --fake")
-    notes, nodes = hardware.check(), _nodes(hardware, options)
+    notes = hardware.check()
+    nodes = _nodes(hardware, options)
     if hardware.memory is None and not np.array_equal(nodes, hardware.network.hosts(len(nodes))):
         notes.append(
             f"the script finds {options.ranks_per_node} ranks a node, but {options.hardware} has its own number a "
@@ -95,7 +96,8 @@ def attempt(
     life = partial(Life, options=options, identity=identity, names_gpus=names_gpus)
 
     def spawned(requests: Sequence[Request], began: Callable[[list[int]], None]) -> Outcome:
-        first, num_gpus = requests[0], int(added[0]["LOCAL_WORLD_SIZE"])
+        first = requests[0]
+        num_gpus = int(added[0]["LOCAL_WORLD_SIZE"])
         layout = laid_out(later(hardware, first.start_s), options, requests, num_gpus, restarts)
         own = partial(life, environments=layout.environments, spawn=first.number, children=layout.children)
         own = partial(own, began_s=first.began_s, start_s=start_s + first.start_s)
@@ -132,9 +134,12 @@ def _simulate(
         life: returns what the ranks run, given the simulation and what pdb needs.
         began: is called with the process ids of the ranks.
     """
-    began_s, simulation = time.perf_counter(), hardware.simulation(options.seed)
-    engine, num_ranks = simulation.machine.engine, simulation.machine.num_ranks
-    shown, gate = [rank for rank in options.shown(num_ranks) if rank < num_ranks] or [0], Gate(engine)
+    began_s = time.perf_counter()
+    simulation = hardware.simulation(options.seed)
+    engine = simulation.machine.engine
+    num_ranks = simulation.machine.num_ranks
+    shown = [rank for rank in options.shown(num_ranks) if rank < num_ranks] or [0]
+    gate = Gate(engine)
     with _one_thread(), old_objects_at_rest(), _ranks(simulation, options, life, shown) as ranks:
         began([rank.pid for rank in ranks])
         proxies = [Proxy(simulation, *each, gate) for each in zip(simulation.places, ranks, strict=True)]
@@ -232,9 +237,14 @@ class Watch:
     def __init__(
         self, engine: Engine, ranks: Sequence[RankProcess], shown: Sequence[int], gate: Gate | None = None
     ) -> None:
-        self._engine, self._ranks, self._shown, self._gate = engine, ranks, shown, gate or Gate(engine)
+        self._engine = engine
+        self._ranks = ranks
+        self._shown = shown
+        self._gate = gate or Gate(engine)
         self._memory = MemoryGuard(PREDICT)
-        self._events, self._since_s, self._told = -1, 0.0, False
+        self._events = -1
+        self._since_s = 0.0
+        self._told = False
 
     def look(self) -> None:
         """Check all ranks once; the main thread calls this every `LOOK_S` of engine.py."""

@@ -22,7 +22,8 @@ import torch
 from hardware.launcher.simulated.ranks.engine import RankEngine, in_main_thread
 from hardware.simulated.torch_backend.replaced import replaced
 
-_TORCH, _ROOT = os.path.dirname(torch.__file__), Path(__file__).parents[3]
+_TORCH = os.path.dirname(torch.__file__)
+_ROOT = Path(__file__).parents[3]
 _CLOCKS = (  # the longest beginning of a file's path decides
     *[(os.path.join(sysconfig.get_path(name), ""), False) for name in ("stdlib", "platstdlib")],
     *[(os.path.join(sysconfig.get_path(name), ""), True) for name in ("purelib", "platlib")],
@@ -122,7 +123,8 @@ def virtual_time(clock_of_process: Callable[[], Clock | None]) -> Iterator[None]
         "monotonic_ns": lambda: int(now_s() * 1e9),
         "sleep": lambda seconds: clock().sleep(seconds),
     }
-    host_timer, make_timer = time.perf_counter, timeit.Timer.__init__
+    host_timer = time.perf_counter
+    make_timer = timeit.Timer.__init__
 
     def init(
         self: timeit.Timer, stmt: Any = "pass", setup: Any = "pass", timer: Any = now_s, globals: Any = None

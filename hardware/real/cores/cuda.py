@@ -33,7 +33,8 @@ def devices() -> list[CudaDevice]:
 
 def why_no_device() -> str:
     """Return why torch sees no device, and what to do about it."""
-    driver, built_for = install_torch.find_driver(), torch.version.cuda
+    driver = install_torch.find_driver()
+    built_for = torch.version.cuda
     if driver is None:
         return "there is no NVIDIA driver: use a machine with one"
     if built_for is None:

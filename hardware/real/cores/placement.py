@@ -24,7 +24,8 @@ from harness.kernels.pages import HUGE_BYTES
 
 MBIND = {"x86_64": 237, "aarch64": 235}
 MOVE_PAGES = {"x86_64": 279, "aarch64": 239}
-MPOL_BIND, MPOL_INTERLEAVE = 2, 3
+MPOL_BIND = 2
+MPOL_INTERLEAVE = 3
 MASK_BITS = 1024  # the number of NUMA nodes that a policy mask can name
 
 _libc = ctypes.CDLL(None, use_errno=True)

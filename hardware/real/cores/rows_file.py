@@ -48,7 +48,8 @@ class _Packer(pickle.Pickler):
 
     def __init__(self, stream: io.BytesIO, descriptor: int, offset: int) -> None:
         super().__init__(stream, protocol=5)
-        self._descriptor, self.offset = descriptor, offset
+        self._descriptor = descriptor
+        self.offset = offset
 
     def persistent_id(self, value: Any) -> Any:
         if not isinstance(value, torch.Tensor) or value.layout != torch.strided or value.is_nested or not value.numel():
@@ -56,7 +57,8 @@ class _Packer(pickle.Pickler):
         tensor = value.detach().as_subclass(torch.Tensor).resolve_conj().resolve_neg()
         if _span(tensor) > 4 * tensor.numel():  # a sparse view, such as a few columns of a large table
             tensor = tensor.contiguous()
-        span, offset = _span(tensor), self.offset
+        span = _span(tensor)
+        offset = self.offset
         _write(self._descriptor, _bytes_of(tensor.as_strided((span,), (1,))).data, offset)
         self.offset += span * tensor.itemsize
         return offset, span, tensor.dtype, tuple(tensor.shape), tensor.stride()
@@ -65,7 +67,8 @@ class _Packer(pickle.Pickler):
 class _Unpacker(pickle.Unpickler):
     def __init__(self, pickled: bytes, descriptor: int, pinned: bool) -> None:
         super().__init__(io.BytesIO(pickled))
-        self._descriptor, self._pinned = descriptor, pinned
+        self._descriptor = descriptor
+        self._pinned = pinned
 
     def persistent_load(self, described: Any) -> torch.Tensor:
         offset, span, dtype, shape, strides = described
@@ -73,7 +76,8 @@ class _Unpacker(pickle.Unpickler):
         left = _bytes_of(flat)
         while len(left):  # a call moves at most 2 GiB
             done = os.preadv(self._descriptor, [left.data], offset)
-            left, offset = left[done:], offset + done
+            left = left[done:]
+            offset = offset + done
         return flat.as_strided(shape, strides)
 
 
@@ -89,4 +93,5 @@ def _bytes_of(flat: torch.Tensor) -> np.ndarray:
 def _write(descriptor: int, data: memoryview, offset: int) -> None:
     while len(data):
         done = os.pwrite(descriptor, data, offset)
-        data, offset = data[done:], offset + done
+        data = data[done:]
+        offset = offset + done

@@ -20,9 +20,11 @@ def hurry(thread: int, is_urgent: bool) -> None:
     Raises:
         OSError: if the thread has ended.
     """
-    number, policy = SCHED_SETATTR.get(platform.machine()), os.sched_getscheduler(thread)
+    number = SCHED_SETATTR.get(platform.machine())
+    policy = os.sched_getscheduler(thread)
     if number and policy in (os.SCHED_OTHER, os.SCHED_BATCH):
-        niceness, slice_ns = os.getpriority(os.PRIO_PROCESS, thread), SHORTEST_SLICE_NS if is_urgent else 0
+        niceness = os.getpriority(os.PRIO_PROCESS, thread)
+        slice_ns = SHORTEST_SLICE_NS if is_urgent else 0
         attributes = _ATTRIBUTES.pack(_ATTRIBUTES.size, policy, 0, niceness, 0, slice_ns, 0, 0)
         _libc.syscall(ctypes.c_long(number), ctypes.c_long(thread), attributes, ctypes.c_long(0))
 

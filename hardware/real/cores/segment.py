@@ -38,7 +38,8 @@ class Segment:
         offset = written = round_up(os.fstat(self.fd).st_size, 64)
         while data:
             count = os.pwrite(self.fd, data, written)
-            written, data = written + count, data[count:]
+            written = written + count
+            data = data[count:]
         return offset
 
     def map(self, length_bytes: int | None = None, offset: int = 0, shared: bool = True) -> mmap.mmap:

@@ -32,7 +32,8 @@ class AsideGroup:
         """
         if self._gloo.group.size() == 1 or not tensor.numel():
             return
-        options, world = dist.AllreduceOptions(), dist.group.WORLD
+        options = dist.AllreduceOptions()
+        world = dist.group.WORLD
         options.reduceOp = operation
         assert isinstance(world, MeteredGroup)
         library = world.nccl if tensor.is_cuda and may_use_nccl and world.nccl else self._gloo

@@ -138,7 +138,8 @@ class Recorded:
     """One worker's recorded events on the run's own clock."""
 
     def __init__(self, ledger: Ledger, clock: RunClock) -> None:
-        self.ledger, self.clock = ledger, clock
+        self.ledger = ledger
+        self.clock = clock
         self.finish_s = float(clock.at(np.array(ledger.finish_s)))
         begins_s, ends_s = clock.at(np.array(ledger.pauses).reshape(-1, 2)).T
         # the part of this worker's pauses in which the run's clock kept running
@@ -155,7 +156,8 @@ class Recorded:
     def report(self, rank: int, arrivals: dict[str, np.ndarray]) -> WorkerReport:
         """Return a rank's seconds in each activity; in the remaining time the rank was neither busy nor blocked."""
         idle_s, comm_s = self.split(arrivals)
-        waits_s, is_for_data = self.waits[:, 1] - self.waits[:, 0], self.ledger.is_for_data
+        waits_s = self.waits[:, 1] - self.waits[:, 0]
+        is_for_data = self.ledger.is_for_data
         data_s = 0.0 if is_for_data is None else float(waits_s[is_for_data].sum())
         idle_s += max(0.0, float(waits_s.sum()) - data_s)
         messages_s = _sum_lengths_s(self.in_operations) - _sum_lengths_s(self._in_collectives)
@@ -181,7 +183,8 @@ class Recorded:
         If an operation was neither waited for in Python nor left running, C++ waited for it (DDP's broadcasts): from
         the worker's last recorded event before the end of the operation.
         """
-        begin_s, end_s = table[:, BLOCKED].copy(), table[:, RELEASED].copy()
+        begin_s = table[:, BLOCKED].copy()
+        end_s = table[:, RELEASED].copy()
         unseen = np.isnan(end_s)
         end_s[unseen] = np.where(np.isnan(table[unseen, COMPLETED]), table[unseen, STARTED], table[unseen, COMPLETED])
         unseen = np.isnan(begin_s)

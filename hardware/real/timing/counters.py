@@ -9,7 +9,8 @@ from typing import Protocol
 from hardware.real.cores.segment import Segment
 from harness.core.contract.place import COUNTERS
 
-SAMPLES, UPDATES = COUNTERS.index("samples"), COUNTERS.index("updates")
+SAMPLES = COUNTERS.index("samples")
+UPDATES = COUNTERS.index("updates")
 
 
 class Counters(Protocol):
@@ -108,7 +109,8 @@ class _RecordLock:
     """A POSIX record lock, plus a thread lock, since a record lock belongs to the whole process."""
 
     def __init__(self, fd: int) -> None:
-        self._fd, self._threads = fd, Lock()
+        self._fd = fd
+        self._threads = Lock()
 
     def __enter__(self) -> None:
         self._threads.acquire()

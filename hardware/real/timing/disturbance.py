@@ -50,7 +50,9 @@ class CoreWatch:
     """
 
     def __init__(self, cpus: Collection[int], is_thread: bool = False, loaders: Collection[int] = ()) -> None:
-        self._cpus, self._is_thread, self._loaders = frozenset(cpus), is_thread, loaders
+        self._cpus = frozenset(cpus)
+        self._is_thread = is_thread
+        self._loaders = loaders
         self._start = self._read()
 
     def usage(self) -> CoreUsage | None:
@@ -64,7 +66,8 @@ class CoreWatch:
         try:
             host = (PROC / "sys/kernel/random/boot_id").read_text()
             delay_s = 1e-9 * int((PROC / "thread-self/schedstat").read_text().split()[1])
-            unused_s, now_s = _unused_s(self._cpus), time.perf_counter()
+            unused_s = _unused_s(self._cpus)
+            now_s = time.perf_counter()
             return host, (now_s, delay_s, len(self._cpus) * now_s - unused_s, *self._cpu_times())
         except (OSError, LookupError):
             return None

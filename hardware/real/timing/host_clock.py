@@ -27,7 +27,8 @@ class HostClock(Clock):
     kind = "wall"
 
     def __init__(self, start_s: float, stopped_s: Callable[[], float] = float) -> None:
-        self.start_s, self._stopped_s = start_s, stopped_s
+        self.start_s = start_s
+        self._stopped_s = stopped_s
         self.pauses: list[tuple[float, float]] = []
         self.paused_cpu_s = 0.0
         self._paused_s = 0.0

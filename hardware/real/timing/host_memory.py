@@ -14,7 +14,8 @@ class MeteredHostMemory(HostMemory):
     """Logs each read and update as a collective of this rank alone, with no payload."""
 
     def __init__(self, meter: Meter, rank: int) -> None:
-        self._meter, self._name = meter, f"host memory of rank {rank}"
+        self._meter = meter
+        self._name = f"host memory of rank {rank}"
 
     @override
     def read(self, local: torch.Tensor, shared: torch.Tensor) -> None:

@@ -38,7 +38,8 @@ class Library:
     """
 
     def __init__(self, backend: Any, name: str, options: Any) -> None:
-        self.backend, self.kind = backend, getattr(dist.ProcessGroup.BackendType, name.upper())
+        self.backend = backend
+        self.kind = getattr(dist.ProcessGroup.BackendType, name.upper())
         self.group = dist.ProcessGroup(options.store, options.group_rank, options.group_size)
         self.group._register_backend(torch.device("cuda" if name == "nccl" else "cpu"), self.kind, backend)
 
@@ -52,7 +53,8 @@ class Gloo(Library):
 
     def __init__(self, options: Any, timeout: timedelta, address: str) -> None:
         chosen = dist.ProcessGroupGloo._Options()
-        chosen._timeout, chosen._devices = timeout, [dist.ProcessGroupGloo.create_device(hostname=address)]
+        chosen._timeout = timeout
+        chosen._devices = [dist.ProcessGroupGloo.create_device(hostname=address)]
         store = dist.PrefixStore("gloo", options.store)
         super().__init__(dist.ProcessGroupGloo(store, options.group_rank, options.group_size, chosen), "gloo", options)
 
@@ -66,9 +68,12 @@ class Nccl(Library):
 
     def __init__(self, options: Any, timeout: timedelta, device: torch.device) -> None:
         chosen = dist.ProcessGroupNCCL.Options()
-        chosen._timeout, chosen.group_name = timeout, options.group_id
+        chosen._timeout = timeout
+        chosen.group_name = options.group_id
         chosen.global_ranks_in_group = list(options.global_ranks_in_group)
-        self._rank, self._size, self._device = options.group_rank, options.group_size, device
+        self._rank = options.group_rank
+        self._size = options.group_size
+        self._device = device
         store = dist.PrefixStore("nccl", options.store)
         super().__init__(dist.ProcessGroupNCCL(store, self._rank, self._size, chosen), "nccl", options)
 

@@ -97,7 +97,8 @@ class Meter:
 
     def hear(self, place: int, source: int) -> None:
         """Record the sender of the message at this offset of `messages`, since a receive may name no sender."""
-        number, calls = place // COLUMNS, self.messages.calls
+        number = place // COLUMNS
+        calls = self.messages.calls
         if number < len(calls):
             *operation, _, target = calls[number]
             call = (*operation, source, target)

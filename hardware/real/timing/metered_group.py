@@ -84,7 +84,9 @@ class MeteredGroup(dist.ProcessGroup):
     ) -> None:
         super().__init__(options.group_rank, options.group_size)
         timeout = min(options.timeout, timedelta(seconds=timeout_s))
-        self._name, self._device, self._on_gpu = name, device, device.type != "cpu"
+        self._name = name
+        self._device = device
+        self._on_gpu = device.type != "cpu"
         ranks = options.global_ranks_in_group or range(options.group_size)
         self._routes = routes.Routes(connections.pairs if name == "nccl" else (), ranks, options.group_rank)
         self.nccl: Nccl | None = None
@@ -97,8 +99,10 @@ class MeteredGroup(dist.ProcessGroup):
         library = self.nccl or self._gloo
         self._register_backend(torch.device(device.type), library.kind, library.backend)
         self._set_default_backend(library.kind)
-        self._own_rank, self._alone = options.group_rank, options.group_size == 1
-        self._meter, self._group = meter, options.group_id
+        self._own_rank = options.group_rank
+        self._alone = options.group_size == 1
+        self._meter = meter
+        self._group = options.group_id
         self._log = meter.collectives.setdefault(options.group_id, Log())
 
     def getBackendName(self) -> str:
@@ -212,8 +216,10 @@ class MeteredGroup(dist.ProcessGroup):
         return [works[each] for each in operations]
 
     def _message(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> dist.Work:
-        place, receives = self._start(name, tensors, peer, tag), name != "send"
-        call, arguments = getattr(self._gloo.backend, name), (tag,) if peer is None else (peer, tag)
+        place = self._start(name, tensors, peer, tag)
+        receives = name != "send"
+        call = getattr(self._gloo.backend, name)
+        arguments = (tag,) if peer is None else (peer, tag)
         if not self._on_gpu:
             work = call(tensors, *arguments)
         elif self._routes.is_direct(peer, tag):
@@ -226,13 +232,16 @@ class MeteredGroup(dist.ProcessGroup):
 
     def _start(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> int:
         """Record that a message begins, and return its offset in the log."""
-        size_bytes, other, sends = _count_bytes(tensors), ANYONE if peer is None else peer, name == "send"
+        size_bytes = _count_bytes(tensors)
+        other = ANYONE if peer is None else peer
+        sends = name == "send"
         route = (self._own_rank, other) if sends else (other, self._own_rank)
         call = name, size_bytes, self._group, tag, *route
         return self._meter.start(self._meter.messages, size_bytes if sends else 0, call)
 
     def _collective(self, name: str, sent: Iterable[Tensor], opts: Any, *arguments: Any) -> dist.Work:
-        meter, log = self._meter, self._log
+        meter = self._meter
+        log = self._log
         size_bytes = _count_bytes(sent)
         place = meter.start(log, 0 if self._alone else size_bytes, (name, size_bytes))
         library = self._gloo if self.nccl is None or _is_on_cpu(arguments) else self.nccl

@@ -26,7 +26,10 @@ class MeteredWork(dist.Work):
 
     def __init__(self, work: dist.Work, meter: Meter, log: Log, place: int) -> None:
         super().__init__()
-        self._work, self._meter, self._log, self._place = work, meter, log, place
+        self._work = work
+        self._meter = meter
+        self._log = log
+        self._place = place
 
     def wait(self, timeout: timedelta = timedelta(0)) -> bool:
         """Block until the operation has completed."""

@@ -77,7 +77,9 @@ class StagedMessage(dist.Work):
 
     def __init__(self, work: dist.Work, staging: Staging, receives: bool) -> None:
         super().__init__()
-        self._work, self._staging, self._receives = work, staging, receives
+        self._work = work
+        self._staging = staging
+        self._receives = receives
 
     def wait(self, timeout: timedelta = timedelta(0)) -> bool:
         """Block until the operation has completed."""

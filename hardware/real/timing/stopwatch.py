@@ -90,13 +90,16 @@ class StreamStopwatch(Stopwatch):
         settle: Callable[[], None],
         record_aside: Callable[[], Event | None] | None = None,
     ) -> None:
-        self._record, self._settle, self._record_aside = record, settle, record_aside or record
+        self._record = record
+        self._settle = settle
+        self._record_aside = record_aside or record
         self._seconds = array("d")  # the times of readings 0, 1, 2, ... on the device's clock
         self._pending: deque[Event] = deque()  # the events of later readings, whose times are not known yet
         self._noting = Lock()
         self._base, self._base_s = self._on_idle_device()
         # at each comparison: the device's time, and the offset of the host's clock
-        self._compared_s, self._offsets_s = [self._base_s], [0.0]
+        self._compared_s = [self._base_s]
+        self._offsets_s = [0.0]
         self._due_s = self._base_s + ALIGN_S
 
     def now(self) -> float:
@@ -128,16 +131,19 @@ class StreamStopwatch(Stopwatch):
         self._settle()
         tries = []
         for _ in range(3):
-            before_s, event = time.perf_counter(), self._record()
+            before_s = time.perf_counter()
+            event = self._record()
             self._settle()
             tries.append((time.perf_counter() - before_s, before_s, event))
         width_s, before_s, event = min(tries, key=lambda each: each[0])
         return event, before_s + width_s / 2
 
     def _compare_aside(self) -> None:
-        before_s, event = time.perf_counter(), self._record_aside()
+        before_s = time.perf_counter()
+        event = self._record_aside()
         has_happened = event is not None and any(event.query() for _ in range(POLLS))
-        width_s, self._due_s = time.perf_counter() - before_s, before_s + ALIGN_S
+        width_s = time.perf_counter() - before_s
+        self._due_s = before_s + ALIGN_S
         if event is not None and has_happened and width_s <= WIDEST_S:
             self._collect()  # so that later times are measured from a recent event
             self._compare(event, before_s + width_s / 2)
@@ -145,7 +151,8 @@ class StreamStopwatch(Stopwatch):
     def _compare(self, event: Event, host_s: float) -> None:
         """Record the host time of a completed event, as a comparison of the two clocks."""
         device_s = self._base_s + self._base.elapsed_time(event) * 1e-3
-        since_s, drift_s = device_s - self._compared_s[-1], host_s - device_s - self._offsets_s[-1]
+        since_s = device_s - self._compared_s[-1]
+        drift_s = host_s - device_s - self._offsets_s[-1]
         if since_s > 0 and abs(drift_s) <= MOST_DRIFT * since_s + 1e-3:
             self._compared_s.append(device_s)
             self._offsets_s.append(host_s - device_s)

@@ -48,7 +48,8 @@ def write(path: Path, ledgers: Sequence[Ledger], clock: RunClock, names: Sequenc
 
 
 def _timeline(name: str, recorded: Recorded, exchanges: Sequence[Exchanged]) -> WorkerTimeline:
-    details, clock = recorded.ledger.details, recorded.clock
+    details = recorded.ledger.details
+    clock = recorded.clock
     assert details is not None
     pauses = clock.at(np.array(recorded.ledger.pauses).reshape(-1, 2))
     steps_s = clock.at(details.steps)

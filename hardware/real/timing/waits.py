@@ -29,7 +29,8 @@ class Waits:
     def __init__(self, names_kept: int = 0) -> None:
         self.names: list[str] = []
         self._names_kept = names_kept
-        self._times, self._is_for_data = array("d"), array("b")
+        self._times = array("d")
+        self._is_for_data = array("b")
         self.data_cpu_s = 0.0
         self._thread = get_ident()
 
@@ -48,14 +49,16 @@ class Waits:
     @contextmanager
     def for_data(self, stopwatch: Stopwatch) -> Iterator[None]:
         """Record a wait for data. A GPU's stopwatch counts only the time in which the GPU has run out of work."""
-        begin, begin_cpu_s = stopwatch.now(), time.thread_time()
+        begin = stopwatch.now()
+        begin_cpu_s = time.thread_time()
         yield
         self.data_cpu_s += time.thread_time() - begin_cpu_s
         self._add(DATA, begin, stopwatch.now())
 
     def table(self, stopwatch: Stopwatch | None = None) -> np.ndarray:
         """Return the host times of begin and end in seconds, shape (waits, 2), given the stopwatch of `for_data`."""
-        table, is_for_data = np.array(self._times).reshape(-1, 2), self.is_for_data()
+        table = np.array(self._times).reshape(-1, 2)
+        is_for_data = self.is_for_data()
         if stopwatch is not None:
             table[is_for_data] = stopwatch.seconds(table[is_for_data])
         return table

@@ -107,7 +107,8 @@ class Background:
     """
 
     def __init__(self, timeout_s: float, tell: Callable[[BaseException], None]) -> None:
-        self._timeout_s, self._tell = timeout_s, tell
+        self._timeout_s = timeout_s
+        self._tell = tell
         self._threads: list[threading.Thread] = []
         self._errors: list[BaseException] = []
 

@@ -108,7 +108,8 @@ def busy_s(cpus: set[int]) -> float:
 
 def _is_crowded_now() -> bool:
     """Spin for a moment, and return whether other programs took much of that time."""
-    begin_s, before_s = time.perf_counter(), time.process_time()
+    begin_s = time.perf_counter()
+    before_s = time.process_time()
     while (passed_s := time.perf_counter() - begin_s) < FIRST_LOOK_S:
         pass
     return are_others_busy(passed_s, passed_s, time.process_time() - before_s)
@@ -140,5 +141,6 @@ def _suit(is_crowded: bool, cpus: set[int], everywhere: set[int]) -> None:
 
 def _arrange(policy: int, cpus: set[int], gives_way: bool) -> None:
     global _arranged, _gives_way
-    _arranged, _gives_way = (policy, cpus), gives_way
+    _arranged = (policy, cpus)
+    _gives_way = gives_way
     place(policy, cpus)

@@ -40,21 +40,25 @@ FOR_THE_RUN = signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2
 @contextmanager
 def loading(program: Program, place: RankPlace) -> Iterator[None]:
     """Give a rank its loader processes for the length of a block, if it needs any."""
-    num_ranks, settings = place.num_workers, program.loader
+    num_ranks = place.num_workers
+    settings = program.loader
     if not settings.num_workers or place.rank >= program.workers(num_ranks) or program.why_no_loaders(num_ranks):
         yield
         return
-    problem, processes = program.problem.for_loaders(), list[_Process]()
+    problem = program.problem.for_loaders()
+    processes = list[_Process]()
     pins = settings.pin_memory and place.device.type == "cuda"
     pinning = ThreadPoolExecutor(1, "pin_memory", torch.cuda.set_device, (place.device,)) if pins else None
     try:
         for number in range(settings.num_workers):
             name = f"loader {number} of {program.name_of(place.rank, num_ranks)}"
             processes.append(_Process(name, problem, program, place))
-        place.loaders, place.loader_pids = _Loaders(processes, pinning), [each.pid for each in processes]
+        place.loaders = _Loaders(processes, pinning)
+        place.loader_pids = [each.pid for each in processes]
         yield
     finally:
-        place.loaders, place.loader_pids = None, []
+        place.loaders = None
+        place.loader_pids = []
         for process in processes:
             process.end()
         if pinning is not None:
@@ -67,13 +71,19 @@ class _Process:
     """A worker's side of one loader process."""
 
     def __init__(self, name: str, problem: Problem, program: Program, place: RankPlace) -> None:
-        self._name, self._timeout_s, self._file = name, place.crew.timeout_s, RowsFile()
+        self._name = name
+        self._timeout_s = place.crew.timeout_s
+        self._file = RowsFile()
         self._stream = program.problem.training_stream
-        (requests, self._requests), (self._answers, answers) = Pipe(duplex=False), Pipe(duplex=False)
-        self._free, self._new_slots, self._numbers = list[int](), count(), count(1)
+        requests, self._requests = Pipe(duplex=False)
+        self._answers, answers = Pipe(duplex=False)
+        self._free = list[int]()
+        self._new_slots = count()
+        self._numbers = count(1)
         self._answered = -1  # the first answer only reports that the loader is ready
         self._status: int | None = None
-        parent, cpus = os.getpid(), _cpus(place)
+        parent = os.getpid()
+        cpus = _cpus(place)
         sys.stdout.flush()
         sys.stderr.flush()
         try:
@@ -162,7 +172,9 @@ class _Request:
     """A pending request for rows. The `pinning` thread, if there is one, takes the rows as soon as they arrive."""
 
     def __init__(self, process: _Process, number: int, slot: int, pinning: ThreadPoolExecutor | None) -> None:
-        self._process, self._number, self._slot = process, number, slot
+        self._process = process
+        self._number = number
+        self._slot = slot
         self._pinned: Future[Any] | None = pinning.submit(process.take, number, slot, True) if pinning else None
 
     def rows(self) -> Any:
@@ -180,7 +192,9 @@ class _Loaders:
     """Loader processes that get requests in turn."""
 
     def __init__(self, processes: list[_Process], pinning: ThreadPoolExecutor | None) -> None:
-        self._processes, self._turns, self._pinning = processes, cycle(processes), pinning
+        self._processes = processes
+        self._turns = cycle(processes)
+        self._pinning = pinning
 
     def wait_until_ready(self) -> None:
         for process in self._processes:

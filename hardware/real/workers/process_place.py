@@ -75,7 +75,8 @@ class ProcessPlace(RankPlace):
         self.placement: dict[str, dict[str, object]] = {}
         self._launch = launch
         self._shared: dict[str, torch.Tensor] = {}
-        self._packer, self._packing = Packer(), Lock()
+        self._packer = Packer()
+        self._packing = Lock()
         self._values = SharedValues(launch.values)
 
     @override

@@ -73,13 +73,16 @@ class _Parent:
     """The processes of one run, and their messages."""
 
     def __init__(self, crew: Crew, program: Program, parcel: Parcel, monitor: Monitor) -> None:
-        self._crew, self._program, self._monitor = crew, parcel, monitor
+        self._crew = crew
+        self._program = parcel
+        self._monitor = monitor
         self._saves = program.attempt.folder is not None  # workers that save checkpoints ignore SIGTERM
         self._shares = shares_of(program, crew.num_workers)
         self._names = [program.name_of(rank, crew.num_workers) for rank in range(crew.num_workers)]
         self._common = {name: Segment() for name in ("locks", "shared", "values")}
         self._common["counters"] = Segment(8 * len(COUNTERS))
-        self._flag, self._unpackers = PauseFlag(), [Unpacker() for _ in crew.cpus]
+        self._flag = PauseFlag()
+        self._unpackers = [Unpacker() for _ in crew.cpus]
         self._snapshots = [SnapshotLog() for _ in crew.cpus]
         self._counters = SharedCounters(self._common["counters"])
         workers = program.workers(crew.num_workers)
@@ -232,7 +235,8 @@ class _Parent:
 
     def _obituary(self, rank: int) -> str:
         process = self._processes[rank]
-        who, code = f"{self._names[rank]} (pid {process.pid})", process.exitcode
+        who = f"{self._names[rank]} (pid {process.pid})"
+        code = process.exitcode
         if code >= 0:
             return f"{who} ended with exit code {code} in mid-run: see what it printed"
         if -code == signal.SIGABRT and self._crew.backend == "nccl":

@@ -53,15 +53,23 @@ class RankPlace(HostPlace):
     def __init__(
         self, rank: int, name: str, crew: Crew, line: Line, counters: Counters, locks: Locks, flag: PauseFlag
     ) -> None:
-        self.rank, self.num_workers, self._name = rank, crew.num_workers, name
-        self.node, self.num_nodes = crew.nodes[rank], crew.num_nodes
+        self.rank = rank
+        self.num_workers = crew.num_workers
+        self._name = name
+        self.node = crew.nodes[rank]
+        self.num_nodes = crew.num_nodes
         self.num_memories = len(crew.numa_nodes)
-        self.device, self.on_gpu = crew.device(rank), crew.devices is not None
-        self.crew, self.line, self.flag = crew, line, flag
-        self._counters, self._locks = counters, locks
+        self.device = crew.device(rank)
+        self.on_gpu = crew.devices is not None
+        self.crew = crew
+        self.line = line
+        self.flag = flag
+        self._counters = counters
+        self._locks = locks
         self._background = Background(crew.timeout_s, self._tell)
         self._has_background = False
-        self._turn, self._own_locks = turn_of(rank), LocalLocks(crew.timeout_s, self._background.check)
+        self._turn = turn_of(rank)
+        self._own_locks = LocalLocks(crew.timeout_s, self._background.check)
         self.waits = Waits(crew.events_kept)
         self.steps = array("d")  # readings of the stopwatch at the first batches
         self.stopwatch: Stopwatch = HostStopwatch()
@@ -179,7 +187,8 @@ class RankPlace(HostPlace):
     def spend(self, seconds: float, idle: bool) -> None:
         """Synchronize the device, then sleep for `seconds`."""
         self.settle()
-        begin_s, begin_cpu_s = time.perf_counter(), time.thread_time()
+        begin_s = time.perf_counter()
+        begin_cpu_s = time.thread_time()
         with self.waits.recorded(IDLE) if idle else nullcontext():
             spend(seconds, self._background.check)
         self.spent_s += (0.0 if idle else time.perf_counter() - begin_s) - (time.thread_time() - begin_cpu_s)
@@ -216,7 +225,8 @@ class RankPlace(HostPlace):
         self._uncounted += samples
         if (now_s := time.perf_counter()) >= self._counted_s + ADVANCE_S:
             self._counters.add("advanced", self._uncounted)
-            self._uncounted, self._counted_s = 0, now_s
+            self._uncounted = 0
+            self._counted_s = now_s
 
     @override
     def totals(self) -> dict[str, Any]:

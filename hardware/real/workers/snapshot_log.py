@@ -30,7 +30,8 @@ class SnapshotLog:
         rest = memoryview(_LENGTH.pack(len(content)) + content)
         while rest:
             written = os.pwrite(self._segment.fd, rest, self._offset)
-            self._offset, rest = self._offset + written, rest[written:]
+            self._offset = self._offset + written
+            rest = rest[written:]
 
     @property
     def has_more(self) -> bool:
@@ -39,7 +40,8 @@ class SnapshotLog:
 
     def take(self) -> Iterator[Observed]:
         """Yield the snapshots that were completely written since the last call, and free their memory."""
-        descriptor, first = self._segment.fd, self._offset // mmap.PAGESIZE * mmap.PAGESIZE
+        descriptor = self._segment.fd
+        first = self._offset // mmap.PAGESIZE * mmap.PAGESIZE
         end = os.fstat(descriptor).st_size
         while (begin := self._offset + _LENGTH.size) <= end:
             (length,) = _LENGTH.unpack(os.pread(descriptor, _LENGTH.size, self._offset))

@@ -198,10 +198,13 @@ def connect(store: dist.Store, program: Program, place: RankPlace) -> Meter:
         store: the store in which the ranks find each other.
     """
     torch_private.require("a group of real processes")
-    crew, rank, num_ranks = place.crew, place.rank, place.crew.num_workers
+    crew = place.crew
+    rank = place.rank
+    num_ranks = place.crew.num_workers
     if crew.backend == "nccl" and crew.is_on_loopback:
         os.environ.setdefault("NCCL_SOCKET_IFNAME", "=lo")  # otherwise NCCL listens on the host's external interface
-    peers, common = num_ranks - program.data.servers(), (crew.timeout_s, place.device, crew.backend, crew.address(rank))
+    peers = num_ranks - program.data.servers()
+    common = (crew.timeout_s, place.device, crew.backend, crew.address(rank))
     if rank >= peers:
         meter = init_metered_group(dist.PrefixStore(f"alone {rank}", store), 0, 1, *common)
     else:
@@ -210,7 +213,8 @@ def connect(store: dist.Store, program: Program, place: RankPlace) -> Meter:
         untimed = partial(RankPlace.untimed, weakref.proxy(place))
         meter = init_metered_group(store, rank, peers, *common, Connections(program.preflight.direct_pairs, untimed))
     if peers < num_ranks:
-        timeout, store = timedelta(seconds=crew.timeout_s), dist.PrefixStore("streams", store)
+        timeout = timedelta(seconds=crew.timeout_s)
+        store = dist.PrefixStore("streams", store)
         options = GroupOptions(store, rank, num_ranks, "streams", timeout)
         place.everybody = MeteredGroup(options, meter, *common)
     if program.evaluates_on_workers:
@@ -226,7 +230,8 @@ def connect(store: dist.Store, program: Program, place: RankPlace) -> Meter:
 def train(program: Program, place: RankPlace, meter: Meter) -> Ledger:
     """Start training together with all other ranks; return the times that this rank recorded."""
     exchange_s = _time_averaging(program, place, meter)
-    worker, on_device = Worker(place, program), place.device.type == "cuda"
+    worker = Worker(place, program)
+    on_device = place.device.type == "cuda"
     RandomStream.of_rank(program.seed, place.rank).resume()
     if place.loaders is not None:
         place.loaders.wait_until_ready()
@@ -242,7 +247,8 @@ def train(program: Program, place: RankPlace, meter: Meter) -> Ledger:
     with mortal(program.attempt, place.rank, clock, partial(_die, place)):
         program.run(worker)
         place.settle()
-    finish_s, busy_s = time.perf_counter(), time.thread_time() - begin_cpu_s - clock.paused_cpu_s
+    finish_s = time.perf_counter()
+    busy_s = time.thread_time() - begin_cpu_s - clock.paused_cpu_s
     place.finish()
     if exchange_s is not None and place.rank == 0:
         place.measures[EXCHANGE] = Conclusion(exchange_s)

@@ -19,7 +19,8 @@ from hardware.real.world.world import LOOPBACK, World
 from harness.environment.system import require_linux
 from harness.errors import UserError
 
-BOOT_ID, TIME_NAMESPACE = Path("/proc/sys/kernel/random/boot_id"), Path("/proc/self/ns/time")
+BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+TIME_NAMESPACE = Path("/proc/self/ns/time")
 SIOCGIFADDR = 0x8915  # netdevice(7)
 
 

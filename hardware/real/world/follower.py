@@ -45,11 +45,14 @@ def follow(world: World, own: Callable[[Job], Program]) -> int:
             store.put(f"card {world.rank}", own_card(world))
         except TwinclockError as error:
             store.put(f"card {world.rank}", error)
-        working, saves, due_s = False, False, 0.0
+        working = False
+        saves = False
+        due_s = 0.0
         while not store.has("end") and not (deadlines_s and time.monotonic() > deadlines_s[0] and not saves):
             if not working and store.has("job"):
                 _begin(job := store.get("job"), world, own)
-                working, saves = True, job.saves
+                working = True
+                saves = job.saves
             if saves and deadlines_s:  # rank 0 may be on a host that gets no signal
                 deadlines_s.clear()
                 store.add("counter stops", 1)

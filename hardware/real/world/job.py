@@ -133,7 +133,8 @@ def _described(value: Any, key: str) -> dict[str, str]:
 
 def _settings(components: Mapping[str, Any]) -> dict[str, str]:
     found = {key: text for name in COMPONENTS for key, text in _described(components[name], name).items()}
-    file, here = components["problem"]._weights_file, Path.cwd()
+    file = components["problem"]._weights_file
+    here = Path.cwd()
     return found | _described(file.relative_to(here) if file and file.is_relative_to(here) else file, "weights.load")
 
 

@@ -44,7 +44,8 @@ def cards_of(world: World, timeout_s: float) -> list[Card]:
     Raises:
         UserError: if some ranks do not report in time.
     """
-    store, deadline_s = store_of(world), time.monotonic() + timeout_s
+    store = store_of(world)
+    deadline_s = time.monotonic() + timeout_s
     store.put("card 0", own_card(world))
     missing = list(range(world.size))
     while (missing := [rank for rank in missing if not store.has(f"card {rank}")]) and time.monotonic() < deadline_s:
@@ -73,9 +74,13 @@ class _Leader:
     def __init__(
         self, store: WorldStore, crew: Crew, cards: Sequence[Card], program: Program, monitor: Monitor
     ) -> None:
-        self._store, self._cards, self._num_ranks = store, cards, crew.num_workers
+        self._store = store
+        self._cards = cards
+        self._num_ranks = crew.num_workers
         self._job = Job.of(crew, program, [card.clock for card in cards])
-        self._monitor, self._counters, flag = monitor, StoreCounters(store), LeadingFlag(store)
+        self._monitor = monitor
+        self._counters = StoreCounters(store)
+        flag = LeadingFlag(store)
         self._observations: list[list[Observation]] = [[] for _ in cards]  # the snapshots of each rank
         self._line = StoreLine(store, 0, self._job, lambda seen: self._keep(0, spooled(seen, monitor.folder)), flag)
         self._pauses = Pauses(flag, self._counters, monitor, program.workers(crew.num_workers), crew.timeout_s)
@@ -87,7 +92,8 @@ class _Leader:
 
     def run(self) -> Execution:
         """Run until all ranks have finished or one has failed."""
-        threads, wait_s = torch.get_num_threads(), LOOK_S
+        threads = torch.get_num_threads()
+        wait_s = LOOK_S
         receiver = SnapshotReceiver(self._store, self._monitor.folder, self._keep, self._lose_snapshots)
         arguments = self._job, 0, self._line, self._store, lambda job: self._program
         thread = threading.Thread(target=work, args=arguments, name="rank 0", daemon=True)
@@ -157,7 +163,8 @@ class _Leader:
             return execution
         finished = [each for rank in messages for each in rank if isinstance(each, Finished)]
         assert len(finished) == self._num_ranks
-        start_s, shares = float(self._store.get("start")), shares_of(self._program, self._num_ranks)
+        start_s = float(self._store.get("start"))
+        shares = shares_of(self._program, self._num_ranks)
         conclude(execution, finished, start_s, shares, self._job.names, self._pauses.spans)
         execution.facts |= self._line.clock.facts()
         return execution
@@ -187,7 +194,8 @@ def dismiss(world: World, status: int) -> None:
     if world.size == 1:
         return
     with suppress(WorkerFailed, dist.DistError):  # the store is gone, and that failure has been reported
-        store, begin_s = store_of(world), time.monotonic()
+        store = store_of(world)
+        begin_s = time.monotonic()
         store.put("end", status)
         while store.add("left", 0) < world.size - 1:
             late = world.hosts_store and not all(store.has(f"card {rank}") for rank in range(1, world.size))

@@ -58,8 +58,11 @@ class StoreLine:
     def __init__(
         self, store: WorldStore, rank: int, job: Job, send_snapshot: Callable[[Observation], None], flag: PauseFlag
     ) -> None:
-        self.send_snapshot, self.flag = send_snapshot, flag
-        self._store, self._rank, self._num_ranks = store, rank, job.crew.num_workers
+        self.send_snapshot = send_snapshot
+        self.flag = flag
+        self._store = store
+        self._rank = rank
+        self._num_ranks = job.crew.num_workers
         self._arrived: Counter[str] = Counter()
         self.sent: list[Message] = []
         self.clock = WorldClock(store, rank, job.clocks)
@@ -95,8 +98,10 @@ class WorldPlace(RankPlace):
         super().__init__(
             rank, name, crew, line, StoreCounters(store), StoreLocks(store, rank, crew.timeout_s), line.flag
         )
-        self._clock, self._store = line.clock, store
-        self._send, self._sending = line.send_snapshot, Lock()
+        self._clock = line.clock
+        self._store = store
+        self._send = line.send_snapshot
+        self._sending = Lock()
         self.observed_s: list[float] = []  # the host times of this rank's snapshots, on its own clock
 
     @property
@@ -145,7 +150,8 @@ def work(job: Job, rank: int, line: StoreLine, store: WorldStore, own: Callable[
 
 
 def _work(job: Job, program: Program, rank: int, line: StoreLine, store: WorldStore) -> None:
-    hook, crew = sys.excepthook, job.crew
+    hook = sys.excepthook
+    crew = job.crew
     pin(crew.cpus[rank])  # pins only this thread
     torch.set_num_threads(crew.intra_op_threads)
     place = WorldPlace(rank, job.names[rank], crew, line, store)

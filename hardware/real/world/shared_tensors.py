@@ -15,7 +15,9 @@ from harness.errors import UserError, require
 
 def share(store: WorldStore, rank: int, name: str, tensor: torch.Tensor, barrier: Callable[[], None]) -> torch.Tensor:
     """Return a tensor in host memory that all ranks share, with the values of rank 0's tensor."""
-    key, kind, size_bytes = f"shared {name}", (tuple(tensor.shape), tensor.dtype), max(tensor.nbytes, 1)
+    key = f"shared {name}"
+    kind = (tuple(tensor.shape), tensor.dtype)
+    size_bytes = max(tensor.nbytes, 1)
     if rank == 0:
         with closing(Segment(size_bytes)) as segment:
             common = tensor_over(segment.map(), *kind).copy_(tensor.detach())

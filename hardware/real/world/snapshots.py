@@ -32,7 +32,9 @@ class SnapshotSender:
     """Sends the snapshots of one rank other than 0."""
 
     def __init__(self, store: WorldStore, rank: int) -> None:
-        self._store, self._rank, self._packer = store, rank, Packer()
+        self._store = store
+        self._rank = rank
+        self._packer = Packer()
 
     def send(self, observation: Observation) -> None:
         """Send a snapshot. The call waits for rank 0 only if the snapshot has many chunks."""
@@ -70,7 +72,10 @@ class SnapshotReceiver:
         keep: Callable[[int, Observation], None],
         fail: Callable[[Exception], None],
     ) -> None:
-        self._store, self._folder, self._keep, self._fail = store, folder, keep, fail
+        self._store = store
+        self._folder = folder
+        self._keep = keep
+        self._fail = fail
         self._thread = threading.Thread(target=self._receive, name="snapshots", daemon=True)
         self._thread.start()
 
@@ -86,7 +91,8 @@ class SnapshotReceiver:
             for key in map("snapshot {}".format, count()):
                 if (message := self._store.take(key)) is None:
                     return
-                (rank, packed, layouts), chunks = message, self._chunks(key)
+                rank, packed, layouts = message
+                chunks = self._chunks(key)
                 files = [self._write(chunks, *layout) for layout in layouts]
                 self._keep(rank, unpackers[rank].unpack(packed, files))
                 self._store.put(f"{key} done", None)
@@ -109,7 +115,8 @@ class LeadingFlag(PauseFlag):
 
     def __init__(self, store: WorldStore) -> None:
         super().__init__()
-        self._store, self._number = store, 0
+        self._store = store
+        self._number = 0
 
     @override
     def raise_(self) -> None:

@@ -23,7 +23,9 @@ def agreed_start(store: dist.Store, rank: int, size: int, timeout_s: float) -> i
         store.wait([key], timedelta(seconds=timeout_s))
         store.add(f"heard {(start := int(store.get(key)))} {rank}", 1)
         return start
-    start, waiting, deadline_s = store.add("starts", 1), [*range(1, size)], time.monotonic() + timeout_s
+    start = store.add("starts", 1)
+    waiting = [*range(1, size)]
+    deadline_s = time.monotonic() + timeout_s
     while waiting and time.monotonic() < deadline_s:
         for other in waiting:  # a rank's last request may be from an earlier start, whose answer nobody awaits
             store.set(f"answer {other} {store.add(f'questions {other}', 0)}", str(start))

@@ -13,7 +13,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-TORCHRUN, SRUN = "torchrun", "srun"
+TORCHRUN = "torchrun"
+SRUN = "srun"
 LOOPBACK = "127.0.0.1"
 FIRST_PORT, PORTS = 20_000, 10_000  # below the kernel's range of ephemeral ports
 
@@ -79,7 +80,8 @@ def explain_end(environment: Mapping[str, str], reason: str) -> None:
 
 
 def _of_torchrun(environment: Mapping[str, str]) -> World:
-    rank, is_in_agent = int(environment["RANK"]), environment.get("TORCHELASTIC_USE_AGENT_STORE") == "True"
+    rank = int(environment["RANK"])
+    is_in_agent = environment.get("TORCHELASTIC_USE_AGENT_STORE") == "True"
     here = environment.get("LOCAL_WORLD_SIZE")
     return World(
         launcher=TORCHRUN,
@@ -100,7 +102,8 @@ def _of_srun(environment: Mapping[str, str]) -> World:
         """Return a variable of the Slurm step, or else of the job; a step may be smaller than its job."""
         return environment.get(f"SLURM_STEP_{name}") or environment.get(f"SLURM_{name}") or default
 
-    rank, job = int(environment["SLURM_PROCID"]), int(environment.get("SLURM_JOB_ID", 0))
+    rank = int(environment["SLURM_PROCID"])
+    job = int(environment.get("SLURM_JOB_ID", 0))
     nodes = of_step("NODELIST", "localhost")
     number = 100 * job + int(environment.get("SLURM_STEP_ID", 0))
     return World(

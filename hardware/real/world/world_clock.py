@@ -36,7 +36,8 @@ class WorldClock:
     """
 
     def __init__(self, store: WorldStore, rank: int, clocks: Sequence[str]) -> None:
-        self._store, self._rank = store, rank
+        self._store = store
+        self._rank = rank
         own, *foreign = together(clocks)
         self._askers = [ranks[0] for ranks in foreign]
         self._asker = next((ranks[0] for ranks in foreign if rank in ranks), None)

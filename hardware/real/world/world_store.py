@@ -87,7 +87,8 @@ class WorldStore:
 
     def take(self, key: str) -> Any:
         """Wait until a key has a value, then return the value and delete the key."""
-        value, number = self.get(key), 1
+        value = self.get(key)
+        number = 1
         self._mine.delete_key(key)
         while self._mine.delete_key(f"{key}/{number}"):
             number += 1
@@ -162,7 +163,8 @@ def store_of(world: World) -> WorldStore:
 
 def _wait_for(address: str, port: int) -> None:
     """Wait until the store listens. Torch's own wait would end with pages of C++ frames."""
-    deadline_s, wait_s = time.monotonic() + JOIN_S, KNOCK_S
+    deadline_s = time.monotonic() + JOIN_S
+    wait_s = KNOCK_S
     while time.monotonic() < deadline_s:
         with suppress(OSError), socket.create_connection((address, port), min(JOIN_S, 10.0)) as knock:
             if knock.getsockname() != knock.getpeername():  # TCP may connect a socket to itself
@@ -208,7 +210,9 @@ class StoreLocks:
     """
 
     def __init__(self, store: WorldStore, rank: int, timeout_s: float) -> None:
-        self._store, self._rank, self._timeout_s = store, rank, timeout_s
+        self._store = store
+        self._rank = rank
+        self._timeout_s = timeout_s
 
     def try_acquire(self, name: str) -> bool:
         """Take the lock if it is free; return whether it was taken."""
@@ -220,7 +224,8 @@ class StoreLocks:
         Raises:
             WorkerFailed: if the wait exceeds the timeout.
         """
-        deadline_s, wait_s = time.perf_counter() + self._timeout_s, FIRST_WAIT_S
+        deadline_s = time.perf_counter() + self._timeout_s
+        wait_s = FIRST_WAIT_S
         while not self.try_acquire(name):
             if time.perf_counter() > deadline_s:
                 limit = f"hardware.timeout_s={self._timeout_s:g}"

@@ -46,11 +46,17 @@ class Exchange:
     """
 
     def __init__(self, ranks: Sequence[int], carry: "Carry", is_permutation: bool = False) -> None:
-        self.ranks, self._carry, self.is_permutation = ranks, carry, is_permutation
-        self.valued, self.began_s, self.number = Signal(), float("inf"), -1
-        self.has_values, self.is_made_up = True, False
+        self.ranks = ranks
+        self._carry = carry
+        self.is_permutation = is_permutation
+        self.valued = Signal()
+        self.began_s = float("inf")
+        self.number = -1
+        self.has_values = True
+        self.is_made_up = False
         self.parts: list[Part | None] = [None] * len(ranks)
-        self._missing, self._last_s = len(ranks), 0.0
+        self._missing = len(ranks)
+        self._last_s = 0.0
 
     def arrived(self, at_s: float) -> None:
         """Count a rank that has arrived at `at_s`."""
@@ -132,15 +138,21 @@ class Part:
         gives: bool = False,
         peer: int | None = None,
     ) -> None:
-        self.name, self.size_bytes = name, size_bytes
-        self.description, self.lane, self.exchange, self.gives = description, lane, exchange, gives
+        self.name = name
+        self.size_bytes = size_bytes
+        self.description = description
+        self.lane = lane
+        self.exchange = exchange
+        self.gives = gives
         self.valued = Signal() if exchange is None else exchange.valued
         self.ended = Signal()
         self.joins = self.buffered = False
         self.route: Route = "plain"
         self.arrived_s = float("inf")
         self.threads: GlooThreads | None = None
-        self._why, self._breaks, self.peer = why, breaks, peer
+        self._why = why
+        self._breaks = breaks
+        self.peer = peer
 
     def waited_for(self) -> str:
         """Describe this part and why it has not ended, for the error message of a rank that waits for it."""

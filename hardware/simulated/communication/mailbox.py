@@ -30,10 +30,12 @@ class Mailbox:
     """
 
     def __init__(self, fabric: "Fabric", ranks: Sequence[int]) -> None:
-        self._fabric, self._ranks = fabric, ranks
+        self._fabric = fabric
+        self._ranks = ranks
         self._sends = defaultdict[int | None, list[Post]](list)  # keyed by the receiver, like the receives
         self._receives = defaultdict[int | None, list[Post]](list)
-        self._joined, self._connected = set[int](), Signal()
+        self._joined = set[int]()
+        self._connected = Signal()
         self._carry = lru_cache(4096)(self._new_carry)  # programs send equal messages again and again
 
     def join(self, rank: int) -> None:
@@ -88,14 +90,16 @@ class Mailbox:
         return self._fabric.carry("message", size_bytes, 0, None, np.array([source, target]), begins, through_host)
 
     def _match(self, post: Post) -> None:
-        route, (own, others) = post.part.route, self._queues(post)
+        route = post.part.route
+        own, others = self._queues(post)
         opposite = next((other for other in others if post.matches(other) and other.part.route == route), None)
         if opposite is None:
             own.append(post)
             return
         others.remove(opposite)
         sender, receiver = (post, opposite) if post.sends else (opposite, post)
-        source, target = self._ranks[sender.rank], self._ranks[receiver.rank]
+        source = self._ranks[sender.rank]
+        target = self._ranks[receiver.rank]
         if not self._fits(sender.tensor, receiver.tensor, route):
             one, other = map(self._fabric.engine.named, (source, target))
             raise WorkerFailed(

@@ -16,7 +16,8 @@ class PlanCache:
     """The plans of one run's collectives and messages."""
 
     def __init__(self, network: Network, num_ranks: int) -> None:
-        self._hosts, self._sites = network.hosts(num_ranks), network.sites(num_ranks)
+        self._hosts = network.hosts(num_ranks)
+        self._sites = network.sites(num_ranks)
         self._window_bytes = network.site_window_bytes
         self._plans: dict[Hashable, Plan] = {}
         self._plans_bytes = 0
@@ -38,7 +39,8 @@ class PlanCache:
             if self._plans_bytes > _KEPT_BYTES:
                 self._plans.clear()
                 self._plans_bytes = 0
-            hosts, sites = self._hosts[devices], self._sites[devices]
+            hosts = self._hosts[devices]
+            sites = self._sites[devices]
             if isinstance(parts, tuple):
                 parts = payload_bytes * np.eye(len(parts))[[*parts]]
             if parts is None and np.ptp(sites):

@@ -34,7 +34,8 @@ class SlowStart:
         """
         total_s = 0.0
         for step, times in plan.rounds:
-            sources, destinations = devices[step.sources], devices[step.destinations]
+            sources = devices[step.sources]
+            destinations = devices[step.destinations]
             under_way = min(plan.depth, times) * step.payload_bytes
             route = self._wires.route(sources, destinations)
             round_trip_s = 2 * (np.where(route >= 0, self._wires.latency_s[route], 0.0).sum(1) + plan.overhead_s)
@@ -45,7 +46,9 @@ class SlowStart:
 
     def _waits_s(self, source: int, target: int, size_bytes: float, round_trip_s: float, rate: float) -> float:
         """Return how long a sender waits for acknowledgements while its window grows, and keep the larger window."""
-        window, left_bytes, waits_s = self._windows[source, target], size_bytes, 0.0
+        window = self._windows[source, target]
+        left_bytes = size_bytes
+        waits_s = 0.0
         while source != target and window < min(left_bytes, rate * round_trip_s):
             waits_s += round_trip_s - window / rate
             left_bytes -= window

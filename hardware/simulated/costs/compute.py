@@ -219,7 +219,8 @@ class Roofline(Compute):
             reached = self.flops_per_s.get(dtype, 0.0)
             rule = f"must be no less than hardware.compute.flops_per_s.{dtype}={reached:.4g}"
             require(peak >= reached, f"hardware.compute.peak_flops_per_s.{dtype}", rule, peak)
-        precision, rule = self.matmul_precision, f"must be null or one of {', '.join(self.flops_per_s)}"
+        precision = self.matmul_precision
+        rule = f"must be null or one of {', '.join(self.flops_per_s)}"
         require(precision in (None, *self.flops_per_s), "hardware.compute.matmul_precision", rule, precision)
         rule = f"must be >= -{self.operator_overhead_s:g}: a backward operator cannot take negative time"
         launch_s = self.operator_overhead_s + self.backward_overhead_s
@@ -285,7 +286,8 @@ class Roofline(Compute):
         moved = nbytes(stored) + (sum(map(distinct_bytes, loaded.values())) if self.streams else nbytes(loaded))
         if name in PICK:
             moved += min(nbytes(stored), nbytes(tensors(inputs[:1])))
-        move_s, product = moved / self._bytes_per_s(moved), counted(operator)
+        move_s = moved / self._bytes_per_s(moved)
+        product = counted(operator)
         extra_s = self.kernel_latency_s + moved * self.operator_byte_s.get(name, 0.0)
         if self.operator_row_s and (row_s := self.operator_row_s.get(rows.kind(operator))):
             extra_s += row_s * rows.count(operator, inputs, output)
@@ -305,7 +307,8 @@ class Roofline(Compute):
 
     def _product_s(self, operator: Any, inputs: tuple, options: Mapping, output: Any, dtype: torch.dtype) -> float:
         """Return the seconds in which a matmul, a convolution or attention with a result of this dtype computes."""
-        product, name = operator.overloadpacket, operator.overloadpacket.__name__
+        product = operator.overloadpacket
+        name = operator.overloadpacket.__name__
         first = first_matrix(name)
         reached = self.reached(dtype if first is None else inputs[first].dtype, product)
         reached *= self.operator_efficiency.get(name, 1.0)

@@ -60,7 +60,11 @@ class Meter(Operators):
         made: "Made | None",
     ) -> None:
         super().__init__()
-        self._roofline, self._charge, self._read, self._free, self._made = roofline, charge, read, free, made
+        self._roofline = roofline
+        self._charge = charge
+        self._read = read
+        self._free = free
+        self._made = made
         self.unpriced = Counter[str]()
         self.steps = StepCounters()
         self._last_pass = -1  # torch's number of the last backward pass that was charged: numbers increase
@@ -134,7 +138,8 @@ class Meter(Operators):
         return Price(operator, self._roofline.operator_s(operator, inputs, options, output), unpriced)
 
     def _launch_s(self, operator: Any) -> float:
-        roofline, backward_pass = self._roofline, torch._C._current_graph_task_id()
+        roofline = self._roofline
+        backward_pass = torch._C._current_graph_task_id()
         launch_s = roofline.operator_overhead_s
         if backward_pass != -1:
             launch_s += roofline.backward_overhead_s

@@ -60,10 +60,12 @@ class ExchangeTimedOut(ExchangeFailed):
     """
 
     def __init__(self, part: Part, timeout_s: float, by_s: float) -> None:
-        why, waited = part.why(by_s), f"it timed out after {timeout_s:g} virtual s of waiting for {part.description}"
+        why = part.why(by_s)
+        waited = f"it timed out after {timeout_s:g} virtual s of waiting for {part.description}"
         words = f"Timed out waiting {timeout_s * 1e3:.0f}ms of virtual time for {part.description}"
         super().__init__(f"{words}: {why}" if why else words)
-        self._sentence, self.missing = f"{why}; {waited}" if why else waited, part.missing(by_s)
+        self._sentence = f"{why}; {waited}" if why else waited
+        self.missing = part.missing(by_s)
 
 
 class ConnectionLost(ExchangeFailed):
@@ -76,7 +78,8 @@ class ConnectionLost(ExchangeFailed):
     """
 
     def __init__(self, part: Part, by_s: float, origin_s: float = 0.0) -> None:
-        why, self.missing = part.why(by_s), part.missing(by_s)
+        why = part.why(by_s)
+        self.missing = part.missing(by_s)
         run_s = by_s - origin_s
         super().__init__(f"Connection closed by peer at {run_s:.6g} s of virtual time, in {part.description}: {why}")
         self._sentence = f"{why}; it lost the connection at {run_s:.6g} s, in {part.description}"
@@ -95,7 +98,8 @@ class Device(ABC):
     streams: ClassVar[bool]
 
     def __init__(self, engine: Engine) -> None:
-        self.account, self.futures = Account(), Outstanding(engine)
+        self.account = Account()
+        self.futures = Outstanding(engine)
         self.memory = DeviceMemory()
         self._engine = engine
 
@@ -231,7 +235,9 @@ class HostDevice(Processor[Part], Device):
             offers: how often the worker must yield. A receive from any rank first needs the core for the sender's
                 notice.
         """
-        current, worker, enough = self._engine.current, self._engine.current.beside, self._offers + offers
+        current = self._engine.current
+        worker = self._engine.current.beside
+        enough = self._offers + offers
         while (
             worker and not worker.finished and self._offers < enough and current.local_s < min(until_s, worker.local_s)
         ):
@@ -261,8 +267,12 @@ class ExchangeWork(dist.Work):
         block: Callable[[float], None],
     ) -> None:
         super().__init__()
-        self._device, self._part, self._tensors, self._source = device, part, tensors, source
-        self._timeout_s, self._block = timeout_s, block
+        self._device = device
+        self._part = part
+        self._tensors = tensors
+        self._source = source
+        self._timeout_s = timeout_s
+        self._block = block
         self._future: ExchangeFuture | None = None
         self._over = False
 

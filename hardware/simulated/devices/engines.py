@@ -53,7 +53,8 @@ class CopyEngine:
     """
 
     def __init__(self, copying: Intervals) -> None:
-        self._copying, self._end_s = copying, 0.0
+        self._copying = copying
+        self._end_s = 0.0
 
     def run(self, seconds: float, issued_s: float, stream: Queue) -> None:
         """Simulate a copy as the next work of a stream."""

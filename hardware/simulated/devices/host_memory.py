@@ -16,7 +16,9 @@ class SimulatedHostMemory(HostMemory):
     """
 
     def __init__(self, engine: Engine, device: StreamDevice, bytes_per_s: float) -> None:
-        self._engine, self._device, self._bytes_per_s = engine, device, bytes_per_s
+        self._engine = engine
+        self._device = device
+        self._bytes_per_s = bytes_per_s
 
     @override
     def read(self, local: torch.Tensor, shared: torch.Tensor) -> None:

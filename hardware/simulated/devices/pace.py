@@ -56,12 +56,15 @@ class Pace:
         if self.is_even:
             return seconds
         left_s = seconds * self._factor * (1.0 if self._jitter is None else self._jitter.mean(parts))
-        now_s, index = at_s, bisect_right(self._from_s, at_s)
+        now_s = at_s
+        index = bisect_right(self._from_s, at_s)
         for until_s in self._from_s[index:]:
             possible_s = (until_s - now_s) / self._factors[index]
             if possible_s >= left_s:
                 break
-            left_s, now_s, index = left_s - possible_s, until_s, index + 1
+            left_s = left_s - possible_s
+            now_s = until_s
+            index = index + 1
         return now_s - at_s + left_s * self._factors[index]
 
     def factor(self, at_s: float) -> float:
@@ -74,7 +77,8 @@ class _Factors:
     """Random factors, drawn in blocks."""
 
     def __init__(self, draw: Callable[[np.random.Generator, int], np.ndarray], generator: np.random.Generator) -> None:
-        self._draw, self._generator = draw, generator
+        self._draw = draw
+        self._generator = generator
         self._block: list[float] = []
 
     def mean(self, count: int) -> float:

@@ -40,13 +40,16 @@ class Processor(ABC, Generic[PartT]):
     streams: ClassVar[bool] = False
 
     def __init__(self, timekeeper: Timekeeper, pace: Pace, core: SharedCore) -> None:
-        self._timekeeper, self._pace, self._core = timekeeper, pace, core
+        self._timekeeper = timekeeper
+        self._pace = pace
+        self._core = core
         # the compute time since the last exchange, and since the last collective
         self._since_exchange_s = self._since_collective_s = 0.0
 
     def charge(self, launch_s: float, run_s: float) -> None:
         """Charge a computation to the current activity."""
-        activity, seconds = self._timekeeper.current, launch_s + run_s
+        activity = self._timekeeper.current
+        seconds = launch_s + run_s
         if activity.uncharged:
             return
         if self._pace.is_even and activity.beside is None:  # a shortcut for `_occupy`, with fewer calls per operator
@@ -101,7 +104,8 @@ class Processor(ABC, Generic[PartT]):
     def _occupy(self, seconds: float) -> None:
         """Let the current activity use the core. A background activity delays its worker if that is computing."""
         activity = self._timekeeper.current
-        begin_s, worker = activity.local_s, activity.beside
+        begin_s = activity.local_s
+        worker = activity.beside
         activity.charge(self._pace.stretch(seconds, begin_s))
         self._record(begin_s, activity.local_s)
         if worker is not None and self._core.slice_s and not worker.finished and worker.local_s >= begin_s:

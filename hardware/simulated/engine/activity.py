@@ -40,12 +40,14 @@ class Signal:
     __slots__ = ("_followers", "at_s", "happened")
 
     def __init__(self) -> None:
-        self.happened, self.at_s = False, float("inf")
+        self.happened = False
+        self.at_s = float("inf")
         self._followers: list[Callable[[], None]] = []
 
     def happen(self, at_s: float) -> None:
         """Let the signal happen, and call the actions that were given to `then`, in their order."""
-        self.happened, self.at_s = True, at_s
+        self.happened = True
+        self.at_s = at_s
         followers, self._followers = self._followers, []
         for action in followers:
             action()
@@ -71,7 +73,10 @@ class Activity:
     """
 
     def __init__(self, rank: int, name: str, body: Callable[[], None], start_s: float) -> None:
-        self.rank, self.name, self.body, self.local_s = rank, name, body, start_s
+        self.rank = rank
+        self.name = name
+        self.body = body
+        self.local_s = start_s
         self.waits_for: Reason = "its start"
         self.finished = False
         self.dies_s = self.alarm_s = float("inf")

@@ -24,7 +24,8 @@ class Meeting:
     def meet(self, rank: int, num_workers: int) -> None:
         """Wait until all workers, ranks 0 to `num_workers` - 1, have called this method."""
         self._engine.sync()
-        here, all_here = self._here, self._all_here
+        here = self._here
+        all_here = self._all_here
         here.append(rank)
         if len(here) == num_workers:
             self._here, self._all_here = [], Signal()
@@ -58,7 +59,8 @@ class Locks:
     """
 
     def __init__(self, engine: Engine, transfer_s: Callable[[int, int], float]) -> None:
-        self._engine, self._transfer_s = engine, transfer_s
+        self._engine = engine
+        self._transfer_s = transfer_s
         self._locks: dict[str, _Lock] = {}
         # each activity's time of its last acquisition, and the number of acquisitions at that time
         self._takes: dict[Activity, tuple[float, int]] = {}

@@ -23,7 +23,8 @@ def death_metrics(machine: Machine, budget_samples: int) -> dict[str, Any]:
 
 def look_at_the_end(execution: Execution, machine: Machine, workers: Sequence[Worker]) -> None:
     """Take a final snapshot of the shared model if ranks have died before the last evaluation point."""
-    samples, updates = machine.counters["samples"], machine.counters["updates"]
+    samples = machine.counters["samples"]
+    updates = machine.counters["updates"]
     models = (worker._last_observed() for worker in workers)
     model = next((each for each in models if each is not None), None)
     if model is not None and samples > max((seen.samples for seen in execution.observations), default=0):

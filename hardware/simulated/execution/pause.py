@@ -17,7 +17,8 @@ class Pause:
     """
 
     def __init__(self) -> None:
-        self.is_wanted, self.total_s = False, 0.0
+        self.is_wanted = False
+        self.total_s = 0.0
         self._has_stopped = False
         self._changed = threading.Condition()
 

@@ -38,7 +38,8 @@ class Simulation:
     def __init__(
         self, machine: Machine, paces: Mapping[int, Pace], seed: int, accelerator: type[StreamDevice] = StreamDevice
     ) -> None:
-        self.machine, self.paces = machine, paces
+        self.machine = machine
+        self.paces = paces
         self.places = [
             SimulatedPlace(machine, rank, _device(machine, rank, pace, accelerator)) for rank, pace in paces.items()
         ]
@@ -143,7 +144,8 @@ class Simulation:
 
 
 def _device(machine: Machine, rank: int, pace: Pace, accelerator: type[StreamDevice]) -> Device:
-    protocol, compute = machine.fabric.protocol, machine.compute_of(rank)
+    protocol = machine.fabric.protocol
+    compute = machine.compute_of(rank)
     if compute.streams:
         share = protocol.device_share if isinstance(protocol, Nccl) else 0.0
         device = accelerator(machine.engine, pace, compute.launch_s, share)

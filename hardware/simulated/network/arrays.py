@@ -86,7 +86,8 @@ def idle(network: Network, names: list[str], bandwidth: np.ndarray) -> State:
         if name in index:
             taken[index[name]] = rate
     links = np.zeros(len(names), LINK)
-    links["capacity"], links["head"] = bandwidth - taken, -1
+    links["capacity"] = bandwidth - taken
+    links["head"] = -1
     changes = sorted(
         (time_s, index[name], max(0.0, bandwidth[index[name]] * factor - taken[index[name]]))
         for name, factors in network.changes.items()
@@ -131,7 +132,8 @@ def longer(array: np.ndarray) -> np.ndarray:
 
 def more_transfers(s: State) -> State:
     """Return the state with room for twice as many transfers."""
-    size, free = len(s.transfers), longer(s.free)
+    size = len(s.transfers)
+    free = longer(s.free)
     count = s.counts[FREE]
     free[count : count + size] = np.arange(size, 2 * size)
     s.counts[FREE] += size
@@ -182,7 +184,8 @@ class Appended:
     def append(self, s: State, **rows: np.ndarray) -> State:
         """Append rows to the arrays of the given names and return the state."""
         for name, values in rows.items():
-            begin, array = self.used[name], getattr(s, name)
+            begin = self.used[name]
+            array = getattr(s, name)
             self.used[name] = end = begin + len(values)
             if end > len(array):
                 while end > len(array):
@@ -206,7 +209,8 @@ def moved(s: State, begins: np.ndarray, shifts: np.ndarray) -> None:
 
 @inlined
 def _before(s, a, b):
-    one, other = s.transfers[a], s.transfers[b]
+    one = s.transfers[a]
+    other = s.transfers[b]
     return one.key < other.key or (one.key == other.key and one.sequence < other.sequence)
 
 

@@ -40,7 +40,9 @@ def _beginning(ring: list[int], root: int) -> list[int]:
 
 
 def _along(chains: list[list[int]], payload_bytes: float, slices: int, in_flight: int) -> Plan:
-    num_ranks, size, depth = len(chains[0]), payload_bytes / slices, min(in_flight, slices)
+    num_ranks = len(chains[0])
+    size = payload_bytes / slices
+    depth = min(in_flight, slices)
     rounds = []
     for hop in range(num_ranks - 1):
         if hop and depth > 1:

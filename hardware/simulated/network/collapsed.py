@@ -82,10 +82,15 @@ class CollapsedLinks:
     cannot_rotate = False
 
     def __init__(self, network: Network, engine: Engine, symmetry: Symmetry) -> None:
-        self._network, self._engine, self._env, self._symmetry = network, engine, engine.env, symmetry
-        self._hosts, self._sites = network.hosts(symmetry.num_ranks), network.sites(symmetry.num_ranks)
+        self._network = network
+        self._engine = engine
+        self._env = engine.env
+        self._symmetry = symmetry
+        self._hosts = network.hosts(symmetry.num_ranks)
+        self._sites = network.sites(symmetry.num_ranks)
         self._fine = self._across_hosts = keeping(symmetry, self._hosts, self._sites)
-        self._links, self._wires = Links(network, engine, symmetry.num_ranks), network.wires(symmetry.num_ranks)
+        self._links = Links(network, engine, symmetry.num_ranks)
+        self._wires = network.wires(symmetry.num_ranks)
         self._kinds = LinkKinds(self._wires, self._wires.bandwidth_bytes_per_s)
         self._prepared: dict[tuple[Plan, bytes], _Prepared] = {}
         self._active: dict[int, _Prepared] = {}
@@ -102,8 +107,10 @@ class CollapsedLinks:
 
     def begin_together(self) -> None:
         """Record that all ranks of each class are at the same time now, whatever happened before."""
-        self._leaders, self._spread_s = np.ones(self._symmetry.size, bool), 0.0
-        self._together_s, self._all_spreads_s = self._env.now, 0.0
+        self._leaders = np.ones(self._symmetry.size, bool)
+        self._spread_s = 0.0
+        self._together_s = self._env.now
+        self._all_spreads_s = 0.0
         self._colours = defaultdict[bytes, np.ndarray](partial(np.zeros, len(self._wires.names), bool))
 
     def carry(self, plan: Plan, devices: np.ndarray, ended: Ended) -> None:
@@ -138,7 +145,8 @@ class CollapsedLinks:
 
     def traffic(self) -> dict[str, Traffic]:
         """Return what each link has carried so far, by name; of links that are symmetric, only the first."""
-        first, rows = self._kinds.first, self._links.carried()[:, self._kinds.first] + self._carried
+        first = self._kinds.first
+        rows = self._links.carried()[:, self._kinds.first] + self._carried
         names = self._wires.names
         return {names[i]: Traffic(*rows[:, i].tolist()) for i in np.flatnonzero(first == np.arange(len(first)))}
 
@@ -290,9 +298,13 @@ class _Gathered:
         judge: Callable[[int, np.ndarray], None],
         number: int,
     ) -> None:
-        self._env, self._ended, self._judge, self._number = env, ended, judge, number
+        self._env = env
+        self._ended = ended
+        self._judge = judge
+        self._number = number
         self._begin_s = env.now
-        self._owners, self._left = prepared.owners, [*prepared.counts]
+        self._owners = prepared.owners
+        self._left = [*prepared.counts]
         self._taken_s = np.zeros(len(self._owners))
 
     def over(self, indices: np.ndarray, _: object = None) -> None:

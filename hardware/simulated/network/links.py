@@ -63,7 +63,9 @@ class Links:
     """
 
     def __init__(self, network: Network, engine: Engine, num_devices: int, shortcuts: bool = True) -> None:
-        self._engine, self._env, self._shortcuts = engine, engine.env, shortcuts
+        self._engine = engine
+        self._env = engine.env
+        self._shortcuts = shortcuts
         self._wires = network.wires(num_devices)
         self._state = arrays.idle(network, self._wires.names, self._wires.bandwidth_bytes_per_s)
         self._change_run_s = self._state.change_s.copy()
@@ -71,7 +73,8 @@ class Links:
         self._programs_bytes = 0
         self._lockstep: dict[Program, tuple[int, float | None]] = {}
         self._stored: dict[Program, tuple[int, int, int, int]] = {}
-        self._appended, self._kept_sends = arrays.Appended(), _KEPT_BYTES // arrays.SEND.itemsize
+        self._appended = arrays.Appended()
+        self._kept_sends = _KEPT_BYTES // arrays.SEND.itemsize
         self._jobs: dict[int, tuple[Program, Ended]] = {}
         self._free_jobs: list[int] = []  # a heap of unused job indices
         # free blocks of rank slots, by block size, which is a power of two
@@ -97,7 +100,8 @@ class Links:
 
     def begin(self, made: Program, ended: Ended) -> None:
         """Begin a program now; see `carry`."""
-        plan, begin_s = made.plan, self._env.now + made.plan.setup_s
+        plan = made.plan
+        begin_s = self._env.now + made.plan.setup_s
         if not len(made.sends):  # a group of one rank: the solver would wait for transfers that never arrive
             self._env.timeout(plan.setup_s).callbacks.append(lambda _: ended(np.arange(plan.num_ranks)))
             return
@@ -166,14 +170,16 @@ class Links:
         state = self._state
         if not len(state.change_s):
             return 0
-        before, passed = int(state.counts[arrays.CHANGE]), int(np.searchsorted(state.change_s, self._env.now, "right"))
+        before = int(state.counts[arrays.CHANGE])
+        passed = int(np.searchsorted(state.change_s, self._env.now, "right"))
         for change in range(before, passed):
             state.links["capacity"][state.change_link[change]] = state.change_capacity[change]
         state.counts[arrays.CHANGE] = passed
         return passed
 
     def _next_change_s(self) -> float:
-        passed, change_s = self._state.counts.item(arrays.CHANGE), self._state.change_s
+        passed = self._state.counts.item(arrays.CHANGE)
+        change_s = self._state.change_s
         return change_s.item(passed) if passed < len(change_s) else float("inf")
 
     def _solve_alone(self) -> None:
@@ -185,7 +191,8 @@ class Links:
 
     def _finish_alone(self, alone: _Alone) -> None:
         self._alone = None
-        made, links = alone.made, self._state.links
+        made = alone.made
+        links = self._state.links
         key = made, self._state.counts.item(arrays.CHANGE)
         if self._last_alone is None or self._last_alone[0] != key:  # most programs repeat one collective
             self._last_alone = key, [*_traffic_alone(made, links)]
@@ -234,15 +241,18 @@ class Links:
 
     def _collect(self) -> None:
         """Collect the ranks that have ended, by job."""
-        state, count = self._state, self._state.counts
+        state = self._state
+        count = self._state.counts
         slots = state.over[: count[arrays.OVER]]
         count[arrays.OVER] = 0
         by_job = defaultdict[int, list[int]](list)
         for owner, slot in sorted(zip(state.ranks["job"][slots].tolist(), slots.tolist(), strict=True)):
             by_job[owner].append(slot)
-        firsts, busy = state.jobs["first"], state.jobs["busy"]
+        firsts = state.jobs["first"]
+        busy = state.jobs["busy"]
         for owner, own_slots in by_job.items():
-            (made, ended), first = self._jobs[owner], firsts.item(owner)
+            made, ended = self._jobs[owner]
+            first = firsts.item(owner)
             busy[owner] = left = busy.item(owner) - len(own_slots)
             if left == 0:
                 del self._jobs[owner]
@@ -293,7 +303,8 @@ class Links:
     def _append(self, made: Program) -> None:
         used = self._appended.used
         self._stored[made] = used["offsets"], used["expect"], used["until"], used["routes"]
-        sends, offsets = made.sends.copy(), made.offsets.ravel() + used["sends"]
+        sends = made.sends.copy()
+        offsets = made.offsets.ravel() + used["sends"]
         sends["route"] += used["routes"]
         self._state = self._appended.append(
             arrays.more_hops(self._state, int(sends["hops"].max(initial=0))),
@@ -307,11 +318,13 @@ class Links:
     def _forget(self) -> None:
         """Drop all stored programs except those of the jobs in flight."""
         before, self._stored, self._appended = self._stored, {}, arrays.Appended()
-        begins, shifts = np.zeros((len(self._state.jobs), 3), np.int64), np.zeros(len(self._state.jobs), np.int64)
+        begins = np.zeros((len(self._state.jobs), 3), np.int64)
+        shifts = np.zeros(len(self._state.jobs), np.int64)
         for number, (made, _) in self._jobs.items():
             if made not in self._stored:
                 self._append(made)
-            begins[number], shifts[number] = self._stored[made][:3], self._stored[made][3] - before[made][3]
+            begins[number] = self._stored[made][:3]
+            shifts[number] = self._stored[made][3] - before[made][3]
         arrays.moved(self._state, begins, shifts)
         self._kept_sends = max(self._kept_sends, 2 * self._appended.used["sends"])
 
@@ -326,7 +339,8 @@ def _traffic_alone(made: Program, links: np.ndarray) -> Iterator[Carried]:
         sends = made.sends[made.offsets[index, 0] : made.offsets[index, -1]]
         used = np.repeat(np.arange(len(sends)), sends["hops"])
         begin = sends["route"][0]
-        over, wire_bytes = made.routes[begin : begin + len(used)], times * sends["wire_bytes"][used]
+        over = made.routes[begin : begin + len(used)]
+        wire_bytes = times * sends["wire_bytes"][used]
         yield "payload_bytes", over, times * sends["payload_bytes"][used]
         yield "wire_bytes", over, wire_bytes
         yield "busy_s", over, wire_bytes / _rate(links, sends, used, over)

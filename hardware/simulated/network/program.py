@@ -87,7 +87,8 @@ def lockstep_s(made: Program, capacity: np.ndarray) -> float | None:
     if len(set(paces)) != 1:
         return None
     ((tau, alpha),) = set(paces)
-    last, depth = made.num_steps - 1, made.plan.depth
+    last = made.num_steps - 1
+    depth = made.plan.depth
     if depth * tau >= tau + alpha:
         return last * tau + tau + alpha
     return last // depth * (tau + alpha) + last % depth * tau + tau + alpha
@@ -98,19 +99,23 @@ def _pace(made: Program, index: int, capacity: np.ndarray) -> tuple[float, float
 
     Return None unless all transfers take the same time and share no link.
     """
-    offsets, num_ranks = made.offsets[index], made.plan.num_ranks
+    offsets = made.offsets[index]
+    num_ranks = made.plan.num_ranks
     sends = made.sends[offsets[0] : offsets[-1]]
     if len(sends) != num_ranks or (np.diff(offsets) != 1).any() or (made.expect[index] != 2).any():
         return None
-    first, latency_s = sends["wire_bytes"][0], sends["latency_s"][0]
+    first = sends["wire_bytes"][0]
+    latency_s = sends["latency_s"][0]
     if (sends["wire_bytes"] != first).any() or (sends["latency_s"] != latency_s).any():
         return None
-    begin, end = int(sends["route"][0]), int(sends["route"][-1] + sends["hops"][-1])
+    begin = int(sends["route"][0])
+    end = int(sends["route"][-1] + sends["hops"][-1])
     if (capacity[made.routes[begin:end]] <= 0).any():
         return None
     if first == 0 or sends["hops"].max() == 0:
         return 0.0, float(latency_s)
-    links, hops = made.routes[begin:end], sends["hops"]
+    links = made.routes[begin:end]
+    hops = sends["hops"]
     if hops.min() == 0 or np.bincount(links).max() > 1:
         return None
     rate = np.minimum(np.minimum.reduceat(capacity[links], sends["route"] - begin), sends["most"])
@@ -122,7 +127,8 @@ def _pace(made: Program, index: int, capacity: np.ndarray) -> tuple[float, float
 def _sends(step: Step, plan: Plan, devices: np.ndarray, wires: Wires) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return a step's transfers sorted by source, their concatenated routes, and the number that each rank sends."""
     order = np.argsort(step.sources, kind="stable")
-    sources, destinations = step.sources[order], step.destinations[order]
+    sources = step.sources[order]
+    destinations = step.destinations[order]
     route = wires.route(devices[sources], devices[destinations])
     route[devices[sources] == devices[destinations]] = -1
     used = route >= 0

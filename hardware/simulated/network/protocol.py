@@ -340,7 +340,8 @@ class Nccl(Protocol):
     def _network_ramp_s(self, kind: str, hosts: np.ndarray, payload_bytes: float) -> float:
         if kind == "message" or (hosts == hosts[0]).all():
             return 0.0
-        passes, share = 2 if kind == "all_reduce" else 1, min(1.0, payload_bytes / self.network_ramp_bytes)
+        passes = 2 if kind == "all_reduce" else 1
+        share = min(1.0, payload_bytes / self.network_ramp_bytes)
         return passes * share * log2(len(hosts)) * self.network_ramp_s
 
     def _is_inside(self, hosts: np.ndarray) -> bool:

@@ -44,7 +44,8 @@ class LinkKinds:
     def __init__(self, wires: Wires, capacity: np.ndarray) -> None:
         self.first = np.arange(len(capacity))
         self._used = np.zeros(len(capacity), bool)
-        self._wires, self._capacity = wires, capacity
+        self._wires = wires
+        self._capacity = capacity
 
     def join(self, together: np.ndarray) -> bool:
         """Record that links are of one kind; kinds that are in use do not change.
@@ -56,7 +57,8 @@ class LinkKinds:
             whether the links could be joined, which requires equal capacity and latency within each kind.
         """
         rows = np.repeat(np.arange(len(together)), together.shape[1])
-        links, first = together.ravel(), self.first.copy()
+        links = together.ravel()
+        first = self.first.copy()
         while True:
             least = np.full(len(together), len(first))
             np.minimum.at(least, rows, first[links])
@@ -118,7 +120,8 @@ class _Transfers:
     @staticmethod
     def of(step: Step, plan: Plan, siblings: np.ndarray, symmetry: Symmetry, wires: Wires) -> "_Transfers | None":
         """Return the transfers of all sibling groups; None if a translation maps a transfer to one that is missing."""
-        sources, destinations = siblings[:, step.sources].ravel(), siblings[:, step.destinations].ravel()
+        sources = siblings[:, step.sources].ravel()
+        destinations = siblings[:, step.destinations].ravel()
         payload_bytes = np.tile(step.payload_bytes, len(siblings))
         elements = symmetry.elements[sources]
         back = symmetry.moved_back(destinations, elements)
@@ -135,7 +138,8 @@ class _Transfers:
         route[sources == destinations] = -1
         routed_s = np.where(route >= 0, wires.latency_s[route], 0.0).sum(1)
         latency_s = plan.latencies_s(step, routed_s.reshape(len(siblings), -1)).ravel()
-        routes, latency_s = route[order], latency_s[order]
+        routes = route[order]
+        latency_s = latency_s[order]
         if ((routes < 0) != (routes[:, :1] < 0)).any() or (latency_s != latency_s[:, :1]).any():
             return None
         most = plan.most_bytes_per_s(payload_bytes, routed_s)
@@ -194,8 +198,11 @@ class _Table:
 
 
 def _assembled(plan: Plan, ranks: np.ndarray, tables: list[_Table]) -> Quotient:
-    num_ranks, rounds = len(ranks), []
-    expect, offsets, sends = [], [], [np.zeros(0, arrays.SEND)]
+    num_ranks = len(ranks)
+    rounds = []
+    expect = []
+    offsets = []
+    sends = [np.zeros(0, arrays.SEND)]
     begin = 0
     for table, (_, times) in zip(tables, plan.rounds, strict=True):
         destinations = table.sends["destination"]

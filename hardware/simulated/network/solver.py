@@ -79,7 +79,8 @@ def start(state, job, at_s):
             s.window[slot, step] = 0
     t = _take(s)
     transfer = s.transfers[t]
-    transfer.kind, transfer.source = STARTS, job
+    transfer.kind = STARTS
+    transfer.source = job
     transfer.key = at_s
     push(s, t)
 
@@ -171,7 +172,8 @@ def _issue(s, slot):
         while rank.step >= s.until[job.until + rank.round]:
             rank.round += 1
         row = job.offsets + rank.round * (job.ranks + 1) + slot - job.first
-        first, last = s.offsets[row], s.offsets[row + 1]
+        first = s.offsets[row]
+        last = s.offsets[row + 1]
         if last - first > s.counts[FREE]:
             return FEW_TRANSFERS
         for send in range(first, last):
@@ -196,7 +198,8 @@ def _wait_for(s, slot, other):
     """Take rank `slot` off the stack until the prefix of rank `other` has moved."""
     rank = s.ranks[slot]
     if not rank.waits:
-        rank.waits, rank.next_waiter = 1, s.ranks[other].first_waiter
+        rank.waits = 1
+        rank.next_waiter = s.ranks[other].first_waiter
         s.ranks[other].first_waiter = slot + 1  # 0: none
     rank.queued = 0
     s.counts[READY] -= 1
@@ -204,20 +207,29 @@ def _wait_for(s, slot, other):
 
 @inlined
 def _begin(s, slot, index):
-    send, t, rank = s.sends[index], _take(s), s.ranks[slot]
+    send = s.sends[index]
+    t = _take(s)
+    rank = s.ranks[slot]
     transfer = s.transfers[t]
-    transfer.source, transfer.step = slot, rank.step
+    transfer.source = slot
+    transfer.step = rank.step
     transfer.destination = s.jobs[rank.job].first + send.destination
-    transfer.latency_s, transfer.most = send.latency_s, send.most
-    transfer.route, transfer.hops = send.route, send.hops
+    transfer.latency_s = send.latency_s
+    transfer.most = send.most
+    transfer.route = send.route
+    transfer.hops = send.hops
     if send.hops > 0 and (send.wire_bytes > 0 or _is_broken(s, send)):
-        transfer.kind, transfer.key = FLOWS, np.inf
-        transfer.left_bytes, transfer.rate, transfer.since_s = send.wire_bytes, 0.0, s.clock[0]
+        transfer.kind = FLOWS
+        transfer.key = np.inf
+        transfer.left_bytes = send.wire_bytes
+        transfer.rate = 0.0
+        transfer.since_s = s.clock[0]
         rank.sending += 1
         s.counts[LIMITED] += transfer.most < np.inf
         _attach(s, t, send)
     else:
-        transfer.kind, transfer.key = TRAVELS, s.clock[0] + send.latency_s
+        transfer.kind = TRAVELS
+        transfer.key = s.clock[0] + send.latency_s
     push(s, t)
 
 
@@ -236,7 +248,8 @@ def _attach(s, t, send):
     for hop in range(send.hops):
         index = s.routes[send.route + hop]
         link = s.links[index]
-        s.nodes[t, hop, 0], s.nodes[t, hop, 1] = link.head, -1
+        s.nodes[t, hop, 0] = link.head
+        s.nodes[t, hop, 1] = -1
         if link.head >= 0:
             s.nodes[link.head // hops, link.head % hops, 1] = t * hops + hop
         link.head = t * hops + hop
@@ -251,11 +264,13 @@ def _attach(s, t, send):
 
 @inlined
 def _detach(s, t):
-    hops, transfer = s.nodes.shape[1], s.transfers[t]
+    hops = s.nodes.shape[1]
+    transfer = s.transfers[t]
     for hop in range(transfer.hops):
         index = s.routes[transfer.route + hop]
         link = s.links[index]
-        after, before = s.nodes[t, hop, 0], s.nodes[t, hop, 1]
+        after = s.nodes[t, hop, 0]
+        before = s.nodes[t, hop, 1]
         if before >= 0:
             s.nodes[before // hops, before % hops, 0] = after
         else:
@@ -293,15 +308,19 @@ def _solve(s):
 @inlined
 def _reach(s, link):
     """Collect the links and transfers that are connected with `link` in `component` and `members`."""
-    mark, hops = s.counts[MARK], s.nodes.shape[1]
+    mark = s.counts[MARK]
+    hops = s.nodes.shape[1]
     s.component[0] = link
     s.links[link].mark = mark
-    num_links, num_members, at = 1, 0, 0
+    num_links = 1
+    num_members = 0
+    at = 0
     while at < num_links:
         node = s.links[s.component[at]].head
         at += 1
         while node >= 0:
-            t, hop = node // hops, node % hops
+            t = node // hops
+            hop = node % hops
             transfer = s.transfers[t]
             if transfer.mark != mark:
                 transfer.mark = mark
@@ -331,11 +350,13 @@ def _fill(s, num_links, num_members):
         s.transfers[s.members[i]].new_rate = -1.0
     unsettled = num_members
     while unsettled:
-        least, rate = -1, np.inf
+        least = -1
+        rate = np.inf
         for i in range(num_links):
             link = s.links[s.component[i]]
             if link.open and (least < 0 or link.left / link.open < rate):
-                least, rate = s.component[i], link.left / link.open
+                least = s.component[i]
+                rate = link.left / link.open
         if s.counts[LIMITED]:
             before = unsettled
             for i in range(num_members):
@@ -347,7 +368,8 @@ def _fill(s, num_links, num_members):
                 continue
         node = s.links[least].head
         while node >= 0:
-            t, hop = node // hops, node % hops
+            t = node // hops
+            hop = node % hops
             transfer = s.transfers[t]
             if transfer.new_rate < 0:
                 _settle(s, transfer, rate)

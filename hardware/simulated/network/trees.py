@@ -39,7 +39,8 @@ def binomial_reduce(num_ranks: int, payload_bytes: float, root: int = 0) -> Plan
 
 def binomial_scatter(num_ranks: int, payload_bytes: float, root: int = 0) -> Plan:
     """Return the plan in which every rank that holds parts for other ranks passes on the more distant half."""
-    part, rounds = payload_bytes / num_ranks, []
+    part = payload_bytes / num_ranks
+    rounds = []
     for reach in reversed(_reaches(num_ranks)):
         rows = [
             ((i + root) % num_ranks, (i + reach + root) % num_ranks, part * min(reach, num_ranks - i - reach))
@@ -116,9 +117,11 @@ def _mirrored(rank: int, num_ranks: int) -> int:
 def _heights(parents: dict[int, int]) -> dict[int, int]:
     heights: dict[int, int] = dict.fromkeys({*parents, *parents.values()}, 0)
     for node in parents:
-        height, at = 0, node
+        height = 0
+        at = node
         while at in parents:
-            height, at = height + 1, parents[at]
+            height = height + 1
+            at = parents[at]
             heights[at] = max(heights[at], height)
     return heights
 

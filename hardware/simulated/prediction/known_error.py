@@ -50,7 +50,8 @@ def is_slow(wires: Wires, used: Collection[str]) -> bool:
 
 def why_unchecked(program: Program, period: float, has_slow_links: bool) -> str:
     """Return what a run has that none of the measured runs had; "" if they were like it."""
-    algorithm, compression = program.algorithm, getattr(program.algorithm, "compression", None)
+    algorithm = program.algorithm
+    compression = getattr(program.algorithm, "compression", None)
     found = {
         "an algorithm of your own": not is_ours(type(algorithm).__module__),
         "servers": algorithm.servers() > 0,

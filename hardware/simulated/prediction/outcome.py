@@ -10,7 +10,8 @@ from harness.core.worker.program import Program
 
 def add_prediction(simulation: Simulation, network: Network, program: Program, execution: Execution) -> None:
     """Add the prediction to an execution with fake tensors, which fails if a worker lacks memory."""
-    machine, num_workers = simulation.machine, program.workers(simulation.machine.num_ranks)
+    machine = simulation.machine
+    num_workers = program.workers(simulation.machine.num_ranks)
     samples: float = program.algorithm.batch_size * program.preflight.batch_of(0, num_workers)[1]
     if program.algorithm.synchronous and program.preflight.period is None:  # a small budget may cut the last batch
         samples = machine.counters["samples"] / max(1, machine.counters["updates"])

@@ -36,7 +36,8 @@ class Steps:
     """
 
     def __init__(self, device: Device, sent: SentLog | None = None) -> None:
-        self.device, self.sent = device, sent or SentLog()
+        self.device = device
+        self.sent = sent or SentLog()
         self.begins: list[Signal] = []
         self.reports: list[Report] = []
 
@@ -100,7 +101,8 @@ class Predicted:
         found |= times | self._fractions(windows, program) | self._rates(times["predicted/step_s"], program)
         unchecked = why_unchecked(program, times.get("predicted/period", 1), self.has_slow_links)
         devices = [*map(self.device_of, self.steps)]
-        host_frac, beyond = found["predicted/host_frac"], beyond_dense(program)
+        host_frac = found["predicted/host_frac"]
+        beyond = beyond_dense(program)
         return found | known_error(devices, program.preflight.axes, host_frac, unchecked, beyond)
 
     def _of_steps(self, program: Program) -> tuple[list[Window], dict[str, Any]]:
@@ -125,15 +127,19 @@ class Predicted:
 
     def _of_rounds(self, program: Program) -> tuple[list[Window], dict[str, Any]]:
         """Return the same for a server's rounds. The first period is left out, and the last, which the budget cuts."""
-        rounds, period = program.preflight.rounds, program.preflight.period or 1
+        rounds = program.preflight.rounds
+        period = program.preflight.period or 1
         assert rounds is not None
         reports = next(iter(self.servers.values())).reports
         ends = reports[period - 1 : len(reports) - period : period]
         if len(ends) < 2:
             needs = f"it needs about {round(3 * period * rounds.report_samples):,} samples"
             raise Unknown(f"no round is predicted: {needs}: raise the budget, or leave it out")
-        first, last, count = ends[0], ends[-1], (len(ends) - 1) * period / rounds.reports
-        span_s, steps = last.reached.at_s - first.reached.at_s, (last.samples - first.samples) / self.samples
+        first = ends[0]
+        last = ends[-1]
+        count = (len(ends) - 1) * period / rounds.reports
+        span_s = last.reached.at_s - first.reached.at_s
+        steps = (last.samples - first.samples) / self.samples
         return [Window(first.reached.at_s, last.reached.at_s, round(steps))] * len(self.steps), {
             "predicted/step_s": span_s / steps,
             "predicted/steps": round(steps),
@@ -162,7 +168,8 @@ class Predicted:
 
     def _rates(self, step_s: float, program: Program) -> dict[str, float]:
         """Return the samples of a step, and the tokens and FLOPs of a worker in a second."""
-        problem, found = program.problem, {"predicted/step_samples": self.samples}
+        problem = program.problem
+        found = {"predicted/step_samples": self.samples}
         samples_per_s = self.samples / step_s / program.workers(self.num_ranks)
         if problem.tokens_per_sample is not None:
             found["predicted/tokens_per_s_per_device"] = problem.tokens_per_sample * samples_per_s
@@ -174,7 +181,8 @@ class Predicted:
 
     def _memory(self) -> dict[str, Any]:
         """Return the peaks, and the memory of the fullest worker by kind, if its algorithm has declared its passes."""
-        memory, held = self.steps[self._fullest].device.memory, self.device_of(self._fullest).memory_bytes
+        memory = self.steps[self._fullest].device.memory
+        held = self.device_of(self._fullest).memory_bytes
         kinds = getattr(memory, "kinds", {})
         kinds = kinds and kinds | {"activations": memory.peak_bytes - sum(kinds.values())}
         found = {f"predicted/memory/{kind}_bytes": nbytes for kind, nbytes in kinds.items()}
@@ -195,7 +203,8 @@ class Predicted:
     def shortage(self, program: Program) -> UserError | None:
         """Return an error if the device's memory is too small, with advice; else None."""
         rank = self._fullest
-        memory, held = self.steps[rank].device.memory, self.device_of(rank).memory_bytes
+        memory = self.steps[rank].device.memory
+        held = self.device_of(rank).memory_bytes
         if held is None or memory.peak_bytes <= held:
             return None
         use = MemoryUse(memory.peak_bytes, memory.kept_bytes, held, memory.kept_bytes - memory.begun_bytes)

@@ -40,10 +40,12 @@ class Symmetry:
             [step if axis.alike else axis.size for axis, step in zip(axes, steps or [1] * len(axes), strict=True)]
         )
         self._moves = tuple(int(n) for n in np.array(self._shape) // self._steps)  # along each axis
-        self.num_ranks, self.size = prod(self._shape), prod(self._moves)
+        self.num_ranks = prod(self._shape)
+        self.size = prod(self._moves)
         places = np.stack(np.unravel_index(np.arange(self.num_ranks), self._shape), 1)  # (ranks, axes)
         moved, first = np.divmod(places, self._steps)
-        self.elements, self.classes = self._number(moved), self._rank(first)
+        self.elements = self._number(moved)
+        self.classes = self._rank(first)
         self._places = places
 
     def translated(self, ranks: np.ndarray, elements: np.ndarray) -> np.ndarray:
@@ -62,7 +64,8 @@ class Symmetry:
         """
         if (cut := self.cut_for(group)) is not self:
             return cut.siblings(group)
-        classes, elements = self.classes[group], self.elements[group]
+        classes = self.classes[group]
+        elements = self.elements[group]
         own = np.sort(elements[classes == classes[0]])
         for each in np.unique(classes):
             if not np.array_equal(np.sort(elements[classes == each]), own):
@@ -85,7 +88,8 @@ class Symmetry:
         >>> Symmetry([Axis(6, alike=True)]).cut_for(np.array([0, 1, 2])).translated(np.array([0, 1, 2]), 1).tolist()
         [1, 2, 0]
         """
-        axes, steps = list[Axis](), list[int]()
+        axes = list[Axis]()
+        steps = list[int]()
         for axis, step, places in zip(self.axes, self._steps.tolist(), self._places[group].T, strict=True):
             places = np.unique(places)
             block = len(places) * int(places[1] - places[0]) if axis.alike and len(places) > 1 else axis.size
@@ -93,7 +97,8 @@ class Symmetry:
                 axes += [replace(axis, size=axis.size // block), replace(axis, size=block)]
                 steps += [max(1, step // block), min(step, block)]
             else:
-                axes, steps = [*axes, axis], [*steps, step]
+                axes = [*axes, axis]
+                steps = [*steps, step]
         return self if len(axes) == len(self.axes) else Symmetry(axes, steps)
 
     def rotating(self, hosts: np.ndarray, sites: np.ndarray) -> "Symmetry":
@@ -145,7 +150,8 @@ def joined(axes: Sequence[Axis]) -> list[Axis]:
 
 def keeping(symmetry: Symmetry, hosts: np.ndarray, *sites: np.ndarray) -> Symmetry:
     """Return the symmetry of the translations that move whole hosts to hosts, and whole sites to sites."""
-    ranks, steps = np.arange(symmetry.num_ranks), []
+    ranks = np.arange(symmetry.num_ranks)
+    steps = []
     for position, axis in enumerate(symmetry.axes):
         strides = prod(each.size for each in symmetry.axes[position + 1 :])
         place = ranks // strides % axis.size

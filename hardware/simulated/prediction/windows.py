@@ -98,7 +98,8 @@ def windows_of(steps: Sequence["Steps"], finish_s: Sequence[float], period: int,
     Raises:
         Unknown: if a worker has not taken a whole period.
     """
-    first, windows = program.preflight.startup_steps, []
+    first = program.preflight.startup_steps
+    windows = []
     to_the_end = program.preflight.period is None and period == 1 and not program.algorithm.servers()
     for each, end_s in zip(steps, finish_s, strict=True):
         times_s = [begin.at_s for begin in each.begins] + ([end_s] if to_the_end else [])

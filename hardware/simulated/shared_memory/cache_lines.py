@@ -103,7 +103,9 @@ def pass_row(lines: Any, core: int, row_lines: Any, nonzeros: int) -> None:
 @inlined
 def _read_held_for_ever(lines: Any, core: int, line: int) -> float:
     """Do what `read_line` does if no cache ever evicts, without branches: hits and misses alternate unpredictably."""
-    me, sharers, owner = np.uint64(1) << np.uint64(core), lines.state[line].sharers, lines.state[line].owner
+    me = np.uint64(1) << np.uint64(core)
+    sharers = lines.state[line].sharers
+    owner = lines.state[line].owner
     held = (sharers & me) != 0
     written = owner < len(lines.cached)
     moves = lines.migrates and written and not held and sharers == np.uint64(1) << (owner & np.uint64(63))
@@ -118,7 +120,9 @@ def read_line(lines: Any, core: int, line: int) -> float:
     if lines.cached.shape[1] == 0:
         return _read_held_for_ever(lines, core, line)
     _keep(lines, core, line)
-    me, sharers, owner = np.uint64(1) << np.uint64(core), lines.state[line].sharers, lines.state[line].owner
+    me = np.uint64(1) << np.uint64(core)
+    sharers = lines.state[line].sharers
+    owner = lines.state[line].owner
     if sharers & me:
         return 0.0
     lines.state[line].sharers = sharers | me
@@ -137,8 +141,11 @@ def read_line(lines: Any, core: int, line: int) -> float:
 @inlined
 def write_line(lines: Any, core: int, line: int) -> tuple[float, bool]:
     """Make a core the only holder of a line that it has read before; return the seconds, and whether it was a clash."""
-    me, sharers, owner = np.uint64(1) << np.uint64(core), lines.state[line].sharers, lines.state[line].owner
-    held, others = (sharers & me) != 0, sharers & ~me
+    me = np.uint64(1) << np.uint64(core)
+    sharers = lines.state[line].sharers
+    owner = lines.state[line].owner
+    held = (sharers & me) != 0
+    others = sharers & ~me
     lines.state[line].sharers = me
     lines.state[line].owner = np.uint64(core)
     if lines.cached.shape[1]:
@@ -146,7 +153,8 @@ def write_line(lines: Any, core: int, line: int) -> tuple[float, bool]:
             _drop(lines, others, line)
         _keep(lines, core, line)
     near_s, far_s = lines.claim_s[0], lines.claim_s[1]  # all are looked up, one is used: no branches, as above
-    fetch_s, forgotten_s = lines.fetch_s[core, owner], lines.forgotten_s[core, core]
+    fetch_s = lines.fetch_s[core, owner]
+    forgotten_s = lines.forgotten_s[core, core]
     claim_s = far_s if others & lines.remote[core] else near_s
     claim_s = claim_s if others else 0.0
     clash = (not held) & (others != 0) & (owner < np.uint64(len(lines.cached))) & (owner != np.uint64(core))
@@ -274,9 +282,11 @@ class CacheLines:
     """
 
     def __init__(self, memory: SharedMemory, num_ranks: int) -> None:
-        self._memory, self._capacity = memory, memory.cache_bytes // memory.line_bytes
+        self._memory = memory
+        self._capacity = memory.cache_bytes // memory.line_bytes
         ranks = [*{memory.core(rank): rank for rank in range(num_ranks)}.values()]  # one for each core
-        num_cores, sockets = len(ranks), range(memory.sockets)
+        num_cores = len(ranks)
+        sockets = range(memory.sockets)
         fetch_s = [
             [*(memory.fetch_s(rank, owner) for owner in ranks), *(memory.load_s(rank, home) for home in sockets)]
             for rank in ranks
@@ -305,7 +315,9 @@ class CacheLines:
             num_bytes: the size of the tensor.
             node: the memory node in which it lies; None follows the memory's policy.
         """
-        memory, num_cores, first = self._memory, len(self.native.cached), len(self.native.state)
+        memory = self._memory
+        num_cores = len(self.native.cached)
+        first = len(self.native.state)
         count = -(-num_bytes // memory.line_bytes)
         fresh = np.zeros(count, LINE)
         fresh["owner"] = num_cores + memory.homes(count, node)
@@ -341,12 +353,14 @@ class CacheLines:
         if model.nbytes * (memory.threads_per_core if memory.pairs else 1) <= memory.cache_bytes:
             return 0.0
         cache = self._own.setdefault(memory.core(rank), CoreCache(memory.cache_bytes, memory.line_bytes))
-        found, each_s = cache.misses(model, kernel, samples), memory.shared_cache_s
+        found = cache.misses(model, kernel, samples)
+        each_s = memory.shared_cache_s
         return float(np.maximum(each_s * (found > 0), found * each_s / memory.outstanding_misses).sum())
 
     def _limit(self, count: int) -> None:
         """Switch to caches of finite size. Until now each core kept all that it read of `count` lines."""
-        memory, num_cores = self._memory, len(self.native.cached)
+        memory = self._memory
+        num_cores = len(self.native.cached)
         self.native.state["sharers"] = 0
         cached = empty(num_cores, memory.cache_bytes, memory.line_bytes)
         sets = sets_of(count, cached.shape[1], memory.line_bytes, 0)
@@ -359,5 +373,6 @@ class CacheLines:
 
     def _stall_s(self, costs: Sequence[tuple[float, float]]) -> float:
         """Return the stall of one operator, whose misses overlap like those of one sample."""
-        total, dearest = sum(total for total, _ in costs), max((dearest for _, dearest in costs), default=0.0)
+        total = sum(total for total, _ in costs)
+        dearest = max((dearest for _, dearest in costs), default=0.0)
         return max(dearest, total / self._memory.outstanding_misses)

@@ -71,7 +71,8 @@ def use(cached: Any, core: int, number: int, line: int) -> tuple[bool, int]:
 @inlined
 def drop(cached: Any, core: int, number: int, line: int) -> None:
     """Remove a line from a set. The lines behind it move up, since `use` stops at the first empty place."""
-    found, last = False, cached.shape[2] - 1
+    found = False
+    last = cached.shape[2] - 1
     for way in range(last + 1):
         found |= cached[core, number, way] == line
         if found:
@@ -92,9 +93,12 @@ def lines_passing(each: Any, nonzeros: int) -> int:
 @njit(nogil=True, cache=True)
 def _misses(cached: Any, set_of: Any, base: int, shift: int, block: int, each: Any, rows: Any) -> np.ndarray:
     indptr, indices, samples = rows
-    found, passed, num_sets = np.zeros(len(samples), np.int64), NOWHERE, np.uint64(cached.shape[1])
+    found = np.zeros(len(samples), np.int64)
+    passed = NOWHERE
+    num_sets = np.uint64(cached.shape[1])
     for visit in range(len(samples)):
-        begin, end = indptr[samples[visit]], indptr[samples[visit] + 1]
+        begin = indptr[samples[visit]]
+        end = indptr[samples[visit] + 1]
         for _ in range(lines_passing(each, end - begin)):
             passed += np.uint64(1)
             use(cached, 0, passed % num_sets, passed)
@@ -116,7 +120,8 @@ class CoreCache:
     """
 
     def __init__(self, cache_bytes: int, line_bytes: int) -> None:
-        self._cached, self._line_bytes = empty(1, cache_bytes, line_bytes), line_bytes
+        self._cached = empty(1, cache_bytes, line_bytes)
+        self._line_bytes = line_bytes
         self._models: dict[tuple[int, int], tuple[int, np.ndarray]] = {}  # first line and sets, by address and bytes
         self._num_lines = 0
 

@@ -34,7 +34,10 @@ class Landing(Operators):
 
     def __init__(self, engine: Engine, models: SharedModels, rank: int, charge: Callable[[float], None]) -> None:
         super().__init__()
-        self._engine, self._models, self._rank, self._charge = engine, models, rank, charge
+        self._engine = engine
+        self._models = models
+        self._rank = rank
+        self._charge = charge
         self._casts: list[tuple[torch.Tensor, tuple, dict]] = []  # the result and the arguments of each postponed cast
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
@@ -81,7 +84,8 @@ class Landing(Operators):
 
     def _shared(self, func: Any, args: tuple, kwargs: dict) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
         """Return the views of shared models that an operator reads, and the views that it writes."""
-        read, written = [], []
+        read = []
+        written = []
         writes, fills = effects(func)
         for name, argument in (*enumerate(args), *kwargs.items()):
             for tensor in _plain_tensors(argument):

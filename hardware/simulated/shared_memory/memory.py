@@ -111,9 +111,11 @@ class SharedMemory(Component):
         rule = f"must be >= hardware.memory.line_bytes={line}"
         require(self.cache_bytes >= line, "hardware.memory.cache_bytes", rule, self.cache_bytes)
         check_memory_policy("hardware.memory.memory_policy", self.memory_policy, range(self.sockets), "socket")
-        rule, remote_s = f"must be >= hardware.memory.local_memory_s={self.local_memory_s:g}", self.remote_memory_s
+        rule = f"must be >= hardware.memory.local_memory_s={self.local_memory_s:g}"
+        remote_s = self.remote_memory_s
         require(remote_s >= self.local_memory_s, "hardware.memory.remote_memory_s", rule, remote_s)
-        local, remote = self.local_bytes_per_s, self.remote_bytes_per_s
+        local = self.local_bytes_per_s
+        remote = self.remote_bytes_per_s
         rule = f"must be <= hardware.memory.local_bytes_per_s={local:g}"
         require(remote <= local, "hardware.memory.remote_bytes_per_s", rule, remote)
         rule = "must be spread or fill where hardware.memory.threads_per_core=1"
@@ -135,9 +137,11 @@ class SharedMemory(Component):
         Raises:
             UserError: naming both numbers.
         """
-        nouns, factors = "cores", f"sockets={self.sockets} x cores_per_socket={self.cores_per_socket}"
+        nouns = "cores"
+        factors = f"sockets={self.sockets} x cores_per_socket={self.cores_per_socket}"
         if self.pairs:
-            nouns, factors = "hardware threads", f"{factors} x threads_per_core={self.threads_per_core}"
+            nouns = "hardware threads"
+            factors = f"{factors} x threads_per_core={self.threads_per_core}"
         rule = f"must be <= {self.places}, the {nouns} of hardware.memory ({factors})"
         require(num_workers <= self.places or self.oversubscribe, "hardware.num_workers", rule, num_workers)
         rule = f"must be <= {MAX_WORKERS} with hardware.memory, which has one bit per worker for each cache line"

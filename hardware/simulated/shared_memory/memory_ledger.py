@@ -85,11 +85,14 @@ def put_back(values, additions, weights, written, base, touched, block, loaded):
     lost = np.int64(0)
     for position in range(np.uint64(len(touched))):  # no branches, as `late` alternates unpredictably
         j = np.uint64(np.uint32(touched[position]))
-        late, now, then = written[base + j].version > loaded, written[base + j].additions, additions[position]
+        late = written[base + j].version > loaded
+        now = written[base + j].additions
+        then = additions[position]
         lost += now - then if late else 0
         written[base + j].additions = then if late else now
         if block == 1:
-            value, kept = weights[j], values[position]
+            value = weights[j]
+            kept = values[position]
             weights[j] = kept if late else value
     if block > 1:
         for position in range(np.uint64(len(touched))):
@@ -115,7 +118,8 @@ def _mark(written, base, version, touched):
 @inlined
 def count_update(ledger, worker, touched):
     """Count an update that was just stored: its staleness, and whether others wrote its coordinates meanwhile."""
-    versions, tally = ledger.versions, ledger.tally
+    versions = ledger.versions
+    tally = ledger.tally
     staleness = versions[worker.model] - worker.seen
     versions[worker.model] += 1
     ledger.bins[min(staleness, STALENESS_BINS - 1)] += 1

@@ -71,7 +71,8 @@ def _end_wait(worker, until_s):
 @called
 def has_begun(workers, rank, lines, locks, costs):
     """Take the lock or a ticket and pay for it, or begin to wait; return whether the update has begun."""
-    worker, lock = workers[rank], locks.state[0]
+    worker = workers[rank]
+    lock = locks.state[0]
     if locks.locking in (GLOBAL_SPIN, GLOBAL_MUTEX):
         if lock.held:
             worker.since_s, worker.looked_s = min(worker.since_s, worker.next_s), worker.next_s
@@ -105,7 +106,8 @@ def may_write(worker, lines, touched, locks, costs):
             return -1.0
         locks.free_s[j] = np.inf
         worker.taken += 1
-    one, now_s = np.uint64(1), worker.next_s
+    one = np.uint64(1)
+    now_s = worker.next_s
     stall_s = add_atomically_s(lines, locks.first_line, worker.core, touched, one, locks.line_shift, now_s)
     return stall_s + costs.atomic_s * len(touched)  # the cost of acquiring the locks; a release is a plain store
 
@@ -137,7 +139,8 @@ def _release_coordinates(workers, rank, touched, locks):
 @called
 def _release(workers, rank, lines, locks, costs, update):
     """Release the lock or the turn, and notify the worker that waits for it."""
-    worker, lock = workers[rank], locks.state[0]
+    worker = workers[rank]
+    lock = locks.state[0]
     if locks.locking == GLOBAL_SPIN:
         lock.held = 0
         if _wake_spinners(workers, worker.next_s, costs, update):
@@ -174,7 +177,8 @@ def _waits(worker):
 @called
 def _claim_s(workers, rank, lines):
     """Return the seconds to claim the line of a lock that other cores have read; 0 if there are none."""
-    claim_s, core = 0.0, workers[rank].core
+    claim_s = 0.0
+    core = workers[rank].core
     for other in workers:
         if other.since_s < np.inf and other.core != core:
             far = (lines.remote[core] >> np.uint64(other.core)) & np.uint64(1)
@@ -185,11 +189,13 @@ def _claim_s(workers, rank, lines):
 @called
 def _wake_spinners(workers, now_s, costs, update):
     """Let the workers that wait for a spin lock look at it again; return whether there are any."""
-    spinning, waiting = 0, False
+    spinning = 0
+    waiting = False
     for other in workers:
         waiting |= other.since_s < np.inf
         if _waits(other) and not _spins(other, now_s, costs):
-            apart_s, yields_s = other.pace * costs.yield_s, now_s - other.since_s - other.pace * costs.spin_s
+            apart_s = other.pace * costs.yield_s
+            yields_s = now_s - other.since_s - other.pace * costs.spin_s
             looks = np.ceil(yields_s / apart_s) if apart_s > 0 else 0.0
             other.next_s = max(now_s, now_s - yields_s + looks * apart_s)
         else:

@@ -106,7 +106,9 @@ def _crowding(workers, worker, costs):
 @inlined
 def _add_s(worker, lines, touched, atomic, costs):
     """Make a core the only holder of the lines it adds to, all or the next few; return the stall in seconds."""
-    block, shift, now_s = costs.block, costs.line_shift, worker.next_s
+    block = costs.block
+    shift = costs.line_shift
+    now_s = worker.next_s
     if not atomic:
         return write_lines_s(lines, worker.first_line, worker.core, touched, block, shift, now_s)
     part = touched[worker.taken : worker.taken + ATOMICS]
@@ -127,7 +129,8 @@ def _read_sample(workers, worker, samples, row, touched, lines, kernel, weights,
     prefetch_sample(kernel, weights, samples[min(worker.position + 1, worker.count - 1)])
     forgets = lines.cached.shape[1] > 0  # in a finite cache, rows and the model's lines compete, as in calibration
     stall_s = stall_s + row_s if forgets else max(stall_s, row_s)  # a prefetched row arrives during the stall
-    compute_s, compute_nonzero_s = crowding * costs.sample_s, crowding * costs.nonzero_s
+    compute_s = crowding * costs.sample_s
+    compute_nonzero_s = crowding * costs.nonzero_s
     worker.next_s += worker.pace * (stall_s + compute_s + compute_nonzero_s * len(row) + costs.delay_s)
 
 
@@ -137,7 +140,8 @@ def _begin_write(worker, row, touched, lines, values, additions, weights, locks,
     locks_s = may_write(worker, lines, row, locks, costs)
     if locks_s < 0.0:
         return False
-    atomic, begin_s = locks.locking == ATOMIC, worker.next_s
+    atomic = locks.locking == ATOMIC
+    begin_s = worker.next_s
     if not atomic:
         awaited = count_awaited_lines(lines, worker.first_line, worker.core, touched, costs.block, costs.line_shift)
         worker.turns = max(1, awaited)
@@ -171,7 +175,8 @@ def advance(now_s, until_s, workers, samples, lines, kernel, like, slots, quantu
     workers, samples, lines, kernel, like, slots, loaded, locks, ledger = borrowed(
         (workers, samples, lines, kernel, like, slots, loaded, locks, ledger)
     )
-    atomic, locked = locks.locking == ATOMIC, locks.locking > ATOMIC
+    atomic = locks.locking == ATOMIC
+    locked = locks.locking > ATOMIC
     while True:
         rank = _earliest(workers)
         worker = workers[rank]
@@ -186,11 +191,13 @@ def advance(now_s, until_s, workers, samples, lines, kernel, like, slots, quantu
         sample = samples[rank, worker.position]
         row = kernel.indices[kernel.indptr[sample] : kernel.indptr[sample + 1]]
         touched = _contended(like, row, slots, costs.block, loaded.touched[rank])
-        shared, step = _weights_of(worker, like), Step(worker.learning_rate, False, quantum)
+        shared = _weights_of(worker, like)
+        step = Step(worker.learning_rate, False, quantum)
         if worker.event == READ:
             _read_sample(workers, worker, samples[rank], row, touched, lines, kernel, shared, step, ledger, costs)
             continue
-        values, additions = loaded.values[rank], loaded.additions[rank]
+        values = loaded.values[rank]
+        additions = loaded.additions[rank]
         weights = carray(_pointer(worker.weights), (worker.num_weights,), loaded.values.dtype)
         if worker.event == WRITE and not _begin_write(
             worker, row, touched, lines, values, additions, weights, locks, ledger, costs

@@ -28,7 +28,8 @@ class RowCache:
         """Visit rows, and return which of them were cached already, bool, shape (samples,)."""
         if self._room_bytes < model_bytes:
             return np.zeros(len(samples), bool)
-        indptr, address = kernel.indptr.numpy(), kernel.indices.data_ptr()
+        indptr = kernel.indptr.numpy()
+        address = kernel.indices.data_ptr()
         visited = self._visited.setdefault(address, np.zeros(len(indptr) - 1, bool))
         held = visited[samples]
         new = samples[~held]

@@ -61,7 +61,10 @@ class SharedModels:
     def __init__(
         self, engine: Engine, memory: SharedMemory, kernel_cost: KernelCost | None, paces: Sequence[Pace]
     ) -> None:
-        self._engine, self._memory, self._kernel_cost, self._paces = engine, memory, kernel_cost, paces
+        self._engine = engine
+        self._memory = memory
+        self._kernel_cost = kernel_cost
+        self._paces = paces
         num_ranks = len(paces)
         self._workers = np.zeros(num_ranks, memory_records.WORKER)
         self._workers["next_s"] = self._workers["since_s"] = np.inf
@@ -94,7 +97,8 @@ class SharedModels:
             tensor: the tensor.
             node: the NUMA node that holds the tensor; None follows `memory_policy`.
         """
-        ledger, first_line = self._ledger, self._lines.add(tensor.nbytes, node)
+        ledger = self._ledger
+        first_line = self._lines.add(tensor.nbytes, node)
         self._models[tensor.data_ptr()] = _Model(len(ledger.versions), first_line, len(ledger.written), tensor.numel())
         self._ledger = ledger._replace(
             written=np.concatenate([ledger.written, np.zeros(tensor.numel(), memory_ledger.COORDINATE)]),
@@ -165,7 +169,8 @@ class SharedModels:
     @contextmanager
     def _turn(self, rank: int) -> Iterator[None]:
         """Let ranks that share a core run their chunks in turn, so that staleness depends on the number of cores."""
-        place, done = rank % self._memory.places, Signal()
+        place = rank % self._memory.places
+        done = Signal()
         before, self._turns[place] = self._turns.get(place), done
         try:
             if before is not None and not before.happened:
@@ -185,7 +190,8 @@ class SharedModels:
 
     def remote_row_s(self, rank: int, kernel: Kernel) -> tuple[float, float]:
         """Return the extra seconds per row and per nonzero that a rank needs to read its rows from another socket."""
-        per_byte_s, (sample_bytes, nonzero_bytes) = self._remote_s_per_byte[rank], row_bytes(kernel)
+        per_byte_s = self._remote_s_per_byte[rank]
+        sample_bytes, nonzero_bytes = row_bytes(kernel)
         return per_byte_s * sample_bytes, per_byte_s * nonzero_bytes
 
     def row_s(self, rank: int, kernel: Kernel, samples: torch.Tensor, model_bytes: int) -> tuple[float, float]:
@@ -195,11 +201,13 @@ class SharedModels:
         """
         assert self._kernel_cost is not None  # the caller has checked this
         row_s, nonzero_s = self.remote_row_s(rank, kernel)
-        own_s, saved = self._kernel_cost.of(kernel).nonzero_s, 1.0 - self._memory.sequential_rows
+        own_s = self._kernel_cost.of(kernel).nonzero_s
+        saved = 1.0 - self._memory.sequential_rows
         if self._sequential[rank] or kernel.row_data is None or len(samples) == 0:
             return row_s, nonzero_s - saved * own_s * self._sequential[rank]
         own, shared = self._rows.visit(rank, kernel, samples, model_bytes)
-        beyond, saved_s = 1.0 - own - shared, saved * min(own_s, self._kernel_cost.nonzero_s)
+        beyond = 1.0 - own - shared
+        saved_s = saved * min(own_s, self._kernel_cost.nonzero_s)
         return beyond * row_s, beyond * nonzero_s - saved_s * (own + shared * self._memory.shared_cache_saves)
 
     def totals(self) -> dict[str, Any]:
@@ -215,7 +223,8 @@ class SharedModels:
             earlier: the counts before the checkpoint from which this execution has started.
         """
         tally = (Counts(self.totals()) + (earlier or Counts())).totals
-        updates, counts = tally["updates"], tally["staleness_hist"]
+        updates = tally["updates"]
+        counts = tally["staleness_hist"]
         if updates == 0:
             return {}
         return {
@@ -255,7 +264,9 @@ class SharedModels:
         self._setup = replace(self._setup, native=self._compose(self._setup, model))
 
     def _compose(self, setup: _Setup, model: Model) -> tuple:
-        kernel, access, memory = setup.kernel, setup.access, self._memory
+        kernel = setup.kernel
+        access = setup.access
+        memory = self._memory
         assert self._kernel_cost is not None  # the caller has checked this
         cost = self._kernel_cost.of(kernel)
         like = native_model(model)
@@ -278,7 +289,8 @@ class SharedModels:
             row_lines=row_lines(kernel, memory.line_bytes),
             crowding=memory.crowding(0, len(self._workers)),
         )
-        longest, num_ranks = int(np.diff(kernel.indptr.numpy()).max()), len(self._workers)
+        longest = int(np.diff(kernel.indptr.numpy()).max())
+        num_ranks = len(self._workers)
         loaded = Loaded(
             np.zeros((num_ranks, longest * kernel.block), number[:0].numpy().dtype),
             np.zeros((num_ranks, longest), np.int64),
@@ -287,7 +299,9 @@ class SharedModels:
         return kernel.native(), like, slots, float(access.quantum), loaded, self._locks(access), costs
 
     def _locks(self, access: Access) -> Locks:
-        words, first_line, in_line = access.words, 0, self._memory.line_bytes // access.words.itemsize
+        words = access.words
+        first_line = 0
+        in_line = self._memory.line_bytes // access.words.itemsize
         if words.numel():
             if not self.holds(words):
                 raise UserError(
@@ -306,8 +320,10 @@ class SharedModels:
             self._samples = wider
         self._samples[rank, : len(samples)] = samples.numpy()
         cold = model.cold if isinstance(model, SplitModel) else model
-        place, worker = self._models[cold.data_ptr()], self._workers[rank]
-        worker["next_s"], worker["learning_rate"] = self._engine.env.now, learning_rate
+        place = self._models[cold.data_ptr()]
+        worker = self._workers[rank]
+        worker["next_s"] = self._engine.env.now
+        worker["learning_rate"] = learning_rate
         crowding = self._memory.crowding(rank, len(self._workers))  # the loop applies this factor update by update
         crowding *= self._memory.ranks_at(rank, len(self._workers))  # `_turn` applies this factor
         worker["pace"] = self._paces[rank].factor(self._engine.env.now) / crowding
@@ -315,9 +331,11 @@ class SharedModels:
         if isinstance(model, SplitModel):
             worker["hot"] = model.hot.data_ptr()
         worker["model"] = place.index
-        worker["first_line"], worker["first_coordinate"] = place.first_line, place.first_coordinate
+        worker["first_line"] = place.first_line
+        worker["first_coordinate"] = place.first_coordinate
         worker["position"], worker["count"], worker["event"], worker["salt"] = 0, len(samples), 0, salt
-        worker["since_s"], worker["waited_s"] = np.inf, 0.0
+        worker["since_s"] = np.inf
+        worker["waited_s"] = 0.0
         assert self._setup is not None and self._kernel_cost is not None
         kernel = self._setup.kernel
         worker["row_s"], nonzero_s = self.row_s(rank, kernel, samples, cold.nbytes)
@@ -326,7 +344,8 @@ class SharedModels:
         worker["row_nonzero_s"] = nonzero_s + (1.0 - self._memory.sequential_rows) * own_s
 
     def _waits_for(self) -> str:
-        locking, died = self._setup.access.locking if self._setup else "", self._died_with_lock
+        locking = self._setup.access.locking if self._setup else ""
+        died = self._died_with_lock
         return f"{locking}, which rank {died[0]} held when it died" if died else "the end of its chunk of samples"
 
     def _bury(self, rank: int) -> None:
@@ -349,7 +368,8 @@ class SharedModels:
         if alarm != self._alarm:
             return
         assert self._setup is not None
-        env, tally = self._engine.env, self._ledger.tally[0]
+        env = self._engine.env
+        tally = self._ledger.tally[0]
         updates_before = int(tally["updates"])
         *native, costs = self._setup.native
         cached = self._setup.kernel.is_cached

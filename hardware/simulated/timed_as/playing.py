@@ -35,12 +35,15 @@ class Player(Follower):
     """
 
     def __init__(self, profile: Profile, batch_size: int, kernels: int) -> None:
-        self._profile, self._batch_size, self._kernels = profile, batch_size, kernels
+        self._profile = profile
+        self._batch_size = batch_size
+        self._kernels = kernels
         self.steps_before: int | None = None
 
     @override
     def begin(self, simulation: Simulation) -> None:
-        self._machine, self._paces = simulation.machine, simulation.paces
+        self._machine = simulation.machine
+        self._paces = simulation.paces
         self._sizes = [LargeSizes(self._from_checkpoint(rank)) for rank in self._profile.ranks]
         self._calls = [Counter[Site]() for _ in self._sizes]  # the calls in each rank's current step
         self._checked = [set[Site]() for _ in self._sizes]
@@ -84,7 +87,8 @@ class Player(Follower):
 
     def _check_calls(self, rank: int) -> None:
         """Refuse a step whose number of calls matches no step of the large model: its sizes cannot be matched."""
-        calls, steps = self._calls[rank], self._profile.ranks[rank].steps
+        calls = self._calls[rank]
+        steps = self._profile.ranks[rank].steps
         for site in calls.keys() & steps.keys() - self._checked[rank] if self.steps_before is not None else ():
             self._checked[rank].add(site)
             if calls[site] not in (large := Counter(steps[site]).values()):
@@ -97,7 +101,8 @@ class Player(Follower):
 
     @contextmanager
     def _working(self, place: SimulatedPlace, name: str) -> Iterator[None]:
-        engine, cost = self._machine.engine, self._profile.ranks[place.rank].costs.get(name)
+        engine = self._machine.engine
+        cost = self._profile.ranks[place.rank].costs.get(name)
         if cost is None:
             yield
             return
@@ -109,19 +114,24 @@ class Player(Follower):
 
     def _spend(self, place: SimulatedPlace, cost: Cost) -> None:
         """Charge one piece of work. A slower device computes longer, except where collectives hide the extra time."""
-        device, activity, pace = place.timelines, self._machine.engine.current, self._paces[place.rank]
+        device = place.timelines
+        activity = self._machine.engine.current
+        pace = self._paces[place.rank]
         device.read()
         begin_s = activity.now()
         alone_s = pace.stretch(cost.alone_s, begin_s, self._kernels)
         compute_s = alone_s + pace.stretch(cost.overlapped_s, begin_s + alone_s, self._kernels)
-        rest_s, communicating_s = cost.total_s - cost.alone_s, cost.overlapped_s + cost.exposed_s
+        rest_s = cost.total_s - cost.alone_s
+        communicating_s = cost.overlapped_s + cost.exposed_s
         if not cost.exposed_s > 0:  # no communication is exposed, so a faster device also finishes sooner
-            rest_s, communicating_s = rest_s - cost.overlapped_s + compute_s - alone_s, compute_s - alone_s
+            rest_s = rest_s - cost.overlapped_s + compute_s - alone_s
+            communicating_s = compute_s - alone_s
         activity.charge(max(compute_s, alone_s + rest_s))
         computing = device.account.computing
         if isinstance(device, StreamDevice):
             stream = device.current_stream()
-            computing, stream.end_s = stream.computing, activity.local_s
+            computing = stream.computing
+            stream.end_s = activity.local_s
         computing.add(begin_s, begin_s + compute_s)
         if cost.sent_bytes:
             device.account.communicating.add(begin_s + alone_s, begin_s + alone_s + communicating_s)
@@ -130,6 +140,7 @@ class Player(Follower):
 
 def _of_smaller_batch(cost: Cost, fraction: float) -> Cost:
     """Return the cost of passes over a fraction of a batch: they compute less, but send the same bytes."""
-    alone_s, overlapped_s = fraction * cost.alone_s, fraction * cost.overlapped_s
+    alone_s = fraction * cost.alone_s
+    overlapped_s = fraction * cost.overlapped_s
     total_s = cost.total_s - (1 - fraction) * (cost.alone_s + (cost.overlapped_s if cost.exposed_s <= 0 else 0.0))
     return replace(cost, total_s=total_s, alone_s=alone_s, overlapped_s=overlapped_s)

@@ -33,9 +33,13 @@ class _Rank:
     """The marked work of one rank, and the sizes of the rank's collectives and messages outside of that work."""
 
     def __init__(self, place: SimulatedPlace, sent_bytes: Sequence[int]) -> None:
-        self.place, self._sent_bytes, self.is_working = place, sent_bytes, False
-        self.calls, self.sizes = defaultdict[str, list[_Call]](list), defaultdict[Site, list[Size]](list)
-        self.steps, self._sites = defaultdict[Site, list[int]](list), CallSites()
+        self.place = place
+        self._sent_bytes = sent_bytes
+        self.is_working = False
+        self.calls = defaultdict[str, list[_Call]](list)
+        self.sizes = defaultdict[Site, list[Size]](list)
+        self.steps = defaultdict[Site, list[int]](list)
+        self._sites = CallSites()
 
     def note(self, kind: str, size: Size) -> None:
         site, is_further = self._sites.now(kind)
@@ -46,7 +50,8 @@ class _Rank:
 
     @contextmanager
     def working(self, name: str) -> Iterator[None]:
-        begin, before_bytes = self.place.timelines.mark(), self._sent_bytes[self.place.rank]
+        begin = self.place.timelines.mark()
+        before_bytes = self._sent_bytes[self.place.rank]
         self.is_working = True
         yield
         self.is_working = False
@@ -63,7 +68,8 @@ class _Rank:
     def whole_step(self, step_s: float) -> Cost:
         """Return the cost of the mean step."""
         begins = self.place.steps.begins
-        begin_s, end_s = begins[min(1, len(begins) - 1)].at_s, self.place.finish_s
+        begin_s = begins[min(1, len(begins) - 1)].at_s
+        end_s = self.place.finish_s
         sent_bytes = self._sent_bytes[self.place.rank] // len(begins)
         return _cost(self._between(begin_s, end_s), step_s, step_s / (end_s - begin_s), sent_bytes)
 
@@ -92,7 +98,8 @@ class Recorder(Follower):
 
     @override
     def begin(self, simulation: Simulation) -> None:
-        self._machine, fabric = simulation.machine, simulation.machine.fabric
+        self._machine = simulation.machine
+        fabric = simulation.machine.fabric
         self._ranks = {place.rank: _Rank(place, fabric.sent_bytes) for place in simulation.places}
         # the groups used inside (True) and outside (False) of marked work
         self._groups: dict[bool, set[tuple[int, ...]]] = {False: set(), True: set()}

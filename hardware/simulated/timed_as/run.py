@@ -32,7 +32,8 @@ def execute(hardware: "Simulated", program: Program, progress: Callable[[int], N
     profile = profile_of(hardware, program.timed_as)
     if profile.failure is not None:
         return Execution(failure=profile.failure)
-    algorithm, attempt = program.algorithm, program.attempt
+    algorithm = program.algorithm
+    attempt = program.attempt
     large, small = ([*trainable(shapes_of(each.problem)).values()] for each in (program.timed_as, program))
     ratio = sum(each.nbytes for each in large) / sum(each.nbytes for each in small)
 
@@ -60,7 +61,8 @@ def execute(hardware: "Simulated", program: Program, progress: Callable[[int], N
 
 def profile_of(hardware: "Simulated", large: Program) -> Profile:
     """Return the costs of a program with fake tensors, on devices without slowdowns."""
-    network, even = hardware.network, hardware.even()
+    network = hardware.network
+    even = hardware.even()
     profile = _predicted(even, large)
     links = _links_inside(network, hardware.workers_offered, [*profile.groups]) if network != even.network else set()
     for link in links & network.changes.keys():

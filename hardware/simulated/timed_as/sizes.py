@@ -35,7 +35,8 @@ class CallSites:
         if outermost is None or kind.startswith("sends"):
             return (inner.f_code, kind), False
         if outermost is not self._average:
-            self._average, self._lines = outermost, []
+            self._average = outermost
+            self._lines = []
         line = inner.f_code, inner.f_lineno
         if not (is_further := line in self._lines):
             self._lines.append(line)

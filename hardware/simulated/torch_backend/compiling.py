@@ -22,7 +22,8 @@ class CompilerFailed(Exception):
 
     def __init__(self, compiler: str, reason: str) -> None:
         super().__init__(compiler, reason)
-        self.compiler, self.reason = compiler, reason
+        self.compiler = compiler
+        self.reason = reason
 
 
 def library_file(name: str, sources: Sequence[Path]) -> Path:
@@ -55,7 +56,8 @@ def _compile(sources: Sequence[Path], file: Path) -> None:
     if compiler is None:
         raise NoCompiler
     torch_folder = Path(torch.__file__).parent
-    include, libraries = torch_folder / "include", torch_folder / "lib"
+    include = torch_folder / "include"
+    libraries = torch_folder / "lib"
     unfinished = file.with_suffix(f".{os.getpid()}")
     command = [
         *(compiler, "-std=c++20", "-O1", "-fPIC", "-shared", "-w"),

@@ -31,7 +31,9 @@ _LOOK_S = 1e-3  # host seconds between two polls of a future that a thread of th
 _DDP = "simulated DistributedDataParallel"
 _Meanings = dict[str, Callable[..., Any]]
 _Future = torch._C.Future
-_has_value, _wait, _value = _Future.done, _Future.wait, _Future.value
+_has_value = _Future.done
+_wait = _Future.wait
+_value = _Future.value
 
 
 class Outstanding:
@@ -169,7 +171,9 @@ class _Follower(torch.futures.Future):
         callback: Callable[[torch.futures.Future], object],
     ) -> None:
         super().__init__()
-        self._first, self._before, self._callback = first, before, callback
+        self._first = first
+        self._before = before
+        self._callback = callback
 
     def make(self) -> None:
         """Call the callback, and set its result or its error."""
@@ -273,7 +277,8 @@ def simulated(outstanding_of_thread: Callable[[], Outstanding | None]) -> Iterat
     if missing(_DDP):
         meanings.append((torch.nn.parallel.DistributedDataParallel, {"__init__": lambda *_, **__: require(_DDP)}))
     else:
-        register, install = dist._register_comm_hook, dist.Reducer._install_post_backward_futures
+        register = dist._register_comm_hook
+        install = dist.Reducer._install_post_backward_futures
         keep = dist.Reducer._set_forward_pass_work_handle
         meanings += [
             (dist, {"_register_comm_hook": register_hook, "_register_builtin_comm_hook": refuse}),

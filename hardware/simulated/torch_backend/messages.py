@@ -47,7 +47,10 @@ class Messages:
     """
 
     def __init__(self, channel: AnyChannel[PartT], device: AnyDevice[PartT], rank: int, timeout_s: float) -> None:
-        self._channel, self._device, self._rank, self.timeout_s = channel, device, rank, timeout_s
+        self._channel = channel
+        self._device = device
+        self._rank = rank
+        self.timeout_s = timeout_s
         self.rules: Rules | None = None
         self.routes: routes.Routes | None = None
         self._sizing: Sizing | None = getattr(channel, "sizing", None)  # the channels of scripts have none
@@ -63,7 +66,8 @@ class Messages:
     ) -> dist.Work:
         """Begin to send or to receive on a route; `joins` says whether in one batch with the message before."""
         device = self._device
-        size_bytes, resized = tensor.nbytes, {}
+        size_bytes = tensor.nbytes
+        resized = {}
         if self._sizing and (size := self._sizing(f"{sends=} {tag=}", self._channel.ranks, (size_bytes, size_bytes))):
             size_bytes = resized["size_bytes"] = size[1]
         if route == "host":
@@ -130,7 +134,8 @@ class Works(dist.Work):
 
     def __init__(self, works: Sequence[dist.Work], then: Callable[[], None] | None = None) -> None:
         super().__init__()
-        self._works, self._then = works, then
+        self._works = works
+        self._then = then
 
     def wait(self, timeout: timedelta = timedelta(0)) -> bool:
         """Wait for all messages."""

@@ -50,7 +50,10 @@ class SimulatedGroup(NamedGroup):
         direct_pairs: Pairs | None = None,
     ) -> None:
         super().__init__(rank, len(channel.ranks), Messages(channel, device, rank, timeout_s))
-        self._channel, self._device, self._my_rank, self._num_ranks = channel, device, rank, len(channel.ranks)
+        self._channel = channel
+        self._device = device
+        self._my_rank = rank
+        self._num_ranks = len(channel.ranks)
         self._calls = 0
         self.batch = self._messages.batch  # see `hand_batches_to_groups`
         if direct_pairs is not None:
@@ -104,7 +107,8 @@ class SimulatedGroup(NamedGroup):
 
     def reduce(self, tensors: list[Tensor], opts: Any) -> dist.Work:
         """Reduce tensors into those of the root."""
-        root, (by, factor) = self._root("reduce", opts), self._reduction(opts.reduceOp, tensors)
+        root = self._root("reduce", opts)
+        by, factor = self._reduction(opts.reduceOp, tensors)
         call = Call(f"reduce({by.name}, root {root})", tensors, tensors, tensors, self._my_rank != root, factor)
         return self._meet(call, partial(values.reduce, by=by, root=root), "reduce", _nbytes(tensors), root)
 
@@ -367,7 +371,8 @@ for _name in (
 
 def _in_any_form(name: str) -> Callable[..., dist.Work]:
     """Return the method of this name, extended to the forms of arguments that torch's own method accepts."""
-    method, general = getattr(SimulatedGroup, name), getattr(dist.ProcessGroup, name)
+    method = getattr(SimulatedGroup, name)
+    general = getattr(dist.ProcessGroup, name)
 
     @wraps(method)
     def call(self: SimulatedGroup, *given: Any, **named: Any) -> dist.Work:

@@ -48,7 +48,9 @@ class SimulatedStore(dist.Store):
 
     def _use(self, space: str) -> None:
         keys = self._spaces[space]
-        self._values, self._queues, self._written = keys.values, keys.queues, keys.written
+        self._values = keys.values
+        self._queues = keys.queues
+        self._written = keys.written
 
     def view(self, timeout: timedelta = TIMEOUT) -> "SimulatedStore":
         """Return a rank's own handle on the same values."""
@@ -99,7 +101,8 @@ class SimulatedStore(dist.Store):
         """
         self._engine.sync()
         timeout_s = (self.timeout if timeout is None else timeout).total_seconds() or inf
-        give_up_s, left_s = self._engine.current.local_s + timeout_s, timeout_s
+        give_up_s = self._engine.current.local_s + timeout_s
+        left_s = timeout_s
         try:
             while missing := [key for key in keys if not self._has(key)]:  # one may be deleted before the rank wakes
                 self._engine.wait(self._written[missing[0]], f"key {missing[0]!r} of the store", timeout_s=left_s)

@@ -71,7 +71,8 @@ class _Chunks:
     """Equal chunks of a tensor, the last ones smaller or empty, each made on demand."""
 
     def __init__(self, tensor: torch.Tensor, num_chunks: int, dim: int) -> None:
-        self._tensor, self._dim = tensor, dim
+        self._tensor = tensor
+        self._dim = dim
         self._size = -(-tensor.size(dim) // num_chunks)
 
     def __getitem__(self, number: int) -> torch.Tensor:

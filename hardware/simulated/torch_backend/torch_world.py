@@ -59,8 +59,13 @@ class RankWorld(_World):
         super().__init__()
         self.fabric: AnyFabric[Any] = fabric
         self.device: Any = device  # also read as the class that it has
-        self.pg_map, self.pg_names, self.pg_group_ranks, self.pg_backend_config = {}, {}, {}, {}
-        self.group_count, self.tags_to_pg, self.pg_to_tag = 0, {}, {}
+        self.pg_map = {}
+        self.pg_names = {}
+        self.pg_group_ranks = {}
+        self.pg_backend_config = {}
+        self.group_count = 0
+        self.tags_to_pg = {}
+        self.pg_to_tag = {}
 
 
 class _WorldByThread:

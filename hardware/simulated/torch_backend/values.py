@@ -202,7 +202,8 @@ def all_to_all(calls: Sequence[Call]) -> None:
     """
     for rank, call in enumerate(calls):
         for source, other in enumerate(calls):
-            sent, expected = other.inputs[rank].numel(), call.outputs[source].numel()
+            sent = other.inputs[rank].numel()
+            expected = call.outputs[source].numel()
             if sent != expected:
                 raise WorkerFailed(
                     f"ranks disagree on {call}: rank {source} of the group sends {sent} elements to rank {rank}"

@@ -40,7 +40,8 @@ def _run(suite: Suite, begin_s: float) -> None:
     from harness.records import accuracy  # noqa: PLC0415 - these import torch, which --help must not wait for
     from harness.terminal.progress import Progress  # noqa: PLC0415
 
-    console, folder = Terminal(), Path("runs", "fidelity", f"{datetime.now():%Y-%m-%d_%H-%M-%S}")
+    console = Terminal()
+    folder = Path("runs", "fidelity", f"{datetime.now():%Y-%m-%d_%H-%M-%S}")
     results = measuring.measure(suite, folder, Progress(console), begin_s)
     twins = folder / "real", folder / "stored"
     table.show(*runs.read_runs(twins), console)

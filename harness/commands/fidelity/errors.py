@@ -95,7 +95,8 @@ def _choices(results: Sequence[Result], calibration: str) -> Iterator[str]:
         alike[each.case.detail].append(each)
     for detail, some in alike.items():
         if len(some) > 2:
-            real_s, simulated_s = [each.real_s for each in some], [each.simulated[calibration][EPOCH] for each in some]
+            real_s = [each.real_s for each in some]
+            simulated_s = [each.simulated[calibration][EPOCH] for each in some]
             regret = real_s[simulated_s.index(min(simulated_s))] / min(real_s) - 1
             order = f"rank correlation {spearmanr(real_s, simulated_s).statistic:.2f} (Spearman), regret {regret:.1%}"
             yield f"  {len(some)} algorithms on {detail}: {order}"

@@ -53,7 +53,8 @@ class Runs:
 
     def add(self) -> Summary:
         """Run the case once more without printing anything, and return the run's summary."""
-        info, folder = run_info(self.setup, self._config, None), self._folder / str(len(self.summaries))
+        info = run_info(self.setup, self._config, None)
+        folder = self._folder / str(len(self.summaries))
         outcome = recorded(self.setup, info, self._notices, folder, Progress(Console(file=io.StringIO())))
         if outcome.failure is not None:
             raise outcome.failure

@@ -74,10 +74,8 @@ class Suite:
         require("hardware" not in given, "hardware", "must be gpus, or be left out for the CPUs", given.get("hardware"))
         for key in ("tracking", "runs_dir"):
             require(key not in given, key, "is chosen by this command: leave it out", given.get(key))
-        cases, others = (
-            self.cases,
-            [each for each in settings if each.partition("=")[0] not in ("algorithm", "problem")],
-        )
+        cases = self.cases
+        others = [each for each in settings if each.partition("=")[0] not in ("algorithm", "problem")]
         if name := given.get("algorithm"):
             known = [case for case in EVERY_ALGORITHM if case.algorithm == name]
             cases = [case for case in cases if case.algorithm == name] or known or [Case(name)]
@@ -87,7 +85,9 @@ class Suite:
         ]
 
 
-ROWS, WIDE, SPEEDUP = "logistic_regression", "problem.hidden_sizes=[512,512]", "baseline=auto"
+ROWS = "logistic_regression"
+WIDE = "problem.hidden_sizes=[512,512]"
+SPEEDUP = "baseline=auto"
 _EPOCHS = {  # each algorithm's budget on digits_mlp
     **dict.fromkeys(("ddp", "local_sgd", "diloco", "zero1_plain", "parallel_3d", "gossip", "choco_sgd", "ad_psgd"), 10),
     **dict.fromkeys(("streaming_diloco", "async_diloco"), 10),

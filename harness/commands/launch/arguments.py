@@ -45,13 +45,16 @@ def launches(arguments: Sequence[str]) -> list[Options]:
     flags, overrides, rest = _split(arguments)
     rank_flag = ""
     if rest and (other := launchers.translated(rest)):
-        flags, rest, rank_flag = _in_place_of(other, flags, overrides), other.script, other.rank_flag
+        flags = _in_place_of(other, flags, overrides)
+        rest = other.script
+        rank_flag = other.rank_flag
     given = _parser().parse_args(flags)
     if not rest:
         _parser().error("name a script")
     _check(given, overrides)
     steps = FAKE_STEPS if given.fake and given.steps is None else given.steps
-    agent, seeds = torchrun_flags.agent_of(given), _numbers("--seed", given.seed, least=0)
+    agent = torchrun_flags.agent_of(given)
+    seeds = _numbers("--seed", given.seed, least=0)
     found = [
         Options(
             hardware=hardware,
@@ -92,7 +95,8 @@ def _in_place_of(other: launchers.Translated, flags: Sequence[str], overrides: S
         UserError: with the command to type, if the launcher would do more than start the ranks.
     """
     counts_ranks = any(_COUNTS.match(each) for each in other.flags)
-    own, words = list[str](), iter(flags)
+    own = list[str]()
+    words = iter(flags)
     for word in words:
         whole = [word] if "=" in word or word in _SWITCHES else [word, next(words)]
         if word not in ("-m", "--module") and not (counts_ranks and _COUNTS.match(word)):
@@ -175,7 +179,9 @@ def _split(arguments: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
     >>> _split(["--seed", "1", "hardware.num_workers=2", "-m", "train", "--lr=1"])
     (['--seed', '1', '-m'], ['hardware.num_workers=2'], ['train', '--lr=1'])
     """
-    flags, overrides, rest = list[str](), list[str](), list(arguments)
+    flags = list[str]()
+    overrides = list[str]()
+    rest = list(arguments)
     while rest and (rest[0].startswith("-") or "=" in rest[0]):
         first = rest.pop(0)
         if first == "--":
@@ -198,7 +204,8 @@ def _parser() -> argparse.ArgumentParser:
         usage="%(prog)s [options] [hardware.key=value ...] [tracking=none] script.py [arguments of the script ...]",
         allow_abbrev=False,
     )
-    add, default = parser.add_argument, "(default: %(default)s)"
+    add = parser.add_argument
+    default = "(default: %(default)s)"
     add("--hardware", default="sim_ethernet", metavar="NAME", help=f"cpu, gpus, or sim_* of conf/hardware {default}")
     add("--config-dir", type=Path, metavar="DIR", help="DIR/hardware/mine.yaml is --config-dir DIR --hardware mine")
     add("--num-workers", metavar="N", help="number of ranks, or a list (default: that of the hardware's file)")

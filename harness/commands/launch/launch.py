@@ -60,7 +60,8 @@ def _sweep(setups: Sequence[ScriptSetup], directory: Path, console: Terminal) ->
     baselines: dict[tuple[str, int], Summary] = {}
     done: list[tuple[str, Summary]] = []
     for number, setup in enumerate(setups):
-        key, folder = (setup.options.hardware, setup.options.seed), f"{number}-{setup.info.name}".replace("/", "_")
+        key = (setup.options.hardware, setup.options.seed)
+        folder = f"{number}-{setup.info.name}".replace("/", "_")
         summary, failure = launch(setup, directory / folder, console, baselines.get(key, {}) if is_curve else None)
         if failure is None:
             done.append((setup.options.hardware, summary))
@@ -84,7 +85,9 @@ def launch(
     Args:
         baseline: the summary of the run to compute a speedup against; empty for the run itself, None for no speedup.
     """
-    info, options, began_s = setup.info, setup.options, time.perf_counter()
+    info = setup.info
+    options = setup.options
+    began_s = time.perf_counter()
     record = Record(directory) if setup.tracking.writes_files else None
     for notice in setup.notices:
         console.say(f"note: {notice}")
@@ -125,7 +128,8 @@ def launch(
 
 
 def _execute(setup: ScriptSetup) -> list[Attempt]:
-    hardware, info = setup.hardware, setup.info
+    hardware = setup.hardware
+    info = setup.info
     try:
         if not isinstance(hardware, Simulated):
             return real.execute(hardware, setup.options)

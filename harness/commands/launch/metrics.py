@@ -34,7 +34,8 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
     }
     rows: list[Row] = [{"progress/update": 0, "time/run_s": 0.0}]
     for attempt in attempts:
-        before, logs = rows[-1]["progress/update"], defaultdict[int, list[Logged]](list)
+        before = rows[-1]["progress/update"]
+        logs = defaultdict[int, list[Logged]](list)
         for logged in attempt.logged if has_values else ():
             logs[logged.step].append(logged)
         for step, (begin_s, end_s) in enumerate(pairwise([0.0, 0.0, *attempt.steps_s])):

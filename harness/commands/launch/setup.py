@@ -66,7 +66,8 @@ def set_up(options: Options, sweep: str | None = None) -> ScriptSetup:
     if "id" in config.tracking and not any(each.startswith("tracking.id=") for each in options.overrides):
         config.tracking.id = None  # WANDB_RUN_ID names the script's own run
     options = _laid_out(config.hardware, options)
-    hardware, tracking = build(config.hardware, "hardware"), build(config.tracking, "tracking")
+    hardware = build(config.hardware, "hardware")
+    tracking = build(config.tracking, "tracking")
     _check(options, hardware.workers_offered)
     if hardware.known_settings.tf32 is not None or hardware.known_settings.cudnn_benchmark:
         fix = "set torch.backends.cuda.matmul.allow_tf32 and torch.backends.cudnn.benchmark in the script"
@@ -80,7 +81,8 @@ def set_up(options: Options, sweep: str | None = None) -> ScriptSetup:
 
 def resized(setup: ScriptSetup, num_ranks: int) -> RunInfo:
     """Return the identity of a run whose script has started this number of ranks itself."""
-    info, config = setup.info, setup.info.config
+    info = setup.info
+    config = setup.info.config
     script = {key: config["algorithm"][key] for key in ("source", "arguments")}
     return replace(
         info,
@@ -102,7 +104,8 @@ def _laid_out(hardware: DictConfig, options: Options) -> Options:
     """Put the numbers of ranks into the hardware's settings, and return the options with these numbers."""
     if "pinning" in hardware and not any(each.startswith("hardware.pinning=") for each in options.overrides):
         hardware.pinning = False  # as under torchrun
-    per_host, per_node = OmegaConf.select(hardware, "network.devices_per_host"), options.ranks_per_node
+    per_host = OmegaConf.select(hardware, "network.devices_per_host")
+    per_node = options.ranks_per_node
     if per_node == "auto":
         is_cluster = "network" in hardware and hardware.get("memory") is None
         per_node = (per_host or 1) if is_cluster else build(hardware, "hardware").workers_offered
@@ -129,7 +132,8 @@ def _check(options: Options, num_ranks: int) -> None:
 
 def _info(options: Options, hardware: Hardware, config: DictConfig, sweep: str | None) -> RunInfo:
     """Return the identity of a run. The script stands where other runs name their algorithm."""
-    source, num_ranks = options.source(), hardware.workers_offered
+    source = options.source()
+    num_ranks = hardware.workers_offered
     assert source is not None
     name = re.sub(r"[^\w.+-]", "_", str(options.script) if options.is_module else source.stem)[:48]
     script = {"source": hashlib.sha256(source.read_bytes()).hexdigest()[:8], "arguments": shlex.join(options.arguments)}

@@ -9,7 +9,9 @@ from hardware.launcher.common.attempt import Attempt
 from harness.core.contract.periods import are_connected, find_period, groups_in
 from harness.records.metrics import Summary
 
-STEP, PERIOD, MEAN_OF = "perf/step_s", "perf/period", "perf/mean_of_steps"
+STEP = "perf/step_s"
+PERIOD = "perf/period"
+MEAN_OF = "perf/mean_of_steps"
 STARTUP = 2  # steps that send more than later ones: DistributedDataParallel rebuilds its buckets in the second
 NEGLIGIBLE = 0.02  # the fraction of the time by which steps with unusual communication may be slower than the others
 
@@ -27,7 +29,8 @@ def step_time(steps_s: Sequence[float], last: Attempt, is_cut: bool) -> Summary:
     times_s = [end_s - begin_s for begin_s, end_s in pairwise(last.steps_s[first - 1 :])][: len(sent)]
     if first < 1 or not times_s or len(last.sent) == 1:
         return usual
-    num_ranks, groups = len(last.sent), groups_in(each for of_rank in last.sent for each in of_rank[first:])
+    num_ranks = len(last.sent)
+    groups = groups_in(each for of_rank in last.sent for each in of_rank[first:])
     if is_cut and not are_connected(groups, num_ranks, num_ranks):
         return _unknown(last, "some ranks sent nothing to the others")
     period = find_period(sent)

@@ -74,7 +74,8 @@ def show_curve(console: Console, runs: Sequence[tuple[str, Summary]]) -> None:
 
 
 def _steps(summary: Summary) -> str:
-    count, whole = summary["progress/update"], seconds(summary["time/run_s"], summary)
+    count = summary["progress/update"]
+    whole = seconds(summary["time/run_s"], summary)
     if summary["time/clock"] == "virtual":
         whole += f" ({summary['time/wall_s']:.3g} s of this machine)"
     if STEP not in summary:

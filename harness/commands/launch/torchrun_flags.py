@@ -44,7 +44,8 @@ def add_flags(parser: ArgumentParser) -> None:
     """Add all flags to a parser. As in torchrun, variables such as PET_NNODES give their defaults."""
     group = parser.add_argument_group("torchrun's flags", "All are accepted, with hyphens or underscores; among them:")
     for name in FLAGS:
-        default, words = os.environ.get(f"PET_{name.upper().replace('-', '_')}"), HELP.get(name, SUPPRESS)
+        default = os.environ.get(f"PET_{name.upper().replace('-', '_')}")
+        words = HELP.get(name, SUPPRESS)
         if name in SWITCHES:
             group.add_argument(*spellings(name), action="store_true", default=default not in (None, "0"), help=words)
         else:
@@ -59,7 +60,8 @@ def agent_of(given: Namespace) -> Agent:
     """
     if given.no_python and not given.run_path:
         raise UserError("--no-python starts a program that cannot be simulated or measured: name a Python file, or -m")
-    usual, values = Agent(), {name: getattr(given, name.replace("-", "_")) for name in OF_AGENTS}
+    usual = Agent()
+    values = {name: getattr(given, name.replace("-", "_")) for name in OF_AGENTS}
     host, _, port = ("" if given.standalone else given.rdzv_endpoint or "").partition(":")
     flags = [f"--{name}" if value is True else f"--{name}={value}" for name, value in values.items() if value]
     interval_s = _number("--monitor-interval", given.monitor_interval, usual.monitor_interval_s)

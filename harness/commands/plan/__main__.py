@@ -66,7 +66,8 @@ def _parsed() -> argparse.Namespace:
 
 def main() -> int:
     """Print the plan; return 0, or 1 if nothing fits."""
-    given, console = _parsed(), Terminal()
+    given = _parsed()
+    console = Terminal()
     import_without_collecting("harness.commands.plan.answer")
     from harness.commands.plan import answer, question, search  # noqa: PLC0415 - `--help` does without torch
     from harness.terminal.progress import Progress  # noqa: PLC0415

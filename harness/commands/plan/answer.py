@@ -22,8 +22,10 @@ _LEFT = ("", "sharding", "checkpointing", "bottleneck")  # columns of words
 
 def title(question: Question) -> str:
     """Return the question in one line."""
-    setup, hardware = question.setup, question.hardware
-    problem, weights = setup.problem, [*shapes_of(setup.problem).parameters()]
+    setup = question.setup
+    hardware = question.hardware
+    problem = setup.problem
+    weights = [*shapes_of(setup.problem).parameters()]
     total, trainable = (
         sum(each.numel() for each in weights if each.requires_grad or frozen) for frozen in (True, False)
     )
@@ -62,7 +64,8 @@ class Answer:
 
     def entry(self, found: Prediction, question: Question | None = None) -> dict[str, Any]:
         """Return all figures of a layout; docs/guides/plan.md defines them."""
-        question, fitting = question or self.question, self.found.fitting
+        question = question or self.question
+        fitting = self.found.fitting
         per_sample = question.setup.problem.tokens_per_sample
         tokens_per_s = None if per_sample is None else per_sample * question.global_batch / found.step_s
         days = self.tokens / tokens_per_s / _DAY_S if self.tokens and tokens_per_s else None
@@ -115,7 +118,8 @@ class Answer:
         return sum(each["ties_with_best"] for each in self.entries())
 
     def _ranking(self) -> list[str]:
-        first, fastest = self.found.fitting[0], self._fastest
+        first = self.found.fitting[0]
+        fastest = self._fastest
         found = [
             f"Times are virtual. Memory is the peak of the fullest GPU, which has {self._limit(first)} for tensors."
         ]
@@ -155,13 +159,15 @@ class Answer:
 
     def _coverage(self) -> list[str]:
         found = self.found
-        simulated, refused = len(found.simulated), found.refused.total()
+        simulated = len(found.simulated)
+        refused = found.refused.total()
         counts = [f"{simulated} were simulated, of which {len(found.fitting)} fit"]
         rest = found.total - simulated - refused
         counts += [f"{rest} were left out by estimates of their time and memory"] if rest else []
         counts += [f"{refused} were refused"] if refused else []
         reasons = [f"  refused ({count}): {reason}" for reason, count in found.refused.most_common(_REASONS)]
-        recipe, fixed = self.question.setup.choices["algorithm"], ", ".join(self.question.not_offered)
+        recipe = self.question.setup.choices["algorithm"]
+        fixed = ", ".join(self.question.not_offered)
         kept = [f"Not searched with algorithm={recipe}: {fixed}."] if fixed else []
         return [*kept, f"Of {found.total:,} layouts, {'; '.join(counts)}.", *reasons]
 

@@ -10,20 +10,20 @@ from harness.commands.plan.weights import Count, experts_of
 
 def step_s(model: Model, hardware: Any, layout: Layout) -> float:
     """Return the seconds of a step on a `Simulated` cluster."""
-    network, ranks = hardware.network, model.fullest_ranks(layout.pipeline, layout.stages)
+    network = hardware.network
+    ranks = model.fullest_ranks(layout.pipeline, layout.stages)
     share = max(each.flops_frac for each in model.ranks(layout.pipeline, layout.stages))
     trainable = max((each.weights.trainable for each in ranks), key=sum)
-    held, samples = sum(local(trainable, layout)), layout.micro_batch / layout.context
+    held = sum(local(trainable, layout))
+    samples = layout.micro_batch / layout.context
     sample_s, fixed_s = model.pass_s(layout.checkpointing)
     computing_s = share * samples * sample_s / layout.tensor + fixed_s * held / model.sizes[0]
     hidden_bytes = samples * model.boundary_bytes / layout.tensor
     pass_s = computing_s + share * hidden_bytes * _in_layers_s(model, network, layout)
     pass_s = max(pass_s, share * model.host_s(layout.checkpointing), _sending_s(network, layout, hidden_bytes))
-    weight, gradient, byte_s = (
-        model.bytes_each["weights"],
-        model.bytes_each["gradients"],
-        _data_s(network, layout, trainable),
-    )
+    weight = model.bytes_each["weights"]
+    gradient = model.bytes_each["gradients"]
+    byte_s = _data_s(network, layout, trainable)
     data_s = (2 * gradient if layout.sharding == "none" else weight + gradient) * byte_s
     if layout.sharding == "full" and layout.pipeline == 1:  # it gathers twice and reduces once in every pass
         moving_s, data_s = data_s + weight * byte_s, 0.0
@@ -34,7 +34,8 @@ def step_s(model: Model, hardware: Any, layout: Layout) -> float:
 
 def _in_layers_s(model: Model, network: Any, layout: Layout) -> float:
     """Return the seconds of the collectives in all layers of a pass, for each byte of a GPU's hidden states."""
-    experts, passes = experts_of(model.question.setup.problem), 3 if layout.checkpointing else 2
+    experts = experts_of(model.question.setup.problem)
+    passes = 3 if layout.checkpointing else 2
     summing_s = 0.8 * 4 * layout.tensor * _gathering_s(network, layout.tensor, 1)  # two all-reduces, partly overlapped
     heads_s = 2 * _exchanging_s(network, layout.context, layout.tensor)  # queries and results; keys are fewer
     if model.question.algorithm.context_attention == "ring":  # keys and values go around, mostly behind attention
@@ -42,7 +43,8 @@ def _in_layers_s(model: Model, network: Any, layout: Layout) -> float:
     inside, outside, per_host = _links(network)
     routing_s = 2 * experts.chosen * _exchanging_s(network, layout.expert, 1)
     if model.question.algorithm.expert_dispatch == "per_token":  # once to each host, and from there to each GPU
-        hosts, near = -(-layout.expert // per_host), min(layout.expert, per_host)
+        hosts = -(-layout.expert // per_host)
+        near = min(layout.expert, per_host)
         between_s = _reached(hosts, experts.chosen) * (hosts - 1) / hosts / outside
         routing_s = 2 * (between_s + _reached(layout.expert, experts.chosen) * (near - 1) / near / inside)
     return passes * (len(model.layers) * (summing_s + heads_s) + experts.layers * routing_s)

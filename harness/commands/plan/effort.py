@@ -15,7 +15,8 @@ _BUDGET, _GPUS, _TOP = 60.0, 64, 5  # the effort of a search for this many layou
 _TENSOR, _FSDP_TENSOR = 0.005, 0.016  # of a parameter tensor
 _RANK = 0.4  # of a simulated rank, which builds its model
 _STAGE_PASS = 0.006  # of a micro-batch in a pipeline's stage
-_COLLECTIVE, _COLLECTIVE_ALONE = 0.0008, 0.0001
+_COLLECTIVE = 0.0008
+_COLLECTIVE_ALONE = 0.0001
 _RUN_PASSES = 3  # the first of each step, and one that is recorded
 
 
@@ -27,7 +28,8 @@ def budget(question: Question, top: int) -> float:
 def effort(model: Model, layout: Layout) -> float:
     """Return the effort of predicting a layout."""
     per_host = getattr(model.question.hardware.network, "devices_per_host", 1)
-    passes, is_sharded = 2 * layout.micro_batches, layout.sharding == "full"
+    passes = 2 * layout.micro_batches
+    is_sharded = layout.sharding == "full"
     gathers = is_sharded and layout.pipeline == 1
     in_layer = 8 * (layout.tensor > 1) + 4 * (layout.context - 1) + 3 * gathers
     routing = 10 * (layout.expert > 1) + 10 * (layout.expert > per_host)

@@ -27,7 +27,8 @@ class Estimates:
     """
 
     def __init__(self, model: Model) -> None:
-        self._model, self.peak = model, cache(Memory(model).peak)
+        self._model = model
+        self.peak = cache(Memory(model).peak)
         self.effort = partial(effort, model)
         self._steps_s: dict[Layout, float] = {}
         self._slower: dict[Hashable, float] = {}  # the least ratio of simulated to estimated time
@@ -35,7 +36,8 @@ class Estimates:
 
     def learn(self, question: Question, found: Prediction) -> None:
         """Correct the estimates by a simulation."""
-        layout, peak = found.layout, self.peak(found.layout)
+        layout = found.layout
+        peak = self.peak(found.layout)
         ratio = found.step_s / self._step_s(question, layout)
         for key in _alike_in_time(layout):
             self._slower[key] = min(ratio, self._slower.get(key, ratio))

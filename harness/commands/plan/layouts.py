@@ -55,7 +55,8 @@ class Layout:
 
     def setup(self, question: Question) -> Setup:
         """Return the run that `command` composes."""
-        setup, algorithm = question.setup, question.algorithm
+        setup = question.setup
+        algorithm = question.algorithm
         mesh = replace(algorithm.mesh, data=None, **self._degrees())
         schedule = Interleaved(self.stages) if self._interleaves(question) else algorithm.pipeline_schedule
         algorithm = replace(algorithm, mesh=mesh, pipeline_schedule=schedule, **self._fields())
@@ -64,7 +65,8 @@ class Layout:
 
     def command(self, question: Question) -> str:
         """Return the command that predicts this layout."""
-        mesh, usual = question.algorithm.mesh, ("tensor", "pipeline")
+        mesh = question.algorithm.mesh
+        usual = ("tensor", "pipeline")
         degrees = {axis: size for axis, size in self._degrees().items() if axis in usual or size != getattr(mesh, axis)}
         degrees |= {"data": self.data} if mesh.data not in (None, self.data) else {}
         values = {f"mesh.{axis}": size for axis, size in degrees.items()} | self._fields()
@@ -103,7 +105,8 @@ def layouts(question: Question) -> Iterator[Layout]:
     """Yield the layouts that divide the GPUs and the global batch evenly, and keep the settings that are fixed."""
     kinds = CHECKPOINTING if question.searches("checkpointing") else [question.algorithm.checkpointing]
     for data, tensor, pipeline, context, expert in _meshes(question):
-        samples, shardings = question.global_batch // data, _shardings(question, data * context)
+        samples = question.global_batch // data
+        shardings = _shardings(question, data * context)
         for size in [question.micro_batch] if question.micro_batch else _micro_batch_sizes(samples):
             if samples % size or _splits_needlessly(question, context, size):
                 continue
@@ -118,7 +121,8 @@ def meshes(question: Question) -> Iterator[tuple[int, int, int]]:
 
 def _meshes(question: Question) -> Iterator[tuple[int, int, int, int, int]]:
     """Yield the degrees of data, tensor, pipeline, context and expert parallelism."""
-    gpus, problem = question.gpus, question.setup.problem
+    gpus = question.gpus
+    problem = question.setup.problem
     per_host = getattr(question.hardware.network, "devices_per_host", _MOST_TENSOR)
     near = [each for each in divisors(gpus) if gpus <= per_host or per_host % each == 0]
     tensors = _degrees(question, "tensor", near)

@@ -46,7 +46,8 @@ class Memory:
     """The estimates of memory for one model."""
 
     def __init__(self, model: Model) -> None:
-        self._model, self._algorithm = model, model.question.algorithm
+        self._model = model
+        self._algorithm = model.question.algorithm
         self._splits_sequence = cache(self._uses_sequence_parallel)
 
     def peak(self, layout: Layout) -> Peak:
@@ -55,7 +56,8 @@ class Memory:
         return max(peaks, key=lambda each: each.state_bytes + each.passing_bytes)
 
     def _peak(self, layout: Layout, rank: Rank) -> Peak:
-        model, samples = self._model, layout.micro_batch / layout.context
+        model = self._model
+        samples = layout.micro_batch / layout.context
         state_bytes, gathered_bytes, update_bytes = self._state(layout, rank)
         kept, backward = model.activations(rank, layout.checkpointing)
         kept_bytes = samples * self._split(layout, kept, len(rank.layers)) * self._in_flight(layout, rank)
@@ -71,10 +73,14 @@ class Memory:
 
     def _state(self, layout: Layout, rank: Rank) -> tuple[float, float, float]:
         """Return the bytes that stay, those of layers that FSDP has gathered, and the optimizer's temporary ones."""
-        (trainable, frozen), each = rank.weights, self._model.bytes_each
-        held, weight, gradient = sum(local(trainable, layout)), each["weights"], each["gradients"]
+        trainable, frozen = rank.weights
+        each = self._model.bytes_each
+        held = sum(local(trainable, layout))
+        weight = each["weights"]
+        gradient = each["gradients"]
         updated = held if layout.sharding == "none" else shard(trainable, layout)
-        state_bytes, update_bytes = updated * each["optimizer"], updated * each["update"]
+        state_bytes = updated * each["optimizer"]
+        update_bytes = updated * each["update"]
         whole_bytes = held * (weight + gradient) + sum(local(frozen, layout)) * weight
         if layout.sharding != "full":
             return state_bytes + whole_bytes, 0.0, update_bytes
@@ -95,7 +101,8 @@ class Memory:
 
     def _in_flight(self, layout: Layout, rank: Rank) -> float:
         """Return for how many micro-batches a rank keeps the activations of all its layers."""
-        ahead, stages = layout.pipeline - 1 - rank.number, layout.stages
+        ahead = layout.pipeline - 1 - rank.number
+        stages = layout.stages
         if layout.pipeline > 1 and isinstance(self._algorithm.pipeline_schedule, GPipe) and stages == 1:
             return layout.micro_batches
         passes = ahead + 1 if stages == 1 else 2 * ahead + (stages - 1) * layout.pipeline + 1

@@ -82,7 +82,8 @@ class Model:
     @cached_property
     def bytes_each(self) -> dict[str, float]:
         """The bytes of a weight, and for a trainable one those of its gradient, optimizer state and update."""
-        kinds, (trainable, frozen) = self.larger.memory_by_kind, self.sizes
+        kinds = self.larger.memory_by_kind
+        trainable, frozen = self.sizes
         own = {kind: kinds[kind] / trainable for kind in ("gradients", "optimizer")}
         own["update"] = _update_bytes(self._first) / trainable
         return own | {"weights": kinds["weights"] / (trainable + frozen)}
@@ -153,7 +154,8 @@ class Model:
         """The largest block that FSDP gathers by itself, and what it keeps gathered during a pass."""
         problem = self.question.setup.problem
         blocks = untied(in_blocks(model := shapes_of(problem), problem)[1], model)
-        inside, whole = weights_of(problem, blocks), weights_of(problem, [model])
+        inside = weights_of(problem, blocks)
+        whole = weights_of(problem, [model])
         rest = (Count(*map(operator.sub, *pair)) for pair in zip(whole, inside, strict=True))
         return weights_of(problem, sorted(blocks, key=parameters)[-1:]), Weights(*rest)
 
@@ -175,7 +177,9 @@ class Model:
         return self._known[key]
 
     def _ranks(self, pipeline: int, stages: int) -> Iterator[Rank]:
-        problem, algorithm, count = self.question.setup.problem, self.question.algorithm, len(self.layers)
+        problem = self.question.setup.problem
+        algorithm = self.question.algorithm
+        count = len(self.layers)
         flops = self._costs("flops")
         parts = cut(self._costs(algorithm.balance), min(pipeline * stages, count))
         schedule = algorithm.pipeline_schedule
@@ -193,7 +197,8 @@ class Model:
     def _costs(self, balance: str) -> list[float]:
         if len(self.layers) == 1:
             return [1.0]
-        problem, balance = self.question.setup.problem, "flops" if balance == "measured" else balance
+        problem = self.question.setup.problem
+        balance = "flops" if balance == "measured" else balance
         return counted(self.layers, balance, problem, 1)  # type: ignore[arg-type]
 
     @cached_property

@@ -26,7 +26,8 @@ def page(answer: Answer) -> str:
 
 def figure_of(answer: Answer) -> go.Figure:
     """Return the time of a step over the memory. The layouts that the terminal prints are numbered."""
-    fitting, figure = answer.found.fitting, go.Figure()
+    fitting = answer.found.fitting
+    figure = go.Figure()
     groups: dict[str, list[Prediction]] = {name: [] for name in _LOOKS}
     for each in answer.found.simulated:
         groups[[*_LOOKS][2 if each not in fitting else 0 if answer.entry(each)["ties_with_best"] else 1]].append(each)

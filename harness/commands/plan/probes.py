@@ -49,7 +49,8 @@ class Watcher:
 
     def __init__(self) -> None:
         self._marks: list[_Mark] = []
-        self._loss_bytes, self._goes_backward = 0, False
+        self._loss_bytes = 0
+        self._goes_backward = False
 
     @contextmanager
     def watching(self) -> Iterator[None]:
@@ -61,7 +62,9 @@ class Watcher:
         """Return the memory of the last pass; None if no block took part in it."""
         if not self._goes_backward:
             return None
-        blocks, loss_bytes, alike = [*self._marks], self._loss_bytes, defaultdict(list)
+        blocks = [*self._marks]
+        loss_bytes = self._loss_bytes
+        alike = defaultdict(list)
         if len(blocks) > 1 and blocks[-1].shape != blocks[-2].shape:  # it is the head
             head = blocks.pop()
             loss_bytes = head.kept_bytes + max(loss_bytes, head.backward_bytes)
@@ -76,7 +79,8 @@ class Watcher:
         if not (isinstance(vars(module).get("forward"), Block) and isinstance(output, torch.Tensor)):
             return
         if self._goes_backward:
-            self._marks, self._goes_backward = [], False
+            self._marks = []
+            self._goes_backward = False
         memory = current_world().device.memory
         before_bytes = self._marks[-1].now_bytes if self._marks else memory.kept_bytes
         self._marks.append(_Mark(parameters(module), output.shape, memory.now_bytes, memory.now_bytes - before_bytes))
@@ -86,7 +90,8 @@ class Watcher:
 
     def _before_backward(self, memory: DeviceMemory, following: int, _: torch.Tensor) -> None:
         if not self._goes_backward:
-            self._loss_bytes, self._goes_backward = memory.peak_bytes - self._marks[-1].now_bytes, True
+            self._loss_bytes = memory.peak_bytes - self._marks[-1].now_bytes
+            self._goes_backward = True
         elif following < len(self._marks):
             self._marks[following].backward_bytes = max(0, memory.peak_bytes - self._marks[following].now_bytes)
         memory.peak_bytes = memory.now_bytes

@@ -112,7 +112,8 @@ def asked(settings: Sequence[str], global_batch: int, micro_batch: int | None, c
 
 def _for_problem(config: Any, keys: frozenset[str]) -> list[str]:
     """Return the settings that give a problem fake tensors and bfloat16."""
-    problem, added = config.problem, []
+    problem = config.problem
+    added = []
     if not problem.get("fake") and "problem.fake" not in keys:
         added.append("problem.fake=true" if "fake" in problem else "+problem.fake=true")
     if problem.get("dtype") != "bfloat16" and not keys & {"problem.dtype", "algorithm.autocast"}:
@@ -127,7 +128,8 @@ def _for_device(config: Any, keys: frozenset[str]) -> list[str]:
     devices = {"compute": config.hardware.get("compute") or {}} | {f"compute_from_rank.{n}": others[n] for n in others}
     added = []
     for name, device in devices.items():
-        rates, key = device.get("flops_per_s") or {}, f"hardware.{name}.matmul_precision"
+        rates = device.get("flops_per_s") or {}
+        key = f"hardware.{name}.matmul_precision"
         is_slow = rates.get("float16", 0) > 2 * rates.get("bfloat16", float("inf"))
         if is_slow and not device.get("matmul_precision") and not keys & {key, "problem.dtype"}:
             added.append(f"{key}=float16")
@@ -135,7 +137,8 @@ def _for_device(config: Any, keys: frozenset[str]) -> list[str]:
 
 
 def _check(setup: Setup) -> None:
-    hardware, choices = setup.hardware, setup.choices
+    hardware = setup.hardware
+    choices = setup.choices
     has_gpus = isinstance(hardware, Simulated) and hardware.memory is None and all(map(can_replay, hardware.devices))
     require(has_gpus, "hardware", "must be simulated GPUs, such as sim_dgx or sim_pcie_l40s", choices["hardware"])
     rule = "must be megatron, nanotron, torchtitan or parallel_3d, whose layouts include those of DDP and FSDP"

@@ -139,7 +139,8 @@ class _Search:
     _running: deque[tuple[Layout, Iterator[Prediction | str]]] = field(default_factory=deque)
 
     def fastest(self, top: int, most: int, everything: bool) -> None:
-        at_once, limit_bytes = max(2, len(cores())) + 1, _HOPELESS * self._limit_bytes(is_pipeline=True)
+        at_once = max(2, len(cores())) + 1
+        limit_bytes = _HOPELESS * self._limit_bytes(is_pipeline=True)
         hopeful = [each for each in self.left if sum(self.estimates.peak(each)[:2]) <= limit_bytes]
         while True:
             while len(self._running) < at_once:
@@ -186,7 +187,8 @@ class _Search:
 
     def _next(self, among: Sequence[Layout], top: int, most: int) -> Layout | None:
         """Return the most promising layout that the search can afford; None if it should not simulate another now."""
-        begun, lacking = self._begun(), top - len(self.found.fitting) - len(self._running)
+        begun = self._begun()
+        lacking = top - len(self.found.fitting) - len(self._running)
         if len(begun) >= (2 * most if lacking > 0 else most) or not (ranked := self._promising(among, top)):
             return None
         effort = self.estimates.effort
@@ -210,7 +212,8 @@ class _Search:
 
     def _promising(self, among: Sequence[Layout], top: int) -> list[Layout]:
         """Return the best layouts whose estimates beat one of the `top` fastest, or may make them the first choice."""
-        fitting, times_s = self.found.fitting, self._times_s()
+        fitting = self.found.fitting
+        times_s = self._times_s()
         bound_s = times_s[top - 1] / _MARGIN if len(times_s) >= top else math.inf
         first = Standing(fitting[0].step_s, fitting[0].free_frac) if fitting else Standing(math.inf, 0.0)
         error_frac = fitting[0].error_frac if fitting else _USUAL_ERROR

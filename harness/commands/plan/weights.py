@@ -66,7 +66,8 @@ def experts_of(problem: Problem) -> Experts:
 
 def weights_of(problem: Problem, modules: Iterable[nn.Module]) -> Weights:
     """Count the parameters of modules of `shapes_of(problem)`. A tied one counts once."""
-    kinds, counts = _positions_in_count(problem), {True: [0, 0, 0], False: [0, 0, 0]}
+    kinds = _positions_in_count(problem)
+    counts = {True: [0, 0, 0], False: [0, 0, 0]}
     for each in nn.ModuleList(modules).parameters():
         counts[each.requires_grad][kinds.get(each, 0)] += each.numel()
     return Weights(Count(*counts[True]), Count(*counts[False]))
@@ -75,7 +76,8 @@ def weights_of(problem: Problem, modules: Iterable[nn.Module]) -> Weights:
 @cached_on_problem
 def _positions_in_count(problem: Problem) -> dict[nn.Parameter, int]:
     """Return for each parameter the position of its field in `Count`."""
-    model, of_experts = shapes_of(problem), experts_of(problem).names
+    model = shapes_of(problem)
+    of_experts = experts_of(problem).names
     try:
         plan = plan_of(problem) if isinstance(problem, Layered) else {}
     except UserError:  # layouts with tensor parallelism are refused for it

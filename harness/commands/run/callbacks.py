@@ -42,7 +42,8 @@ class Report(Callback):
         if isinstance(error, MISTAKES):
             say(sentence(error), getattr(error, "details", ""))
             if not self.hands_on:
-                job_return.status, job_return.return_value = JobStatus.COMPLETED, None
+                job_return.status = JobStatus.COMPLETED
+                job_return.return_value = None
 
     def on_multirun_start(self, config: DictConfig, **kwargs: Any) -> None:
         """Pass the typed arguments, the sweep's folder and the swept keys on to the jobs."""

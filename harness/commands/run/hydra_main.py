@@ -52,7 +52,8 @@ def command_line(main: Callable[[], None]) -> None:
 
 def _joined(arguments: Sequence[str]) -> World | None:
     """Return the world that this process is a rank of. Under srun a preset or a resumed run may choose the hardware."""
-    world, here = find_world(os.environ), os.getcwd()
+    world = find_world(os.environ)
+    here = os.getcwd()
     if world is None or world.launcher != SRUN or is_sweep(arguments) or asks_for_help(arguments):
         return joined_world(os.environ, arguments)
     with suppress(*MISTAKES):  # the run reports these mistakes later
@@ -65,7 +66,8 @@ def _joined(arguments: Sequence[str]) -> World | None:
 
 def _leading(world: World, main: Callable[[], None]) -> int:
     """Run `main` on rank 0, and send its exit status to the other ranks."""
-    status, several = 1, {"-m", "--multirun"}.intersection(sys.argv)
+    status = 1
+    several = {"-m", "--multirun"}.intersection(sys.argv)
     try:
         if several:
             starts = f"{world.launcher} starts the ranks of a single one: start it once for each job"

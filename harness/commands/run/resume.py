@@ -36,7 +36,8 @@ def continued(arguments: Sequence[str], says: bool = True) -> list[str]:
 
 def _of_run(name: str, given: Sequence[str], says: bool) -> list[str]:
     """Return the arguments that continue the run in a folder: the run's saved overrides, then the given ones."""
-    directory, asked = Path(name), f"{KEY}{name}"
+    directory = Path(name)
+    asked = f"{KEY}{name}"
     if name == "last" or saved_arguments(directory) is not None:
         raise UserError(f"{asked} continues a sweep, and this is a single run: add -m, or name the folder of a run")
     if not (directory / "manifest.json").is_file():

@@ -39,7 +39,8 @@ def run_job(config: DictConfig, key: str, raises: bool = False) -> float:
 
 
 def _run_job(config: DictConfig, key: str, raises: bool) -> float:
-    start_s, directory = time.monotonic(), Invocation.current().directory
+    start_s = time.monotonic()
+    directory = Invocation.current().directory
     try:
         with _screen() as screen, logged(directory / LOG), _failure_in_log():
             summary = run(config, screen)
@@ -79,10 +80,8 @@ def _end(status: Status, start_s: float, directory: Path, result: str) -> None:
     hydra = Invocation.current().hydra
     report = hydra.callbacks.report
     number = hydra.job.num if report.get("number") is None else report.number
-    varies, folder = (
-        label(parsed(unless_read(hydra.overrides.task)), report.varies),
-        os.path.relpath(directory, report.directory),
-    )
+    varies = label(parsed(unless_read(hydra.overrides.task)), report.varies)
+    folder = os.path.relpath(directory, report.directory)
     ended = Ended(number, varies, folder, status, time.monotonic() - start_s, result)
     journal.add(Path(report.directory), ended)
     if is_local(hydra) and status != "interrupted":  # the command line reports interrupts
@@ -114,5 +113,6 @@ def _result(summary: Summary, key: str) -> str:
         return f"{metric} {summary[metric]:.4g}{missed}"
     if "predicted/step_s" not in summary:
         return ""
-    step_s, samples = summary["predicted/step_s"], step_samples(summary)
+    step_s = summary["predicted/step_s"]
+    samples = step_samples(summary)
     return f"{seconds(step_s, summary)} a step" + (f", {written(samples / step_s)} samples/s" if samples else "")

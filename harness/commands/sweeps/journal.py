@@ -71,7 +71,8 @@ def add(directory: Path, ended: Ended) -> None:
 @contextmanager
 def followed(directory: Path, tell: Callable[[Ended], None]) -> Iterator[None]:
     """Call `tell` for each job that ends while the block runs, in any process on any host."""
-    path, over = directory / FILE, threading.Event()
+    path = directory / FILE
+    over = threading.Event()
     seen = path.stat().st_size if path.exists() else 0
 
     def follow() -> None:

@@ -117,7 +117,9 @@ def _values(override: Override) -> list[str]:
 
 def _checked(sweep: DictConfig, loader: ConfigLoader, number: int, overrides: Sequence[str]) -> Job:
     """Return a job, after checking it by building its configuration and components as its run would."""
-    given, varies, refusal = parsed(overrides), sweep.hydra.callbacks.report.varies, ""
+    given = parsed(overrides)
+    varies = sweep.hydra.callbacks.report.varies
+    refusal = ""
     settings = settings_of(given)
     varied = {key: settings[key] for key in varies if key in settings}
     folder = folder_name(number, choices(sweep, overrides), settings.get("seed", sweep.seed), varied)

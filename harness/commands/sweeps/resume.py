@@ -58,7 +58,8 @@ def sweep_restarted(arguments: Sequence[str], is_asked: bool) -> list[str]:
     Args:
         is_asked: whether `resume=auto` was typed, which continues the newest sweep with these overrides.
     """
-    command, fixed = _command(arguments), _value(arguments, "hydra.sweep.dir")
+    command = _command(arguments)
+    fixed = _value(arguments, "hydra.sweep.dir")
     directory = command.earlier_folder()
     if is_asked:
         found = [Path(fixed)] if fixed and "${" not in fixed else _sweeps(arguments)

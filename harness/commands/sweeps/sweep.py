@@ -44,7 +44,8 @@ def sweep(
         KeyboardInterrupt: with the command that continues the sweep.
     """
     require(at_once is None or at_once > 0, "hydra.sweeper.max_batch_size", "must be > 0 or null", at_once)
-    directory, continues = Path(config.hydra.sweep.dir), config.hydra.sweeper.resume
+    directory = Path(config.hydra.sweep.dir)
+    continues = config.hydra.sweeper.resume
     with ExitStack() as lock:
         if continues:
             lock.enter_context(alone_in(directory, "sweep"))
@@ -99,7 +100,8 @@ def _reported(config: DictConfig) -> Iterator[None]:
     if is_local(config.hydra):
         yield
         return
-    console, width = Terminal(), config.hydra.callbacks.report.width
+    console = Terminal()
+    width = config.hydra.callbacks.report.width
     with journal.followed(Path(config.hydra.sweep.dir), lambda ended: console.say(ended.line(width))):
         yield
 

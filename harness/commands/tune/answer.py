@@ -112,7 +112,9 @@ class Contest:
 
     def entry(self, row: Measured) -> Entry:
         """Return a row as the dictionary that --json writes. Missing values are None."""
-        winner, setup, baseline = row.winner, row.winner.row.setup, self.baseline
+        winner = row.winner
+        setup = row.winner.row.setup
+        baseline = self.baseline
         found: Entry = {"algorithm": setup.choices["algorithm"], "num_workers": row.num_workers}
         found |= {"hardware": setup.choices["hardware"], "problem": setup.choices["problem"]}
         found |= {} if setup.timed_as is None else {"timed_as": setup.choices["timed_as"], "note": sentence(setup)}
@@ -144,7 +146,8 @@ class Contest:
 
 def command(winner: Winner) -> str:
     """Return the command that repeats a winner's run with its first seed."""
-    case, (seed, *_) = winner.row.case, winner.runs
+    case = winner.row.case
+    seed, *_ = winner.runs
     own = winner.row.setup.settings
     run = until_target(winner.row.setup, seed, max(each.spent_epochs for each in winner.runs.values()))
     more = as_overrides(winner.settings) + ([f"seed={seed}"] if seed != own.seed else [])

@@ -32,7 +32,8 @@ from harness.terminal.progress import Progress
 from harness.terminal.summary import show_lines
 from harness.tuning.trials import RATE, Result, Search, Trial, driven, together
 
-RESULTS, REPORT = "results.json", "report.html"
+RESULTS = "results.json"
+REPORT = "report.html"
 
 Answered = tuple[Contest, list[Scaling]]
 
@@ -43,7 +44,8 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
     Returns:
         the entries of --json, and whether every combination has a result.
     """
-    console, settings = Terminal(), [each for each in given.settings if not of_hydra(each)]
+    console = Terminal()
+    settings = [each for each in given.settings if not of_hydra(each)]
     keys = [key if "." in key else f"algorithm.{key}" for each in given.tune for key in each.split(",")]
     with ExitStack() as stack:
         keeps = "tracking=none" not in settings
@@ -74,7 +76,8 @@ def _answers(rows: Sequence[Row], given: Namespace, folder: Path, progress: Prog
         contests = [Contest(each) for each in grouped(winners, lambda winner: winner.row.contest)]
         return [*zip(contests, (yield from together([scalings(each) for each in contests])), strict=True)]
 
-    cores, of_launcher = sorted(allowed_cpus()), [each for each in given.settings if of_hydra(each)]
+    cores = sorted(allowed_cpus())
+    of_launcher = [each for each in given.settings if of_hydra(each)]
     with (
         pool.processes(given.jobs or len(cores), cores) as own,
         progress.phase("tuning", None, "expected trials", "") as update,
@@ -168,7 +171,8 @@ def _upload(tracking: WandB, answers: Sequence[Answered], settings: Sequence[str
     from harness.compare.reports.upload import as_key  # noqa: PLC0415
     from harness.records.wandb_runs import upload_comparison  # noqa: PLC0415 - wandb takes 0.5 s to import
 
-    drawn, summary = dict[str, Any](), dict[str, Any]()
+    drawn = dict[str, Any]()
+    summary = dict[str, Any]()
     for contest, found in answers:
         problem = as_key(lines.title(contest))
         drawn |= {f"{problem}/{name}": figure for name, figure in figures(contest, found).items()}

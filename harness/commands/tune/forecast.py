@@ -8,7 +8,9 @@ from harness.tuning.trials import Trial
 
 # The usual numbers of trials: for a learning rate, for one that starts from that of fewer workers, and for each further
 # setting.
-FIRST, NEAR, OTHER = 18, 13, 15
+FIRST = 18
+NEAR = 13
+OTHER = 15
 UNFINISHED = 3  # a search that has exceeded its usual number is expected to need this many more
 
 

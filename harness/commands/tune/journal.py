@@ -18,7 +18,8 @@ from harness.records.places import places_entry
 from harness.settings.folders import folders
 from harness.tuning.trials import Result, Trial
 
-ARGUMENTS, TRIALS = "arguments.json", "trials.jsonl"
+ARGUMENTS = "arguments.json"
+TRIALS = "trials.jsonl"
 _MAY_CHANGE = ("runs_dir=", "hydra/", "hydra.")
 
 
@@ -26,7 +27,8 @@ class Journal:
     """The results of all trials of a tuning, in a file."""
 
     def __init__(self, folder: Path) -> None:
-        self._path, self._results = folder / TRIALS, dict[str, Result]()
+        self._path = folder / TRIALS
+        self._results = dict[str, Result]()
         for line in self._path.read_text(encoding="utf-8").splitlines() if self._path.exists() else ():
             try:
                 entry = json.loads(line)
@@ -87,7 +89,8 @@ def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
         return [*arguments], None
     from harness.settings.saved_command import SavedCommand  # noqa: PLC0415 - imports Hydra, unlike --help
 
-    rest, name = [each for each in arguments if each not in named], named[-1].removeprefix("resume=")
+    rest = [each for each in arguments if each not in named]
+    name = named[-1].removeprefix("resume=")
     runs_dir = ["runs", *(each.removeprefix("runs_dir=") for each in rest if each.startswith("runs_dir="))][-1]
     newest = max((Path(runs_dir).expanduser() / "tunings").glob("*"), default=Path(runs_dir))
     folder = newest if name == "last" else Path(name).expanduser()

@@ -30,7 +30,8 @@ def title_of_problem(contests: Sequence[Contest]) -> str:
 
 def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[str, str]]:
     """Yield the answer, as pairs of a label and a sentence."""
-    best, baseline = contest.rows[0], contest.baseline
+    best = contest.rows[0]
+    baseline = contest.baseline
     if contest.setup.timed_as is not None:
         yield "timed as", sentence(contest.setup)
     if best.summaries or baseline:
@@ -147,7 +148,8 @@ def _describe_fastest(contest: Contest) -> str:
 
 
 def _verdict(contest: Contest) -> str:
-    best, baseline = contest.rows[0], contest.baseline
+    best = contest.rows[0]
+    baseline = contest.baseline
     assert baseline is not None
     if not baseline.is_whole:
         return f"; only {len(baseline.summaries)} of {len(baseline.winner.runs)} seeds held the target"

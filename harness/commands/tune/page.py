@@ -165,7 +165,8 @@ def _draw_intervals(x: Sequence[int], found: Sequence[Interval], name: str, colo
 
 def _rates(scaling: Scaling, name: str, colour: str, shape: str) -> Iterator[Line]:
     for number, row in enumerate(reversed(scaling.rows)):
-        best, own = row.winner.tuned.best, pale(colour, 0.6 * number / len(scaling.rows))
+        best = row.winner.tuned.best
+        own = pale(colour, 0.6 * number / len(scaling.rows))
         rates = [rate for rate, epochs in best.tried.items() if epochs < math.inf]
         label = f"{name}, {row.num_workers} worker{'s' if row.num_workers > 1 else ''}"
         yield Line(rates, [best.tried[rate] for rate in rates], label, own, marks="filled", group=label, symbol=shape)
@@ -187,7 +188,8 @@ def _steps(scaling: Scaling, name: str, colour: str, shape: str, shift: float) -
     along = np.geomspace(min(ends), max(ends), 40)
     yield Line(along, [fit.steps(each) for each in along], name, colour, "dot", width=1.5, group=name)
     if is_bounded:
-        steps, hover = fit.steps(fit.batch), [words.critical_batch(scaling)]
+        steps = fit.steps(fit.batch)
+        hover = [words.critical_batch(scaling)]
         yield Line([fit.low, fit.high], [steps, steps], name, colour, width=3, group=name, hover=hover * 2)
         yield Line([fit.batch], [steps], name, colour, "", "ring", group=name, hover=hover)
 

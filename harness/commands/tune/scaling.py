@@ -50,7 +50,8 @@ def scalings(contest: Contest) -> Search[list[Scaling]]:
 
 
 def _scaling(rows: Sequence[Measured], contest: Contest) -> Search[Scaling]:
-    setup, steps = rows[0].winner.row.setup, dict[int, list[float]]()
+    setup = rows[0].winner.row.setup
+    steps = dict[int, list[float]]()
     if not setup.algorithm.synchronous or setup.algorithm.takes == "own":
         return Scaling(rows, {}, None)
     for row in [*rows, *_on_the_same_curve(rows[0], contest.baseline)]:
@@ -81,8 +82,10 @@ def _on_the_same_curve(row: Measured, baseline: Measured | None) -> list[Measure
 
 
 def _predicted(count: int, rows: Sequence[Measured], fit: CriticalBatch, baseline: Measured | None) -> Search[Entry]:
-    row, batch = rows[0].winner.row, count * rows[0].batch_size
-    steps, time_s = fit.steps(batch), None
+    row = rows[0].winner.row
+    batch = count * rows[0].batch_size
+    steps = fit.steps(batch)
+    time_s = None
     epochs = steps * batch / row.setup.problem.num_samples
     if not row.case.is_real:
         settings = (*rows[0].winner.settings[:-1], (RATE, min(dict(each.winner.settings)[RATE] for each in rows) / 2))

@@ -49,7 +49,8 @@ def study(
     """
     chains = [sorted(each, key=lambda row: row.setup.num_workers) for each in grouped(rows, lambda row: row.series)]
     chains += [[row] for row in baselines_of(rows)]
-    numbers, total = count(1), sum(map(len, chains))
+    numbers = count(1)
+    total = sum(map(len, chains))
     forecast = forecast or Forecast()
     forecast.plan(chains, final_runs=seeds * (len(rows) + len({row.contest for row in rows})))
 
@@ -85,7 +86,8 @@ def _chain(rows: Sequence[Row], report: Callable[[Row, Tuned], None]) -> Search[
 def _fresh(row: Row, best: Tuned, num_seeds: int, folder: Path, say: Callable[[str], None]) -> Search[Winner]:
     if best.time_s == math.inf:
         return Winner(row, best, best.settings, {})
-    case, stop_epochs = replace(row.case, folder=str(folder.absolute())), float(f"{RESERVE * best.best.epochs:.3g}")
+    case = replace(row.case, folder=str(folder.absolute()))
+    stop_epochs = float(f"{RESERVE * best.best.epochs:.3g}")
     for retreat in range(RETREATS + 1):
         settings = (*best.others, (RATE, rate_at(point_of(best.best.rate) - retreat)))
         seeds = [row.setup.settings.seed + OTHER_SEEDS * retreat + number for number in range(num_seeds)]

@@ -22,14 +22,17 @@ def predicted_and_measured(table: Table) -> go.Figure | None:
         return None
     times = {id(look): _epoch_s(look) for look in known}
     name, size = unit([time_s for pair in times.values() for time_s in pair])
-    drawn, are_others = [], all(look.is_another_machine for look in known)
+    drawn = []
+    are_others = all(look.is_another_machine for look in known)
     for group in series(known):
         real, simulated = ([times[id(look)][clock] / size for look in group] for clock in (0, 1))
-        labels, first = [_label(look, known) for look in group], group[0]
+        labels = [_label(look, known) for look in group]
+        first = group[0]
         name_of_pair = f"{first.pair} ({ANOTHER})" if first.is_another_machine and not are_others else first.pair
         drawn.append(Line(real, simulated, name_of_pair, first.tint, "", "filled", labels=labels, symbol=first.symbol))
     what = "a step" if table.period == "step" else "an epoch"
-    x, y = Axis(f"real time of {what} ({name})", log=True), Axis(f"simulated (virtual {name})", log=True)
+    x = Axis(f"real time of {what} ({name})", log=True)
+    y = Axis(f"simulated (virtual {name})", log=True)
     title = f"A model of {ANOTHER} against real time" if are_others else "Simulated against real time"
     return _selection(table, known).noted(agreement(drawn, x, y, title))
 
@@ -41,7 +44,8 @@ def error_over_workers(table: Table) -> go.Figure | None:
         return None
     x = workers_axis(known)
     ends = [min(x.ticks), max(x.ticks)]
-    low, high = [-100 * TOLERANCE] * 2, [100 * TOLERANCE] * 2
+    low = [-100 * TOLERANCE] * 2
+    high = [100 * TOLERANCE] * 2
     drawn = [Line(ends, [0, 0], f"right, ±{TOLERANCE:.0%}", GREY, "dot", low=low, high=high, width=1)]
     for group in series(known):
         ratios = [look.row.errors[_quantity(look)].ratio for look in group]

@@ -106,7 +106,8 @@ def _hover_text(values: Sequence[float]) -> str:
 
 
 def _marks(places: Sequence[tuple[float, int]], marker: dict[str, Any]) -> dict[str, Any]:
-    x, y = [value for value, _ in places], [row for _, row in places]
+    x = [value for value, _ in places]
+    y = [row for _, row in places]
     common = {"type": "scatter", "mode": "markers", "showlegend": False, "hoverinfo": "skip"}
     return common | {"x": x, "y": y, "marker": marker}
 

@@ -43,13 +43,15 @@ def bytes_per_update(table: Table) -> go.Figure | None:
     values = {look.name: look.cell.values("comm/bytes_per_update") for look in found}
     name, size = unit([value for own in values.values() for value in own], BYTES)
     scaled = {cell: [value / size for value in own] for cell, own in values.items()}
-    x, colours = Axis(f"{name} that all workers send"), [look.shade for look in found]
+    x = Axis(f"{name} that all workers send")
+    colours = [look.shade for look in found]
     return chosen.noted(bars(scaled, x, "Bytes of an update", colours)) if found else None
 
 
 def staleness(table: Table) -> go.Figure | None:
     """Plot staleness: the number of updates between reading the weights and applying their gradient."""
-    x, y = Axis("updates in between"), Axis("fraction of all updates")
+    x = Axis("updates in between")
+    y = Axis("fraction of all updates")
     chosen = _with_staleness(table)
     drawn = [_distribution(look, *each, steps="middle") for look, each in _staleness(chosen)]
     return chosen.noted(lines(drawn, x, y, "Staleness of gradients")) if drawn else None
@@ -57,7 +59,8 @@ def staleness(table: Table) -> go.Figure | None:
 
 def cumulative_staleness(table: Table) -> go.Figure | None:
     """Plot the cumulative distribution of the updates' staleness."""
-    x, y = Axis("updates in between, at most"), Axis("fraction of all updates", limits=(0, 1))
+    x = Axis("updates in between, at most")
+    y = Axis("fraction of all updates", limits=(0, 1))
     chosen = _with_staleness(table)
     drawn = [_distribution(look, ages, np.cumsum(each), steps="after") for look, (ages, each) in _staleness(chosen)]
     return chosen.noted(lines(drawn, x, y, "Staleness of gradients, cumulative")) if drawn else None
@@ -75,7 +78,8 @@ def update_times(table: Table) -> go.Figure | None:
         own = times[id(look)]
         fractions = np.linspace(0, 1, min(POINTS, len(own)))
         drawn.append(_distribution(look, np.quantile(own, fractions) / size, fractions, "after", id(look) in first))
-    x, y = Axis(f"time of an update ({clock(found, name)})", log=True), Axis("fraction of all updates", limits=(0, 1))
+    x = Axis(f"time of an update ({clock(found, name)})", log=True)
+    y = Axis("fraction of all updates", limits=(0, 1))
     return chosen.noted(lines(drawn, x, y, "How much updates vary")) if drawn else None
 
 

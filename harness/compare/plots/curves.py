@@ -92,7 +92,8 @@ def _ended_at_target(run: Run) -> bool:
 
 def _with_band(x: np.ndarray, y: np.ndarray) -> Curve:
     """Return the mean of curves of shape (runs, points), and their range at each x that all of them cover."""
-    mean_x, mean_y = x.mean(axis=0), y.mean(axis=0)
+    mean_x = x.mean(axis=0)
+    mean_y = y.mean(axis=0)
     grid = np.unique(np.clip(mean_x, x[:, 0].max(), x[:, -1].min()))
     values = np.stack([np.interp(grid, *each) for each in (*zip(x, y, strict=True), (mean_x, mean_y))])
     return Curve(mean_x, mean_y, (grid, values.min(axis=0)), (grid, values.max(axis=0)))
@@ -104,7 +105,8 @@ def _columns(run: Run, names: Sequence[str]) -> list[tuple[float | None, ...]]:
 
 def _figure(table: Table, over: str, x: Axis, words: str, size: float = 1, key: str = "") -> go.Figure | None:
     """Plot a metric (by default the target's) against the column `over`, in the unit `words` of size `size`."""
-    chosen, target = Selection(table), table.target
+    chosen = Selection(table)
+    target = table.target
     title = f"{key or ('Loss' if target.metric == LOSS else target.metric)} over {words}"
     key = key or target.metric
     curves = {id(look): curve(look.cell, over, key) for look in chosen.kept}
@@ -117,7 +119,8 @@ def _figure(table: Table, over: str, x: Axis, words: str, size: float = 1, key: 
             group = legend_group(look, found, by_workers=True)
             line = Line(each.x / size, each.y, look.name, look.shade, width=1.5, group=group, sparse=True, **look.style)
             if len(found) <= SHOWN and len(look.cell.runs) > 1:
-                (low_x, low), (high_x, high) = each.low, each.high
+                low_x, low = each.low
+                high_x, high = each.high
                 line = replace(line, low=low, high=high, band_x=(low_x / size, high_x / size))
             drawn.append(line)
     baselines = _baselines(table, over, key, size)

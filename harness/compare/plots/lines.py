@@ -234,7 +234,8 @@ def apart(places: Sequence[float], gap: float) -> list[float]:
     """
     groups: list[tuple[float, int]] = []  # the mean and size of each cluster of touching labels, without the gaps
     for number, place in enumerate(places):
-        mean, size = place - gap * number, 1
+        mean = place - gap * number
+        size = 1
         while groups and groups[-1][0] > mean:
             other, others = groups.pop()
             mean, size = (mean * size + other * others) / (size + others), size + others

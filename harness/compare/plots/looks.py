@@ -22,7 +22,10 @@ from harness.compare.plots.style import BLUE, GREEN, GREY, ORANGE, PURPLE, RED, 
 # Sky blue is left out, since it looks like a pale shade of blue.
 PALETTE = BLUE, ORANGE, GREEN, RED, PURPLE, "#442299", "#99992B", "#881144", "#00BBCC", "#664411"
 SHAPES = ("circle", "square", "triangle-up", "diamond", "triangle-down", "cross", "star", "x", "pentagon", "hourglass")
-COMPUTING, COMMUNICATING, WAITING, OTHER = "#333333", "#8C8C8C", "#C4C4C4", "#E8E8E8"
+COMPUTING = "#333333"
+COMMUNICATING = "#8C8C8C"
+WAITING = "#C4C4C4"
+OTHER = "#E8E8E8"
 LOADING = "#5F5F5F"
 PALEST = 0.78  # the largest fraction of white in a shade of a colour
 
@@ -96,9 +99,11 @@ def twins(table: ranking.Table) -> list[Look]:
 
 
 def _looks(table: ranking.Table) -> list[Look]:
-    of_row, cells = colours(table), [line.cell for line in table.lines]
+    of_row = colours(table)
+    cells = [line.cell for line in table.lines]
     own = [of_row[id(row)] for row in table.rows]
-    tints, shades = paler(own, _pairs(table.rows)), paler(own, range(len(own)))
+    tints = paler(own, _pairs(table.rows))
+    shades = paler(own, range(len(own)))
     order = list(dict.fromkeys(_pairs(table.rows)))
     symbols = [SHAPES[order.index(pair) % len(SHAPES)] for pair in _pairs(table.rows)]
     others = {row.lines[-1].cell.hardware for row in table.rows if row.is_another_machine}
@@ -131,7 +136,8 @@ def _names(cell: Cell, cells: Sequence[Cell], others: set[str]) -> tuple[str, st
     kinds = {each.kind for each in cells}
     workers = f", {counted(cell.num_workers)}" if any(each.num_workers != cell.num_workers for each in cells) else ""
     if len({(each.kind, each.hardware) for each in cells}) > len(kinds):
-        name, kind = f"{name} on {cell.hardware}", ""
+        name = f"{name} on {cell.hardware}"
+        kind = ""
     else:
         kind = f", {cell.kind}" if len(kinds) > 1 else ""
     kind += f" ({ANOTHER})" if cell.hardware in others else ""

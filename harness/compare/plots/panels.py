@@ -62,7 +62,8 @@ def in_two_columns(*figures: go.Figure) -> go.Figure:
     layout["legend"] = {"xref": "paper", "yref": "paper", "y": legend / height, "yanchor": "top", "maxheight": legend}
     for number, part in enumerate(parts):
         row, column = divmod(number, per_row)
-        suffix, own = _suffix(number), part["layout"]
+        suffix = _suffix(number)
+        own = part["layout"]
         across = [(column + (MARGIN["l"] + 10) / WIDTH) / per_row, (column + 1 - MARGIN["r"] / WIDTH) / per_row]
         top = 1 - (sum(heights[:row]) + ABOVE) / height
         fixed = {"automargin": False}

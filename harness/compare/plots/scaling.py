@@ -75,7 +75,8 @@ def _line(group: Sequence[Look], name: str, per_worker: bool = False) -> Line:
     workers = [look.cell.num_workers for look in group]
     values = []
     for look in group:
-        mean, runs = look.line.speedups[name].value, look.cell.values(SPEEDUPS[name])
+        mean = look.line.speedups[name].value
+        runs = look.cell.values(SPEEDUPS[name])
         values.append((min(mean, *runs), mean, max(mean, *runs)))
     low, mean, high = np.transpose(values) / (np.divide(workers, _baseline_workers(group[0])) if per_worker else 1)
     look = group[0]

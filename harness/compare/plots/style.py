@@ -13,7 +13,9 @@ from typing import Any
 
 # The palette of Okabe and Ito, without yellow, which is too light for a line.
 COLOURS = BLUE, ORANGE, GREEN, RED, PURPLE, SKY = "#0072B2", "#E69F00", "#009E73", "#D55E00", "#CC79A7", "#56B4E9"
-GREY, FAINT, INK = "#666666", "#E5E5E5", "#222222"
+GREY = "#666666"
+FAINT = "#E5E5E5"
+INK = "#222222"
 WIDTH, HEIGHT = 460, 340  # a figure's size in pixels for a paper's column; a web page may make it wider
 FONT_SIZE = 12
 SLANTED = 36  # the further height in pixels of an axis with slanted labels
@@ -170,7 +172,8 @@ def _log_ticks(values: Sequence[float]) -> list[float]:
     if 0 < decades < 0.5:
         return []
     between = (1, 1.5, 2, 3, 4, 5, 7) if 0 < decades < 1 else (1, 2, 5) if decades < 3 else (1,)
-    first, last = math.floor(math.log10(min(positive))) - 1, math.ceil(math.log10(max(positive))) + 1
+    first = math.floor(math.log10(min(positive))) - 1
+    last = math.ceil(math.log10(max(positive))) + 1
     return [digit * 10.0**power for power in range(first, last + 1, 1 + (last - first) // 10) for digit in between]
 
 

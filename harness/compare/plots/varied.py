@@ -38,7 +38,8 @@ def numbers(table: Table) -> list[str]:
     The first table of a problem stands for all its tables, which differ in a setting of the problem or the target. The
     number of workers is included only if no speedup figure shows it.
     """
-    own, whole = _points(table, WORKERS), _points(table, "problem")
+    own = _points(table, WORKERS)
+    whole = _points(table, "problem")
     names = [name for point in own for name in point.settings if not _is_of_problem(name)]
     names += [name for point in whole for name in point.settings if _is_of_problem(name)]
     has_speedups = any(line.speedups for line in table.lines)
@@ -83,7 +84,8 @@ def _is_of_problem(name: str) -> bool:
 
 def _points(table: Table, name: str) -> list[_Point]:
     """Return the cells among which a setting may vary, in the order of their tables."""
-    rows, of_row = table.rows, colours(table)
+    rows = table.rows
+    of_row = colours(table)
     if _is_of_problem(name):
         rows = [row for row in table.all_rows if _kind_of_table(row) == _kind_of_table(table.rows[0])]
         rows = rows if rows and rows[0] is table.rows[0] else []
@@ -134,7 +136,8 @@ def _names(groups: Sequence[Sequence[_Point]], name: str) -> list[str]:
     """Name each series by what distinguishes it from the others. Cells that no line joins share a name."""
     firsts = [group[0] for group in groups]
     is_joined = any(len(group) > 1 for group in groups)
-    machines, kinds = {_options(point)[1:] for point in firsts}, {_options(point)[2] for point in firsts}
+    machines = {_options(point)[1:] for point in firsts}
+    kinds = {_options(point)[2] for point in firsts}
     has_workers = is_joined and name != WORKERS and len({point.settings[WORKERS] for point in firsts}) > 1
     others = _others([point for group in groups for point in group], name)
     varying = {key for each in others for key in each} - {WORKERS} if is_joined else set()
@@ -195,14 +198,16 @@ def _lines(points: Sequence[_Point], name: str, measure: Measure, size: float, l
     """Yield the line of a series, and separate points for the cells that missed the target, at their run time."""
     is_real = points[0].line.cell.kind == "real"
     if known := [(point, [value / size for value in found]) for point in points if (found := measure(point.line))]:
-        x, y = [point.settings[name] for point, _ in known], [values[0] for _, values in known]
+        x = [point.settings[name] for point, _ in known]
+        y = [values[0] for _, values in known]
         low, high = ([end(values) for _, values in known] for end in (min, max))
         labels = [point.line.reached for point, _ in known]
         more: dict[str, Any] = {"labels": labels if any(labels) else ()}
         more |= {"low": low, "high": high} if low != high else {}
         yield Line(x, y, stroke="solid" if is_real else "dash", marks="filled" if is_real else "hollow", **look, **more)
     if measure is _times and (missed := [point for point in points if not point.line.time and point.line.missed_s]):
-        x, y = [point.settings[name] for point in missed], [point.line.reach.time_s / size for point in missed]
+        x = [point.settings[name] for point in missed]
+        y = [point.line.reach.time_s / size for point in missed]
         statuses = ({run.status for run in point.line.cell.runs} for point in missed)
         yield Line(
             x,

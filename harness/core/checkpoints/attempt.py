@@ -9,7 +9,9 @@ from harness.core.checkpoints.spent import Spent
 from harness.errors import TwinclockError, WorkerFailed
 from harness.rules import Component, Count, Natural, NonNegative, Positive
 
-LOAD_S, SAVE_S = "goodput/load_s", "goodput/save_s"  # rank 0 reports load and save times under these keys
+# rank 0 reports load and save times under these keys
+LOAD_S = "goodput/load_s"
+SAVE_S = "goodput/save_s"
 
 
 @dataclass(frozen=True)

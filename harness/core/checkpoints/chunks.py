@@ -103,7 +103,9 @@ class Reader:
     """
 
     def __init__(self, folder: Path) -> None:
-        self._folder, self.index, self.size_bytes = folder, read_json(folder / INDEX), 0
+        self._folder = folder
+        self.index = read_json(folder / INDEX)
+        self.size_bytes = 0
         with readable(folder / INDEX):
             listed = self.index.pop("entries")
             self.entries = {(*key,): Entry.of_json(entry) for key, *entry in listed}
@@ -135,7 +137,8 @@ class Reader:
         Raises:
             LookupError, ValueError: if there is no such tensor, or it has another shape.
         """
-        entry, missing = self.entries[key], sum(each.values.numel() for each in shard.pieces)
+        entry = self.entries[key]
+        missing = sum(each.values.numel() for each in shard.pieces)
         if entry.shape != [*shard.shape]:
             raise ValueError(f"{key[-1]} was saved with the shape {entry.shape}, and has {[*shard.shape]}")
         for chunk in entry.chunks:
@@ -169,7 +172,9 @@ class _Range(io.RawIOBase):
     """A file-like view of one chunk's bytes, from which `torch.load` reads without a further copy."""
 
     def __init__(self, file: io.BufferedReader, chunk: Chunk) -> None:
-        self._file, self._start, self._end = file, chunk.start, chunk.start + chunk.length
+        self._file = file
+        self._start = chunk.start
+        self._end = chunk.start + chunk.length
         file.seek(chunk.start)
 
     @override

@@ -18,7 +18,9 @@ import numpy as np
 from harness.core.checkpoints.files import durable, writable
 from harness.core.contract.measures import Measures
 
-SENT, THROUGH_HOST = "sent_bytes", "host_bytes"  # keys of `Place.totals`
+# keys of `Place.totals`
+SENT = "sent_bytes"
+THROUGH_HOST = "host_bytes"
 REPEATED = "goodput/repeated_"  # prefixes the keys under which ranks report the bytes that a restart sent again
 ONCE = ("mem/", "data/stream_samples")  # every execution measures keys with these prefixes once
 

@@ -29,7 +29,8 @@ def load_format_1_(model: nn.Module, checkpoint: Path) -> None:
     count = len([*checkpoint.glob("rank*.pt")])
     folder = _Folder(checkpoint)
     ranks = [folder.read(0, rank, CPU)[0] for rank in range(count)]
-    tracked, layout = [each["tracked"] for each in ranks], layout_of(model)
+    tracked = [each["tracked"] for each in ranks]
+    layout = layout_of(model)
     is_decentralised = any("done" in each or "rows" in each or "known" in each for each in tracked)
     changed = [
         copies[0]

@@ -28,7 +28,8 @@ from harness.errors import UserError
 
 NAME = "checkpoints"
 FORMAT = 2
-LATEST, DESCRIPTION = "latest.json", "checkpoint.json"
+LATEST = "latest.json"
+DESCRIPTION = "checkpoint.json"
 
 
 @dataclass(frozen=True)

@@ -24,7 +24,9 @@ class _Call(NamedTuple):
 
 def metadata_of(entries: Mapping[Key, Entry]) -> bytes:
     """Return the bytes of `.metadata` for these entries."""
-    described, paths, places = [], [], []
+    described = []
+    paths = []
+    places = []
     for key, entry in entries.items():
         name = ".".join(key)
         is_group = key[:2] == ("optimizer", "param_groups")  # torch indexes parameter groups by integers
@@ -55,11 +57,14 @@ def _described(entry: Entry) -> _Call:
 def _opcodes(value: Any) -> Iterator[bytes]:
     if isinstance(value, _Call):
         yield pickle.GLOBAL + f"torch.distributed.checkpoint.{value.module}\n{value.name}\n".encode()
-        parts, end = value.arguments, pickle.TUPLE + pickle.REDUCE
+        parts = value.arguments
+        end = pickle.TUPLE + pickle.REDUCE
     elif isinstance(value, _Pairs):
-        parts, end = tuple(each for pair in value.items for each in pair), pickle.DICT
+        parts = tuple(each for pair in value.items for each in pair)
+        end = pickle.DICT
     elif isinstance(value, list):
-        parts, end = tuple(value), pickle.LIST
+        parts = tuple(value)
+        end = pickle.LIST
     else:
         yield pickle.dumps(value, 2)[2:-1]  # strip the PROTO and STOP opcodes
         return

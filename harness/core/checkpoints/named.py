@@ -8,7 +8,9 @@ from harness.core.checkpoints.chunks import Reader, Shard
 from harness.core.checkpoints.writing import Item
 
 MODEL = "model"
-STATE, GROUPS = ("optimizer", "state"), ("optimizer", "param_groups")  # as in torch's `get_state_dict`
+# as in torch's `get_state_dict`
+STATE = ("optimizer", "state")
+GROUPS = ("optimizer", "param_groups")
 
 
 class NamedState(ABC):

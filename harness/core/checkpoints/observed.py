@@ -65,7 +65,8 @@ def parameters_of(snapshots: Sequence[Snapshot], layout: Sequence[Slot]) -> Iter
 def _mean(found: Sequence[tuple[slice | torch.Tensor, torch.Tensor]], length: int) -> torch.Tensor:
     """Return the elementwise mean. It sums differences from one replica, so the mean of equal replicas is exact."""
     base = found[0][1].new_full((length,), torch.nan)
-    shift, counts = torch.zeros(length, dtype=torch.promote_types(base.dtype, torch.float32)), torch.zeros(length)
+    shift = torch.zeros(length, dtype=torch.promote_types(base.dtype, torch.float32))
+    counts = torch.zeros(length)
     for indices, values in found:
         base[indices] = values
         _release(values)
@@ -88,7 +89,8 @@ def _runs(part: torch.Tensor, layout: Sequence[Slot]) -> Mapping[int, list[slice
     """Return the slices of a shard that belong to each parameter, by the parameter's index in `layout`."""
     ends = torch.tensor([slot.stop for slot in layout])
     numbers, counts = torch.bucketize(part, ends, right=True, out_int32=True).unique_consecutive(return_counts=True)
-    runs, start = defaultdict(list), 0
+    runs = defaultdict(list)
+    start = 0
     for number, count in zip(numbers.tolist(), counts.tolist(), strict=True):
         runs[number].append(slice(start, start := start + count))
     return runs

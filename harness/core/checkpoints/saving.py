@@ -27,7 +27,8 @@ from harness.state.evaluation_point import EvaluationPoint
 from harness.state.stateful import plain
 from harness.state.tensor_files import is_dense
 
-TRAINING, BUFFERS = "training", "buffers"
+TRAINING = "training"
+BUFFERS = "buffers"
 
 
 class ModelSaver:
@@ -44,8 +45,13 @@ class ModelSaver:
     def __init__(
         self, rank: int, num_ranks: int, models: BuiltModels, point: EvaluationPoint, seed: int, are_replicas: bool
     ) -> None:
-        self._rank, self._num_ranks, self._models, self._point = rank, num_ranks, models, point
-        self._seed, self._are_replicas, self._writer = seed, are_replicas, Writer(rank)
+        self._rank = rank
+        self._num_ranks = num_ranks
+        self._models = models
+        self._point = point
+        self._seed = seed
+        self._are_replicas = are_replicas
+        self._writer = Writer(rank)
         self._further: Iterator[Item] = iter(())
         self.notes: list[dict[str, Any]] = []
 
@@ -59,7 +65,8 @@ class ModelSaver:
         """
         weights, optimizer = ([], []) if named is None else ([*self._weights(named)], [*named.optimizer_items()])
         changed = self._models.changed_in_first() if snapshot is None else snapshot.buffers
-        buffers, attributes = [*self._of_buffers(changed)], self._models.attributes_of_first()
+        buffers = [*self._of_buffers(changed)]
+        attributes = self._models.attributes_of_first()
         extra = [
             Item((MODEL, plain_name(f"{path}._extra_state".lstrip("."))), _as_item(each), Kind.CHANGED)
             for path, each in attributes["extra"].items()
@@ -91,7 +98,8 @@ class ModelSaver:
 
     def finish(self, folder: Path) -> None:
         """On rank 0, write the parameter groups and the index files."""
-        entries, contents = joined_entries(folder, self._num_ranks), self._models.contents
+        entries = joined_entries(folder, self._num_ranks)
+        contents = self._models.contents
         names = {} if contents is None else contents.names
         trainable = [] if contents is None else [plain_name(slot.name) for slot in contents.layout]
         entries |= {(MODEL, key): entries[MODEL, first] for key, first in names.items() if (MODEL, first) in entries}

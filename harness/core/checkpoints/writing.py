@@ -63,11 +63,13 @@ class Writer:
     def write(self, folder: Path, further: Iterable[Item] = ()) -> int:
         """Write the pieces assigned to this rank, then `further` one at a time. Return the bytes written."""
         own = [self._offered[number] for number in read_json(note_of(folder, "task", self._rank))]
-        constant, self._offered = [each for each in own if each[0].kind == Kind.CONSTANT], []
+        constant = [each for each in own if each[0].kind == Kind.CONSTANT]
+        self._offered = []
         changing = [each for each in own if each[0].kind != Kind.CONSTANT]
         written = self._file(folder, 0, changing, further)
         size = sum(entry.chunks[0].length for _, entry in written)
-        labels, path = [_label(*each) for each in constant], folder / file_name(self._rank, 1)
+        labels = [_label(*each) for each in constant]
+        path = folder / file_name(self._rank, 1)
         if constant and not self._is_linked(labels, path):
             self._constant = labels, path, self._file(folder, 1, constant, ())
             size += sum(entry.chunks[0].length for _, entry in self._constant[2])
@@ -99,12 +101,14 @@ class Writer:
 def assign(folder: Path, num_ranks: int, left_out: Iterable[Key] = ()) -> list[dict[str, Any]]:
     """Choose a writer for each piece, and return the metadata that each rank has sent with its offer."""
     notes = [read_json(note_of(folder, "offer", rank)) for rank in range(num_ranks)]
-    holders, unwanted = defaultdict(list), {json.dumps(key) for key in left_out}
+    holders = defaultdict(list)
+    unwanted = {json.dumps(key) for key in left_out}
     for rank, note in enumerate(notes):
         for number, (label, kind, size) in enumerate(note.pop("offers")):
             if label.rpartition("@")[0] not in unwanted:
                 holders[label].append((kind, size, rank, number))
-    tasks, loads = [list[int]() for _ in notes], [[0] * num_ranks for _ in Kind]
+    tasks = [list[int]() for _ in notes]
+    loads = [[0] * num_ranks for _ in Kind]
     for offers in sorted(holders.values(), key=lambda offers: -offers[0][1]):
         _, _, rank, number, kind, size = min(
             (kind, 0 if kind == Kind.CHANGED else loads[kind][rank], rank, number, kind, size)

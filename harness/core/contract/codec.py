@@ -99,7 +99,8 @@ class Decoder:
 
 class _Writer:
     def __init__(self, aside: Callable[[torch.Tensor], int | None] | None) -> None:
-        self._aside, self._length = aside, 0
+        self._aside = aside
+        self._length = 0
         self.blocks: list[memoryview] = []
 
     def tree(self, value: Any) -> Any:
@@ -166,7 +167,9 @@ class _Writer:
 
 class _Reader:
     def __init__(self, classes: Mapping[str, Any], blocks: memoryview, aside: Callable[[int], Any] | None) -> None:
-        self._classes, self._blocks, self._aside = classes, blocks, aside
+        self._classes = classes
+        self._blocks = blocks
+        self._aside = aside
 
     def value(self, tree: Any) -> Any:
         match tree:

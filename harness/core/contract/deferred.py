@@ -19,7 +19,8 @@ def check_later(check: Callable[..., None], *numbers: float | torch.Tensor) -> N
     if not any(isinstance(each, torch.Tensor) and each.is_cuda for each in numbers):
         check(*(each.tolist() if isinstance(each, torch.Tensor) else each for each in numbers))
         return
-    copies, arrived = [_on_host(each) for each in numbers], torch.cuda.Event()
+    copies = [_on_host(each) for each in numbers]
+    arrived = torch.cuda.Event()
     arrived.record()
     vars(_thread).setdefault("waiting", deque()).append((arrived, check, copies))
     make_checks()

@@ -52,7 +52,8 @@ class Decisions:
     """
 
     def __init__(self, kind: str, does: str, rank: int, now: Interleaving, replay: Sequence[Interleaving]) -> None:
-        self._does, self._rank = does, rank
+        self._does = does
+        self._rank = rank
         self._recorded: array = getattr(now, kind)
         self._replayed: array | None = getattr(replay[rank], kind) if replay else None
         self._taken = 0

@@ -89,7 +89,8 @@ class MemoryUse:
         >>> MemoryUse(peak_bytes=100, kept_bytes=20, limit_bytes=60).samples(4)
         2
         """
-        passing, room = self.passing_bytes, self.limit_bytes - self.kept_bytes
+        passing = self.passing_bytes
+        room = self.limit_bytes - self.kept_bytes
         return 0 if room < 0 or not passing else int(now * room / passing)
 
     def advice(self, savings: Sequence[Saving]) -> str:

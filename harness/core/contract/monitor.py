@@ -16,7 +16,8 @@ class Monitor:
     """
 
     def __init__(self, progress: Callable[[int], None], folder: Path | None = None) -> None:
-        self._progress, self.folder = progress, folder
+        self._progress = progress
+        self.folder = folder
 
     @property
     def probes_from(self) -> float:

@@ -34,7 +34,8 @@ class SentLog:
     def __init__(self, scalars_bytes: float = SCALARS_BYTES) -> None:
         self.scalars_bytes = scalars_bytes
         self.steps: list[Sent] = []
-        self._size_bytes, self._groups = 0, set[Group]()
+        self._size_bytes = 0
+        self._groups = set[Group]()
 
     def add(self, size_bytes: int, group: Group | None) -> None:
         """Count the payload of a collective or a send; `group` is None if the step has used that group before."""
@@ -47,7 +48,8 @@ class SentLog:
         """End one step and begin the next."""
         sent = Sent(self._size_bytes, frozenset(self._groups))
         self.steps.append(self.steps[-1] if self.steps[-1:] == [sent] else sent)  # equal steps share one object
-        self._size_bytes, self._groups = 0, set()
+        self._size_bytes = 0
+        self._groups = set()
 
 
 def find_period(steps: Sequence[Hashable]) -> int | None:
@@ -76,7 +78,9 @@ def are_connected(groups: Iterable[np.ndarray], num_workers: int, num_ranks: int
     >>> are_connected([halves], 4, 4), are_connected([halves, np.array([[1, 3]])], 4, 4)
     (False, True)
     """
-    arrays, lowest = [*groups], np.arange(num_ranks)  # for each rank, the lowest rank known to be linked to it
+    # for each rank, the lowest rank known to be linked to it
+    arrays = [*groups]
+    lowest = np.arange(num_ranks)
     while lowest[:num_workers].any():
         before = lowest.copy()
         for ranks in arrays:

@@ -29,7 +29,8 @@ def permute(tensor: torch.Tensor, targets: tuple[int, ...], group: dist.ProcessG
     Args:
         targets: the destination of each rank of the group. All ranks pass the same tuple.
     """
-    received, rank = torch.empty_like(tensor), group.rank()
+    received = torch.empty_like(tensor)
+    rank = group.rank()
     if hasattr(group, "permute"):
         return Arrival(received, tensor, group.permute(received, tensor, targets))
     from_each = [len(tensor) if target == rank else 0 for target in targets]

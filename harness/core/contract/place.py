@@ -202,7 +202,8 @@ class Place(ABC):
         Args:
             rows: int32 row numbers of `source.kernel`.
         """
-        data, into = source.kernel.row_data, target.kernel.row_data
+        data = source.kernel.row_data
+        into = target.kernel.row_data
         assert data is not None and into is not None
         data.gather_into(into, rows, begin, end, source.first)
 

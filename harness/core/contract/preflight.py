@@ -107,7 +107,8 @@ class Preflight:
         """
         if not self.axes:
             return rank, num_workers
-        batch, batches = 0, 1
+        batch = 0
+        batches = 1
         for axis in reversed(self.axes):
             rank, place = divmod(rank, axis.size)
             if axis.own_batches:

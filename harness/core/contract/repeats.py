@@ -45,7 +45,8 @@ class Repeats:
         take()
 
 
-_EVERYTHING, _thread = Repeats(), threading.local()
+_EVERYTHING = Repeats()
+_thread = threading.local()
 
 
 def equal_passes(

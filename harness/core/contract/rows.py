@@ -43,7 +43,8 @@ def copied(
     Args:
         shared: returns a tensor that all workers see, given its name, content and node.
     """
-    data, kernels = kernel.row_data, {}
+    data = kernel.row_data
+    kernels = {}
     assert data is not None
     for node, stored in shares.items():
         title = name if node is None else f"{name} of node {node}"
@@ -65,7 +66,8 @@ class StoredRows:
 
     def __init__(self, kernel: Kernel, order: Order, epoch_rows: int) -> None:
         self.kernel = kernel
-        self._order, self._epoch_rows = order, epoch_rows
+        self._order = order
+        self._epoch_rows = epoch_rows
 
     def turn(self, epoch: int) -> bool:
         """Do nothing, since rows in place need no preparation. Return False; see `PermutedRows.turn`."""
@@ -100,8 +102,10 @@ class PermutedRows:
         names = "permuted rows of even epochs", "permuted rows of odd epochs"
         self._source = place.rows("rows", kernel, shares, share)
         self._targets = [place.rows(name, kernel, shares, share, fresh=True, sequential=True) for name in names]
-        self._order, self._epoch_rows = order(self._source), share.rows
-        self._place, self._epoch = place, -1
+        self._order = order(self._source)
+        self._epoch_rows = share.rows
+        self._place = place
+        self._epoch = -1
         self._begin, self._end = _own_part(share.rows, place.nodes, share.node, place.rank)
         self._numbers = self._targets[0].numbered(torch.from_numpy(np.arange(share.rows, dtype=np.int32)))
         self._compile()
@@ -130,7 +134,8 @@ class PermutedRows:
 
     def _compile(self) -> None:
         """Call the copying kernel with no rows, so that it is compiled before the clock starts."""
-        data, target = self._source.kernel.row_data, self._targets[0].kernel.row_data
+        data = self._source.kernel.row_data
+        target = self._targets[0].kernel.row_data
         assert data is not None and target is not None
         data.gather_into(target, self._rows(0), 0, 0, self._source.first)
 
@@ -159,7 +164,8 @@ def within_epochs(positions: Iterator[tuple[int, int]], rows: int, epochs: int) 
             yield from ((passed, 0, 0) for passed in range(reached, epoch))
             end = min(stop, (epoch + 1) * rows)
             yield epoch, start, end - epoch * rows
-            reached, position = epoch + 1, end
+            reached = epoch + 1
+            position = end
     yield from ((passed, 0, 0) for passed in range(reached, epochs))
 
 

@@ -25,7 +25,9 @@ Shards = Mapping[str, Sequence[Piece]]  # a worker's pieces of each parameter, b
 POLL_S = 0.1  # the interval between checks for a request to stop the run
 BUCKET_BYTES = 2**25  # the largest bucket of several parameters; also capped at a quarter of a worker's shard
 ALIGNED = 64  # parameters start at multiples of this many elements, since some kernels refuse unaligned tensors
-_DONE, _STOP = -2, -1  # the requests that a worker can make instead of a bucket's index
+# the requests that a worker can make instead of a bucket's index
+_DONE = -2
+_STOP = -1
 
 
 class Abandoned(BaseException):
@@ -49,12 +51,16 @@ class Gathering:
         device: torch.device,
         should_stop: Callable[[], bool] = bool,
     ) -> None:
-        self._place, self.likes, self._shards, self._device = place, likes, shards, device
+        self._place = place
+        self.likes = likes
+        self._shards = shards
+        self._device = device
         share_bytes = sum(each.nbytes for each in likes.values()) // place.num_workers
         self._buckets = _buckets_of(likes, min(BUCKET_BYTES, share_bytes // 4))
         self._numbers = {name: number for number, names in enumerate(self._buckets) for name in names}
         self._unused: dict[str, torch.Tensor] = {}  # the parameters of the last bucket that have not been handed out
-        self._should_stop, self._poll_s = should_stop, 0.0
+        self._should_stop = should_stop
+        self._poll_s = 0.0
 
     def whole(self, name: str) -> torch.Tensor:
         """Return a new tensor with all values of a parameter, gathered from its shards.
@@ -84,9 +90,11 @@ class Gathering:
 
     def averaged(self) -> tuple[Shards, float]:
         """Return this worker's shards of the mean of several replicas, on the CPU, and their consensus distance."""
-        means, squares = {}, 0.0
+        means = {}
+        squares = 0.0
         for (name, like), held in zip(self.likes.items(), self.summed([*map(self._held, self.likes)]), strict=True):
-            own, copies = self._shards.get(name, ()), held / max(1, like.numel())
+            own = self._shards.get(name, ())
+            copies = held / max(1, like.numel())
             # Differences from a common tensor are summed, so that the mean of equal replicas is exact, also in 16 bits.
             common = self._reduced(self._filled([name])[0], ReduceOp.MAX).view(like.shape)
             shift = torch.zeros_like(common, dtype=torch.promote_types(like.dtype, torch.float32))
@@ -104,7 +112,8 @@ class Gathering:
 
         Keep the requested bucket, and return whether any worker requested one.
         """
-        wishes, self._unused = torch.zeros(self._place.num_workers, dtype=torch.int64), {}
+        wishes = torch.zeros(self._place.num_workers, dtype=torch.int64)
+        self._unused = {}
         wishes[self._place.rank] = wanted
         numbers = {*self._reduced(wishes, ReduceOp.SUM).tolist()} - {_DONE}
         if _STOP in numbers:
@@ -140,7 +149,8 @@ class Gathering:
 def from_all_workers(place: Place, tensors: Mapping[str, torch.Tensor]) -> list[dict[str, torch.Tensor]]:
     """All-gather a few small CPU tensors, and return each worker's in the order of ranks."""
     torch.save(dict(tensors), file := io.BytesIO())
-    own, lengths = bytearray(file.getbuffer() if tensors else b""), torch.zeros(place.num_workers, dtype=torch.int64)
+    own = bytearray(file.getbuffer() if tensors else b"")
+    lengths = torch.zeros(place.num_workers, dtype=torch.int64)
     lengths[place.rank] = len(own)
     place.all_reduce_aside(lengths, ReduceOp.SUM)
     joined = torch.zeros(int(lengths.sum()), dtype=torch.uint8)
@@ -153,11 +163,14 @@ def from_all_workers(place: Place, tensors: Mapping[str, torch.Tensor]) -> list[
 
 def _buckets_of(likes: Mapping[str, torch.Tensor], most_bytes: int) -> list[list[str]]:
     """Group consecutive parameters of one dtype into buckets of at most `most_bytes`; a larger one stays alone."""
-    buckets, taken, dtype = list[list[str]](), 0, None
+    buckets = list[list[str]]()
+    taken = 0
+    dtype = None
     for name, like in likes.items():
         if like.dtype != dtype or taken + like.nbytes > most_bytes:
             buckets.append([])
-            taken, dtype = 0, like.dtype
+            taken = 0
+            dtype = like.dtype
         buckets[-1].append(name)
         taken += like.nbytes
     return buckets

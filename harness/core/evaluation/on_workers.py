@@ -45,7 +45,10 @@ class WorkerEvaluator:
     def __init__(
         self, place: Place, problem: Problem, seed: int, batch_size: int, should_stop: Callable[[], bool]
     ) -> None:
-        self._place, self._seed, self._batch_size, self._should_stop = place, seed, batch_size, should_stop
+        self._place = place
+        self._seed = seed
+        self._batch_size = batch_size
+        self._should_stop = should_stop
         stays_on_cpu = not problem.evaluates_on_device and problem.trial_device.type == "cpu"
         self._device = CPU if stays_on_cpu else place.device
         self._problem = problem if self._device == place.device else problem.to(CPU)
@@ -77,7 +80,8 @@ class WorkerEvaluator:
             Abandoned: if the run is asked to stop during an evaluation other than its last.
         """
         gathering = Gathering(self._place, self._likes, shards, self._device, bool if is_last else self._should_stop)
-        rank, found = self._place.rank, {}
+        rank = self._place.rank
+        found = {}
         if rank == 0 or self._problem.shares_evaluation:
             others = (rank, self._place.num_workers, gathering.summed) if self._problem.shares_evaluation else ()
             with (
@@ -139,7 +143,8 @@ def _without_other_ranks() -> Iterator[None]:
 
     Otherwise torchmetrics, or a loss that gathers its negatives, would wait for ranks that do not evaluate.
     """
-    thread, original = get_ident(), dist.is_initialized
+    thread = get_ident()
+    original = dist.is_initialized
     dist.is_initialized = lambda: (get_ident() != thread or dist.is_initialized is original) and original()
     try:
         yield

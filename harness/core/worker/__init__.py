@@ -59,25 +59,30 @@ class Worker:
     """
 
     def __init__(self, place: Place, program: Program) -> None:
-        self.rank, self.num_workers = place.rank, program.workers(place.num_workers)
-        self.device, self.seed, self.sees_values = place.device, program.seed, not program.problem.is_fake
+        self.rank = place.rank
+        self.num_workers = program.workers(place.num_workers)
+        self.device = place.device
+        self.seed = program.seed
+        self.sees_values = not program.problem.is_fake
         self.generator = torch.Generator().manual_seed(program.seed * 1_000_003 + place.rank)
         self._synchronization = Synchronization(place, self.num_workers)
-        place.interleaving, place.measures = Interleaving(), {}
+        place.interleaving = Interleaving()
+        place.measures = {}
         recording = self.rank, place.interleaving, program.replay
-        sources, turns = Decisions("sources", "receives", *recording), Decisions("turns", "takes turns", *recording)
-        self._place, self.program, self.watch = place, program, ModelWatch(place, program)
+        sources = Decisions("sources", "receives", *recording)
+        turns = Decisions("turns", "takes turns", *recording)
+        self._place = place
+        self.program = program
+        self.watch = ModelWatch(place, program)
         self._observer = Observer(place, program)
         if program.chunk_growth is not None and not program.observes_own:
             self._observer = ChunkObserver(place, program)
         if program.evaluates_on_workers:
             self._observer = EvaluatingObserver(place, program, self.watch.finish)
         self.state = State(place, program, self._observer)
-        self.sampler, self.memory, self.progress = (
-            Sampler(place, program, self.state, self.watch),
-            SharedMemory(place),
-            Progress(place),
-        )
+        self.sampler = Sampler(place, program, self.state, self.watch)
+        self.memory = SharedMemory(place)
+        self.progress = Progress(place)
         self.kernels = Kernels(place, program, self.sampler, self._synchronization)
         self.asynchronous = Asynchronous(place, sources, turns, self._synchronization)
         self.timing = Timing(

@@ -17,7 +17,10 @@ class Asynchronous:
     """One worker's operations whose order depends on timing, and is therefore recorded for replay."""
 
     def __init__(self, place: Place, sources: Decisions, turns: Decisions, synchronization: Synchronization) -> None:
-        self._place, self._sources, self._turns, self._synchronization = place, sources, turns, synchronization
+        self._place = place
+        self._sources = sources
+        self._turns = turns
+        self._synchronization = synchronization
 
     def receive(self, tensor: torch.Tensor, tag: int = 0) -> int:
         """Receive the next message from any rank; a replayed run receives them in the order of the recorded one.
@@ -57,7 +60,8 @@ class Asynchronous:
         A replayed run enters these blocks in the order of the recorded one. Only one background activity may take
         turns.
         """
-        mine, waits = int(self._synchronization.in_background()), True
+        mine = int(self._synchronization.in_background())
+        waits = True
         while waits:
             with self._synchronization.lock(turn_of(self._place.rank)):
                 if self._turns.foreseen() in (None, mine):

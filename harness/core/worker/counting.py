@@ -19,7 +19,8 @@ class Counting:
     """
 
     def __init__(self, place: Place, program: Program) -> None:
-        self._place, self._attempt = place, program.attempt
+        self._place = place
+        self._attempt = program.attempt
         self._repeated = Counter[str]()
         self.served_bytes: Callable[[], int] = lambda: 0
 
@@ -36,13 +37,15 @@ class Counting:
 
     def write(self, folder: Path) -> None:
         """Add this rank's counts to a checkpoint, unless the run resumed from a checkpoint without counts."""
-        place, earlier = self._place, self._attempt.counted or Counts()
+        place = self._place
+        earlier = self._attempt.counted or Counts()
         if self._attempt.start is not None and self._attempt.counted is None:
             return
         sent = self._sent()
         sent[SENT] += self.served_bytes()
         sent.subtract(self._repeated)
-        claims, measures = len(place.interleaving.claims), earlier.new_of(place.measures)
+        claims = len(place.interleaving.claims)
+        measures = earlier.new_of(place.measures)
         own = Counts.of_rank(place.rank, place.totals() | sent, claims, measures)
         (own if place.rank else earlier + own).write(folder, place.rank)
 

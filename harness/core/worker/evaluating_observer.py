@@ -40,7 +40,8 @@ class EvaluatingObserver(Observer):
         folder = program.attempt.folder
         should_stop = bool if folder is None else folder.stop_file.exists
         self._evaluator = WorkerEvaluator(place, program.problem, program.seed, program.pass_size, should_stop)
-        self._check_model, self._has_ended = check_model, False
+        self._check_model = check_model
+        self._has_ended = False
         self._needs_initial = not program.knows_initial_metrics
 
     @override
@@ -108,7 +109,8 @@ class EvaluatingObserver(Observer):
         del shards
         self._make_room()
         if self._needs_initial:
-            stamp, self._needs_initial = replace(stamp, initial_metrics=self._evaluator.initial_metrics(is_last)), False
+            stamp = replace(stamp, initial_metrics=self._evaluator.initial_metrics(is_last))
+            self._needs_initial = False
         return stamp
 
     def _make_room(self) -> None:
@@ -118,7 +120,8 @@ class EvaluatingObserver(Observer):
 
     def _run_model(self) -> tuple[Shards, Buffers, Metrics]:
         """Return this worker's shards of the run's model, the buffers, and the consensus distance of any replicas."""
-        algorithm, evaluator = self._program.algorithm, self._evaluator
+        algorithm = self._program.algorithm
+        evaluator = self._evaluator
         self._require_finite(vector := local_values(self._model).detach())
         shards = self._part(vector) if callable(self._part) else evaluator.whole_shards(vector)
         changed = changed_buffers().get(self._program.seed, {}) if self._own or self._place.rank == 0 else {}

@@ -38,7 +38,8 @@ class InFlight:
 
     def samples(self, rank: int, time_s: float) -> int:
         """Estimate the samples in flight from each worker's last speed; a worker without one gets `rank`'s speed."""
-        done, (_, *own) = 0.0, self._last.get(rank, (0.0, 0.0, 0.0))
+        done = 0.0
+        _, *own = self._last.get(rank, (0.0, 0.0, 0.0))
         for other, updates in [*self._running.items()]:
             since_s, update_s, samples = self._last.get(other, (0.0, *own))
             done += samples * min(updates, max(0.0, time_s - since_s) / update_s) if update_s > 0 else 0.0

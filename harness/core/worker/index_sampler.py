@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from harness.core.contract.place import Place
 
 IsDue = Callable[[float], bool]  # takes the epochs elapsed before a step; returns whether a checkpoint is due
-CHUNK, MAX_CHUNK = 4096, 16384  # how many samples a worker claims at once: by default, and in a long run
+# how many samples a worker claims at once: by default, and in a long run
+CHUNK = 4096
+MAX_CHUNK = 16384
 LIKELY = 2**15  # how many samples to draw at a time if the run may end long before its budget
 
 
@@ -56,14 +58,18 @@ class IndexSampler:
     """
 
     def __init__(self, place: "Place", program: Program) -> None:
-        self._place, self._data, self._seed = place, program.data, program.seed
+        self._place = place
+        self._data = program.data
+        self._seed = program.seed
         self._index, self._num_workers = program.share(place)
         self._parts = program.parts(self._num_workers)
         self._starts = Decisions("claims", "claims a batch", place.rank, place.interleaving, program.replay)
-        self._synchronous, self._budget = program.algorithm.synchronous, program.budget_samples
+        self._synchronous = program.algorithm.synchronous
+        self._budget = program.budget_samples
         self._in_flight = program.in_flight
         self._orders: dict[int, Order] = {}
-        self._fake, self._num_samples = program.problem.is_fake, program.problem.num_samples
+        self._fake = program.problem.is_fake
+        self._num_samples = program.problem.num_samples
         self._reads_stream = not self._fake and program.problem.training_stream is not None
         self._likely = math.inf if program.ending is None else LIKELY
         self._cut = 0  # where the last interval ended: in global samples, or in an asynchronous worker's own samples
@@ -71,7 +77,8 @@ class IndexSampler:
         self._claim_left: tuple[int, int, int] | None = None  # the part of a batch that reaches into the next epoch
         self._epoch = 0  # the epoch that `epochs` has reached
         self.lockstep: Lockstep | None = None  # the workers that claim their batches together with this one
-        self.seed_by, self._has_loaders = program.loader.seed_by, program.loader.num_workers > 0
+        self.seed_by = program.loader.seed_by
+        self._has_loaders = program.loader.num_workers > 0
 
     def state_dict(self) -> dict[str, Any]:
         """Return the positions of the worker and its pool in the sample order. Call it between two intervals."""
@@ -82,7 +89,9 @@ class IndexSampler:
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Restore what `state_dict` has returned. Every worker of a pool has saved the same count."""
-        self._cut, self._claim_left, self._epoch = state["cut"], state["claim_left"], state["epoch"]
+        self._cut = state["cut"]
+        self._claim_left = state["claim_left"]
+        self._epoch = state["epoch"]
         self._place.swap(counter(self._share(self._num_samples, self._index).pool), 0, state["dealt"])
         if not self._has_loaders:  # earlier versions seeded augmentation from the rank's stream
             self.seed_by = state.get("seed_by", "rank")
@@ -120,7 +129,8 @@ class IndexSampler:
             visits = self._data.sequence(share, length, self._seed, epoch)
             return visits if placed is None else placed.numbered(visits)
 
-        place, block = self._place, length if self._fake else BLOCK * share.workers // self._num_workers
+        place = self._place
+        block = length if self._fake else BLOCK * share.workers // self._num_workers
         return Order(draw, share.rows, length, usual, block, place.device, lambda: place.clock.paused())
 
     def positions(self, num_samples: int, batch_size: int, is_due: IsDue) -> Iterator[tuple[float, int, int]]:
@@ -141,7 +151,8 @@ class IndexSampler:
 
         An asynchronous worker may finish before it has taken all of these batches.
         """
-        share, num_workers = self._share(num_samples, self._index), self._num_workers
+        share = self._share(num_samples, self._index)
+        num_workers = self._num_workers
         if self._synchronous:
             start = (position - share.index * size) // share.workers * num_workers
             starts = range(start + batch_size * num_workers, self._budget, batch_size * num_workers)
@@ -164,10 +175,12 @@ class IndexSampler:
         Yields:
             the position in the epoch at which the batch starts, its position in the worker's own order, and its size.
         """
-        share, end = self._share(num_samples, self._index), (epoch + 1) * num_samples
+        share = self._share(num_samples, self._index)
+        end = (epoch + 1) * num_samples
         while True:
             if self._claim_left is None and (claim := self._claim(share, batch_size, self._cut)):
-                self._claim_left, self._cut = claim, self._cut + claim[2]
+                self._claim_left = claim
+                self._cut = self._cut + claim[2]
                 self._place.dealt(claim[2])
             if self._claim_left is None or self._claim_left[0] >= end:
                 return
@@ -231,7 +244,9 @@ class IndexSampler:
                 f"data={self._data} stores rows in a new place, and the kernel {kernel.name} has no rows that "
                 "can be copied (Kernel.row_data): use data=partitioned and data.order=index"
             )
-        place, share, shares = self._place, self._share(num_samples, self._index), self._shares(num_samples)
+        place = self._place
+        share = self._share(num_samples, self._index)
+        shares = self._shares(num_samples)
         if self._data.order == "permuted":
             order = partial(self._order, share, epochs=self._epochs(num_samples))
             return PermutedRows(place, kernel, shares, share, order)
@@ -293,7 +308,8 @@ class IndexSampler:
                 start = workers.receive()
             if start is None:
                 return
-            size, own = min(batch_size, -(-(share.budget - start) // workers.batches)), self._cut
+            size = min(batch_size, -(-(share.budget - start) // workers.batches))
+            own = self._cut
             self._cut += size
             yield (
                 start / share.extent,

@@ -22,7 +22,9 @@ class Kernels(Stateful):
     stateful = ("_salt",)
 
     def __init__(self, place: Place, program: Program, sampler: Sampler, synchronization: Synchronization) -> None:
-        self._place, self._sampler, self._barrier = place, sampler, synchronization.barrier
+        self._place = place
+        self._sampler = sampler
+        self._barrier = synchronization.barrier
         self._salt = int(np.random.SeedSequence((program.seed, place.rank)).generate_state(1, np.uint64)[0]) >> 1
         self._program = program
 
@@ -44,7 +46,8 @@ class Kernels(Stateful):
             the kernel to run, and int32 indices of its samples, shape (<= batch_size,). No batch crosses the end of an
             epoch.
         """
-        num_samples, indices = len(kernel.indptr) - 1, self._sampler._indices
+        num_samples = len(kernel.indptr) - 1
+        indices = self._sampler._indices
         indices.check_at_hand()
         with self._place.clock.paused():
             rows = indices.rows(kernel, num_samples)

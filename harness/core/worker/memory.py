@@ -19,7 +19,10 @@ class SharedMemory:
     """
 
     def __init__(self, place: Place) -> None:
-        self.node, self.num_nodes, self.on_gpu, self.host = place.node, place.num_nodes, place.on_gpu, place.host_memory
+        self.node = place.node
+        self.num_nodes = place.num_nodes
+        self.on_gpu = place.on_gpu
+        self.host = place.host_memory
         self._place = place
         self._shared: set[str] = set()  # the names of the shared tensors so far
 

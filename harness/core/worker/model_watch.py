@@ -20,15 +20,18 @@ from twinclock_imports.users_modules import is_ours
 Batch = TypeVar("Batch")
 
 # One counter holds the number of finished workers in its low bits, and a sum of hashes in its high bits.
-_WORKERS, _HASHES = 2**20, 2**20
+_WORKERS = 2**20
+_HASHES = 2**20
 
 
 class ModelWatch:
     """Checks the model of one rank. It is off for users' algorithms, which may write to parameters themselves."""
 
     def __init__(self, place: Place, program: Program) -> None:
-        self._place, self._program = place, program
-        algorithm, problem = program.algorithm, program.problem
+        self._place = place
+        self._program = program
+        algorithm = program.algorithm
+        problem = program.problem
         is_users = problem.runs_user_code and not problem.is_fake and not algorithm.releases_gil(problem)
         self.is_on = is_users and is_ours(type(algorithm).train.__module__)
         rewritten = (lambda: problem.traits.rewritten) if is_users else tuple
@@ -111,7 +114,9 @@ class ModelWatch:
             self._counters = counters(self._modules.items())
 
     def _try_again(self) -> None:
-        program, buffers = self._program, [name for each in changed_buffers().values() for name in each]
+        program = self._program
+        buffers = [name for each in changed_buffers().values() for name in each]
         counted = dict(counters(self._modules.items()).items() - self._counters.items())
-        workers, epochs = program.workers(self._place.num_workers), program.budget_samples / program.problem.num_samples
+        workers = program.workers(self._place.num_workers)
+        epochs = program.budget_samples / program.problem.num_samples
         program.algorithm.check_again(program.problem, workers, epochs, buffers, counted)

@@ -32,22 +32,30 @@ class Observer:
     """
 
     def __init__(self, place: Place, program: Program) -> None:
-        self._place, (_, self._shares) = place, program.share(place)
-        self._synchronous, self._own = program.algorithm.synchronous, program.observes_own
+        self._place = place
+        _, self._shares = program.share(place)
+        self._synchronous = program.algorithm.synchronous
+        self._own = program.observes_own
         # Whether every synchronous worker counts its samples, and not only rank 0.
         self._counts_all = self._own or program.evaluates_on_workers
-        self._milestones, self._check_samples = program.milestones, max(1, program.budget_samples // CHECKS)
+        self._milestones = program.milestones
+        self._check_samples = max(1, program.budget_samples // CHECKS)
         # whether the counts depend on timing, and so must be recorded for replay
         self._decides = not (self._synchronous or program.algorithm.needs_shared_memory)
         self._counts = Decisions("counts", "observes its model", place.rank, place.interleaving, program.replay)
-        self._seen, self._reached = (0, 0), 0  # (samples, updates) so far; evaluation points reached
-        self._fake, self._program = program.problem.is_fake, program
+        # (samples, updates) so far; evaluation points reached
+        self._seen = (0, 0)
+        self._reached = 0
+        self._fake = program.problem.is_fake
+        self._program = program
         self._sum: torch.Tensor | None = None  # the sum of all parameters at the last check, on the CPU
         self._model: Observed | None = None  # the model that was observed last
         self._part: Part | None = None
-        self._probes, self._probed = program.probes, 0
+        self._probes = program.probes
+        self._probed = 0
         self._reported = -1  # the sample count at this worker's last milestone snapshot
-        self._budget, self._chunks = program.budget_samples, None if self._synchronous else program.in_flight
+        self._budget = program.budget_samples
+        self._chunks = None if self._synchronous else program.in_flight
         self._unchecked = 0  # updates of this worker since its last check
         self.point = EvaluationPoint()
 
@@ -62,7 +70,9 @@ class Observer:
             before, updates_before = self._seen
         else:
             before, updates_before = self._counted(samples, updates)
-        self._seen, self._model, self._part = (before + samples, updates_before + updates), model, part
+        self._seen = (before + samples, updates_before + updates)
+        self._model = model
+        self._part = part
         self.point.keep()
         if self._fake:
             return
@@ -178,13 +188,16 @@ class Observer:
 
     def _snapshot(self, number: int, member: int | None, is_probe: bool = False) -> None:
         self._place.settle_model()
-        time_s, host_s, (samples, updates) = self._place.clock.now(), time.perf_counter(), self._seen
+        time_s = self._place.clock.now()
+        host_s = time.perf_counter()
+        samples, updates = self._seen
         with self._place.clock.paused(), torch.no_grad():
             assert not callable(self._part)
             is_copy = isinstance(self._model, nn.Module)
             with self.point.entered():
                 values, part = values_and_part(self._model, self._part, self._program)
-                parameters, part = values.detach().to("cpu", copy=not is_copy), None if part is None else part.cpu()
+                parameters = values.detach().to("cpu", copy=not is_copy)
+                part = None if part is None else part.cpu()
             rest = changed_buffers(), is_probe, self._in_flight(time_s), self._program.algorithm.decentralised
             self._place.report(Observation(time_s, host_s, samples, updates, parameters, member, number, part, *rest))
             if not is_probe:

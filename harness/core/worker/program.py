@@ -158,7 +158,9 @@ class Program:
 
     def why_no_loaders(self, num_ranks: int) -> str:
         """Return why no batch of this program can be loaded ahead; "" if loader processes can do that."""
-        problem, algorithm, workers = self.problem, self.algorithm, self.workers(num_ranks)
+        problem = self.problem
+        algorithm = self.algorithm
+        workers = self.workers(num_ranks)
         if problem.is_fake:
             return "fake tensors have no values to read"
         if not problem.has_rows:
@@ -194,7 +196,8 @@ class Program:
         if self.problem.is_fake:
             return
         self.algorithm.releases_gil(self.problem)  # this call builds the kernel
-        problem, is_split = self.problem, self.algorithm.splits_model
+        problem = self.problem
+        is_split = self.algorithm.splits_model
         batch = torch.zeros(max(samples, problem.traits.min_batch_size), dtype=torch.int32, device=device)
         with forked_generators():
             if is_split and problem.is_large:

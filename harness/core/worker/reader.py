@@ -65,7 +65,10 @@ class Reader:
     """
 
     def __init__(self, place: Place, program: Program, indices: IndexSampler) -> None:
-        self._place, self._indices, self._settings, self._seed = place, indices, program.loader, program.seed
+        self._place = place
+        self._indices = indices
+        self._settings = program.loader
+        self._seed = program.seed
         problem = self._problem = program.problem
         self._loaders = place.loaders
         has_loaders = bool(self._settings.num_workers) and not program.why_no_loaders(place.num_workers)

@@ -33,15 +33,21 @@ class Sampler:
 
     def __init__(self, place: Place, program: Program, state: State, watch: ModelWatch) -> None:
         self._watch = watch
-        self._place, self._indices, self.budget = place, IndexSampler(place, program), program.budget_samples
-        self.total_epochs, self.elapsed_epochs = program.budget_samples / program.problem.num_samples, 0.0
+        self._place = place
+        self._indices = IndexSampler(place, program)
+        self.budget = program.budget_samples
+        self.total_epochs = program.budget_samples / program.problem.num_samples
+        self.elapsed_epochs = 0.0
         self.epoch = self.position = 0
         self._reader = Reader(place, program, self._indices)
         batches = program.preflight.batches_of_update(program.workers(place.num_workers), program.algorithm.synchronous)
         self.step_samples = (program.algorithm.batch_size or program.problem.num_samples) * batches
-        self._data, self._stream, self._sees_values = program.data, None, not program.problem.is_fake
+        self._data = program.data
+        self._stream = None
+        self._sees_values = not program.problem.is_fake
         is_worker = place.rank < program.workers(place.num_workers)
-        self._state, self._has_replicas = state, program.preflight.replica_size > 1
+        self._state = state
+        self._has_replicas = program.preflight.replica_size > 1
         self._is_due = state._is_due_for_all if program.algorithm.synchronous else lambda epochs: state.is_due()
         if is_worker:
             state._runtime["the order of samples"] = self._indices
@@ -69,7 +75,9 @@ class Sampler:
 
         def of_epoch(epoch: int) -> Iterator[torch.Tensor]:
             for first, own, size in self._indices.of_epoch(epoch, problem.num_samples, batch_size):
-                self.elapsed_epochs, self.epoch, self.position = epoch + first / problem.num_samples, epoch, first
+                self.elapsed_epochs = epoch + first / problem.num_samples
+                self.epoch = epoch
+                self.position = first
                 yield self._batch(order, problem.num_samples, batch_size, own, size)
 
         is_due = partial(self._state._is_due_for_all, step_samples=problem.num_samples)
@@ -89,7 +97,8 @@ class Sampler:
         self._indices.check_at_hand()
         self._indices.check_everywhere()
         self._state._start.end_setup()
-        device, is_on_host = self._place.device, samples.device.type == "cpu"
+        device = self._place.device
+        is_on_host = samples.device.type == "cpu"
         batches = moved(samples, device).split(batch_size)
         for number, batch in enumerate(self._watch.around(iter(batches))):
             if is_on_host:
@@ -145,5 +154,6 @@ class Sampler:
                 yield from self._indices.cut_pieces(batch_size, position, size)
 
     def _begin_batch(self, elapsed_epochs: float, size: int) -> None:
-        self.elapsed_epochs, self.epoch = elapsed_epochs, int(elapsed_epochs)
+        self.elapsed_epochs = elapsed_epochs
+        self.epoch = int(elapsed_epochs)
         self._place.dealt(size)

@@ -37,7 +37,8 @@ def values_and_part(
     Raises:
         UserError: for a shard whose indices are unknown, or if the algorithm does not declare `splits_model`.
     """
-    model, algorithm = _evaluated(model), program.algorithm
+    model = _evaluated(model)
+    algorithm = program.algorithm
     if part is not None:
         return _joined(model), part
     tensors = _tensors(model)
@@ -70,7 +71,8 @@ def _joined(model: nn.Module | torch.Tensor) -> torch.Tensor:
 
 def _indices(tensors: list[Any]) -> torch.Tensor:
     """Return the flat-model indices of this worker's elements. A plain tensor counts as replicated."""
-    found, start = [], 0
+    found = []
+    start = 0
     for each in tensors:
         indices = torch.arange(start, start := start + each.numel()).view(each.shape)
         if _is_dtensor(each):

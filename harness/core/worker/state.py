@@ -40,11 +40,17 @@ class State:
     """
 
     def __init__(self, place: Place, program: Program, observer: Observer) -> None:
-        self._place, self._program, self._attempt = place, program, program.attempt
-        self._folder, self._settings, start = self._attempt.folder, self._attempt.settings, self._attempt.start
+        self._place = place
+        self._program = program
+        self._attempt = program.attempt
+        self._folder = self._attempt.folder
+        self._settings = self._attempt.settings
+        start = self._attempt.start
         self._num_ranks = place.num_workers - program.data.servers()
-        self.is_resumed, self.start_s = start is not None, self._attempt.spent.total_s
-        self._ending, self.has_ended = program.ending, False
+        self.is_resumed = start is not None
+        self.start_s = self._attempt.spent.total_s
+        self._ending = program.ending
+        self.has_ended = False
         self._has_intervals = self._folder is not None or self._ending is not None
         self._number = start.number if start else 0
         self._start = Start(place, program)
@@ -129,7 +135,8 @@ class State:
         if self._folder is not None:
             self._begin()
         while True:
-            self._is_in_interval, self._has_stepped = True, False
+            self._is_in_interval = True
+            self._has_stepped = False
             try:
                 yield
             finally:
@@ -175,11 +182,13 @@ class State:
         """Return whether the interval ends before this step. All workers in lockstep get the same answer."""
         if not self._has_intervals:
             return False
-        self._epochs, step = epochs, self._step // 2 + 1
+        self._epochs = epochs
+        step = self._step // 2 + 1
         if self._folder is not None and self._settings.keep:
             self._is_at_last_step = self._is_last_step(epochs, step_samples or self._tracked.step_samples)
         wish = 2 * step + (self._has_stepped and (self._wants(lambda: epochs) or self._is_at_last_step))
-        self._has_stepped, is_due = True, self._place.swap("step", self._step, wish) == 2 * step + 1
+        self._has_stepped = True
+        is_due = self._place.swap("step", self._step, wish) == 2 * step + 1
         self._step = 2 * step + is_due
         if is_due:
             self._place.add("cuts", 1)
@@ -233,8 +242,10 @@ class State:
 
     def _save(self, is_last: bool) -> None:
         """Save a checkpoint on all ranks. Once the budget is spent, only the run's final checkpoint is saved."""
-        place, begin_s = self._place, self._place.clock.now()
-        samples, updates = place.add("samples", 0), place.add("updates", 0)
+        place = self._place
+        begin_s = self._place.clock.now()
+        samples = place.add("samples", 0)
+        updates = place.add("updates", 0)
         if samples >= self._program.budget_samples and not is_last:
             place.barrier(self._num_ranks)
             return
@@ -249,7 +260,8 @@ class State:
     def _commit(self, begin_s: float, samples: int, updates: int, is_last: bool) -> None:
         assert self._folder is not None
         described = self._tracked.finish(self._number)
-        now_s, before = self._place.clock.now(), self._attempt.before(getattr(self._place.clock, "start_s", None))
+        now_s = self._place.clock.now()
+        before = self._attempt.before(getattr(self._place.clock, "start_s", None))
         self._save_s += now_s - begin_s
         spent = before.plus(restart_s=self._load_s, save_s=self._save_s).until(before.total_s + now_s, "productive_s")
         described |= {"is_last": is_last, "follows_last_step": is_last and self._is_at_last_step and not self.has_ended}
@@ -263,7 +275,8 @@ class State:
 
     def _schedule(self, samples: int) -> None:
         """Set when the next checkpoint is due."""
-        every_epochs, every_s = self._settings.every_epochs, self._settings.every_s
+        every_epochs = self._settings.every_epochs
+        every_s = self._settings.every_s
         if every_epochs is not None:
             epochs = self._epochs or samples / self._program.problem.num_samples
             self._due_epochs = (math.floor(epochs / every_epochs + 1e-9) + 1 - 1e-9) * every_epochs

@@ -12,9 +12,11 @@ class Synchronization:
     """Wraps the barrier and the locks, and refuses calls that would deadlock. Create it in the worker's thread."""
 
     def __init__(self, place: Place, num_workers: int) -> None:
-        self._place, self._num_workers = place, num_workers
+        self._place = place
+        self._num_workers = num_workers
         # Per thread: the names of the locks that it holds.
-        self._thread, self._own = threading.get_ident(), threading.local()
+        self._thread = threading.get_ident()
+        self._own = threading.local()
 
     def in_background(self) -> bool:
         """Return whether the caller is a background activity, and not the worker itself."""

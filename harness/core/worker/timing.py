@@ -27,7 +27,9 @@ class Timing:
     ) -> None:
         self._end_setup = end_setup
         self._start_s = start_s
-        self._place, self._times, self._check_thread = place, times, synchronization.check_thread
+        self._place = place
+        self._times = times
+        self._check_thread = synchronization.check_thread
 
     @property
     def run_s(self) -> float:

@@ -28,7 +28,9 @@ from harness.state.random_streams import seed_generators
 from harness.state.stateful import load_, plain, state_of
 
 EARLIER_NAMES = {"optimizer": "inner"}  # maps a name to its old name in earlier checkpoints of local SGD
-MODELS, OWN_GENERATOR, GENERATORS = "the models' buffers", "worker.generator", "the global generators"
+MODELS = "the models' buffers"
+OWN_GENERATOR = "worker.generator"
+GENERATORS = "the global generators"
 
 
 class Tracked:
@@ -43,9 +45,13 @@ class Tracked:
     """
 
     def __init__(self, place: Place, program: Program, observer: Observer) -> None:
-        self._place, self._program, self._observer = place, program, observer
-        self._folder, self._start = program.attempt.folder, program.attempt.start
-        self._num_ranks, workers = place.num_workers - program.data.servers(), program.workers(place.num_workers)
+        self._place = place
+        self._program = program
+        self._observer = observer
+        self._folder = program.attempt.folder
+        self._start = program.attempt.start
+        self._num_ranks = place.num_workers - program.data.servers()
+        workers = program.workers(place.num_workers)
         batches = program.preflight.batches_of_update(workers, program.algorithm.synchronous)
         self.step_samples = (program.algorithm.batch_size or program.problem.num_samples) * batches
         self.objects: dict[str, Any] = {}
@@ -73,7 +79,9 @@ class Tracked:
             for name, value in earlier.items():
                 self._restore("tracked", name, value)
             return
-        rest, reader, contents = self._saved["model"], self._reader, self.runtime[MODELS].contents
+        rest = self._saved["model"]
+        reader = self._reader
+        contents = self.runtime[MODELS].contents
         with self._fitting("the model"):
             if other := {*reader.index["trainable"]} ^ {plain_name(slot.name) for slot in contents.layout}:
                 raise ValueError(f"only one of the two models trains {min(other)}")
@@ -109,7 +117,8 @@ class Tracked:
             Diverged: on rank 0, if the weights are not finite.
         """
         assert self._folder is not None
-        folder, rank = self._folder.of(number), self._place.rank
+        folder = self._folder.of(number)
+        rank = self._place.rank
         with self.uncharged():
             sections = {"tracked": self.objects, "runtime": self.runtime}
             state: dict[str, Any] = {
@@ -164,7 +173,8 @@ class Tracked:
 
     @cached_property
     def _saver(self) -> ModelSaver:
-        models, are_replicas = self.runtime[MODELS], self._program.algorithm.decentralised
+        models = self.runtime[MODELS]
+        are_replicas = self._program.algorithm.decentralised
         return ModelSaver(
             self._place.rank, self._num_ranks, models, self._observer.point, self._program.seed, are_replicas
         )
@@ -196,7 +206,8 @@ class Tracked:
         if self._named is None:
             fix = "resume as it was saved"
             raise UserError(f"{self._layout} cannot take over a checkpoint of {self._start.layout}: {fix}")
-        saved, others = self._saved["runtime"], self._reader.index["ranks_with_buffers"][1:]
+        saved = self._saved["runtime"]
+        others = self._reader.index["ranks_with_buffers"][1:]
         saved[MODELS] = self.runtime[MODELS].merged(
             [saved[MODELS], *(self._read(rank)["runtime"][MODELS] for rank in others)]
         )
@@ -213,7 +224,8 @@ class Tracked:
         saved = self._saved[section]
         saved_as = next((each for each in (name, EARLIER_NAMES.get(name)) if each in saved), name)
         with self._fitting(name):
-            state, then = saved.pop(saved_as), self._saved.get("rates", {}).get(name)
+            state = saved.pop(saved_as)
+            then = self._saved.get("rates", {}).get(name)
             if then and then != self._rates.get(name, then):
                 rescale_(state, then, self._rates[name])
             load_(value, state)

@@ -66,7 +66,8 @@ def candidates(rows: Rows, samples: int, labelled: Labelled | None, guess: bool)
     for row, values in reversed([*enumerate(rows)]):  # targets come last
         if values.layout != torch.strided or values.is_complex() or values.shape[:1] != (samples,):
             continue
-        of_classes, rules = not values.is_floating_point() and values.dtype != torch.bool, []
+        of_classes = not values.is_floating_point() and values.dtype != torch.bool
+        rules = []
         if labelled and of_classes:
             rules += [Rule(row, "other", labelled.ignored, weights=weights)]
         if guess and of_classes:

@@ -29,9 +29,11 @@ _BY_ROW = "cosine_embedding multi_margin multilabel_margin multilabel_soft_margi
 _LOSSES = {*CLASS_LOSSES, "binary_cross_entropy", "binary_cross_entropy_with_logits", "kl_div", "ctc_loss"}
 _LOSSES |= {f"{name}_loss" for name in (*_ELEMENTWISE, *_BY_ROW, "triplet_margin_with_distance")}
 _DIVISIONS = {"div", "div_", "divide", "true_divide", "__truediv__", "__itruediv__"}
-_READS, _SELECTIONS = {"item", "__bool__", "__int__", "__float__"}, {"masked_select", "nonzero", "__getitem__"}
+_READS = {"item", "__bool__", "__int__", "__float__"}
+_SELECTIONS = {"masked_select", "nonzero", "__getitem__"}
 _CLAMPS = {"clamp", "clamp_", "clamp_min", "clamp_min_", "clip", "maximum", "max"}
-_CASTS, _OVER_ELEMENTS = {"to", "float", "double", "type", "type_as"}, {"mean", "nanmean", "sum", "nansum"}
+_CASTS = {"to", "float", "double", "type", "type_as"}
+_OVER_ELEMENTS = {"mean", "nanmean", "sum", "nansum"}
 _WATCHED = {*_LOSSES, *_DIVISIONS, *_READS, *_SELECTIONS, *_CLAMPS, *_CASTS, *_OVER_ELEMENTS}
 
 _thread = threading.local()
@@ -108,7 +110,9 @@ class Reductions(TorchFunctionMode):
     ) -> None:
         super().__init__()
         self._leaves_on_gpu = leaves_on_gpu
-        self.in_model, self._pooled, self._sites = in_model, pooled, Sites()
+        self.in_model = in_model
+        self._pooled = pooled
+        self._sites = Sites()
         self.found: dict[Site, Reduction] = {}
         self.labelled: list[Labelled] = []
         self.selecting: set[Any] = set()
@@ -131,7 +135,8 @@ class Reductions(TorchFunctionMode):
         _thread.reductions = self._entered.enter_context(self)
 
     def __torch_function__(self, func: Callable, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
-        name, kwargs = getattr(func, "__name__", ""), kwargs or {}
+        name = getattr(func, "__name__", "")
+        kwargs = kwargs or {}
         if name not in _WATCHED or not (args and isinstance(args[0], Tensor)) or args[0].is_meta:
             return func(*args, **kwargs)
         if name in _READS:
@@ -156,7 +161,9 @@ class Reductions(TorchFunctionMode):
 
     def _loss(self, func: Callable, bound: inspect.BoundArguments) -> Tensor:
         bound.apply_defaults()
-        name, given, labelled = func.__name__, bound.arguments, None
+        name = func.__name__
+        given = bound.arguments
+        labelled = None
         if name in CLASS_LOSSES and not given["target"].is_floating_point():
             ignored = -100 if given["ignore_index"] is None else given["ignore_index"]
             scores = None if "linear_weight" in given else given["input"]
@@ -181,12 +188,16 @@ class Reductions(TorchFunctionMode):
         count = labelled.denominator_on_device()
         bound.arguments.update({key: None for key in ("size_average", "reduce") if key in bound.arguments})
         bound.arguments["reduction"] = "sum"
-        total, used = func(*bound.args, **bound.kwargs), count + (count == 0)
-        value, has_weights = (total / used).to(total.dtype), labelled.weights is not None
+        total = func(*bound.args, **bound.kwargs)
+        used = count + (count == 0)
+        value = (total / used).to(total.dtype)
+        has_weights = labelled.weights is not None
         return self._note(self._sites.of_call(func.__name__), "mean", count, used, value, True, has_weights, labelled)
 
     def _over_elements(self, func: Callable, args: tuple, kwargs: dict) -> Tensor:
-        name, elements, value = func.__name__, args[0], func(*args, **kwargs)
+        name = func.__name__
+        elements = args[0]
+        value = func(*args, **kwargs)
         if value.dim():
             return value
         if not value.is_floating_point():
@@ -198,7 +209,8 @@ class Reductions(TorchFunctionMode):
         return self._note(self._sites.of_call(name), kind, count, count or 1, value, False, name == "nanmean")
 
     def _division(self, func: Callable, args: tuple, kwargs: dict) -> Tensor:
-        numerator, divisor = args[0], args[1] if len(args) == 2 and not kwargs else None
+        numerator = args[0]
+        divisor = args[1] if len(args) == 2 and not kwargs else None
         is_scalar = isinstance(divisor, Tensor) and divisor.dim() == 0 and not divisor.requires_grad
         if numerator.dim() or not (is_scalar or isinstance(divisor, int | float)):
             return func(*args, **kwargs)

@@ -25,7 +25,9 @@ class InspectedSamples:
     """
 
     def __init__(self, problem: Inspected, device: torch.device | str = "cpu") -> None:
-        order, size, before = problem.samples_to_inspect().int(), 0, GeneratorStates.now()
+        order = problem.samples_to_inspect().int()
+        size = 0
+        before = GeneratorStates.now()
         self._read: list[tuple[int, Rows]] = []
         for indices in order.split(_AT_ONCE) if problem.has_rows else ():
             self._read.append((len(indices), rows := [each.cpu() for each in problem.gather(indices.to(device))]))
@@ -51,7 +53,8 @@ class InspectedSamples:
         """
         if self._read:
             lacking = self._summed(_lacks)
-            worst, ranked = int(lacking.argmax()), lacking.argsort(stable=True).tolist()
+            worst = int(lacking.argmax())
+            ranked = lacking.argsort(stable=True).tolist()
             good = [each for each in ranked if lacking[each] < lacking[worst]] or [
                 each for each in ranked if each != worst
             ]

@@ -32,7 +32,8 @@ class Sites:
     """Numbers the calls of one computation of a loss."""
 
     def __init__(self) -> None:
-        self._calls, self._last_if = Counter[tuple](), dict[CodeType, int]()
+        self._calls = Counter[tuple]()
+        self._last_if = dict[CodeType, int]()
 
     def note_branch(self) -> None:
         """Record that the caller has branched on a tensor's truth value."""
@@ -42,7 +43,8 @@ class Sites:
 
     def of_call(self, function: str) -> Site:
         """Return the site at which the user's code is now calling `function`."""
-        frame, turn = caller(), 0
+        frame = caller()
+        turn = 0
         if (branch := self._last_if.get(code := frame.f_code)) is not None:
             is_over = any(branch in loop and frame.f_lasti not in loop for loop in _loops(code))
             turn = 0 if is_over else self._calls[code, branch] - 1

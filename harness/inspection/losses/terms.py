@@ -111,7 +111,8 @@ class LossTerms:
         """
         for site, reduction in found.items():
             if (own := self.site_of(site)) and reduction.node is not None:
-                term, count_share = self.terms[own], _share(reduction.used, totals.get(own, 0.0))
+                term = self.terms[own]
+                count_share = _share(reduction.used, totals.get(own, 0.0))
                 factor = term.factor(share, count_share) * (multiplier if term.is_injected else 1)
                 if isinstance(factor, torch.Tensor) or factor != 1:
                     reduction.node.register_prehook(partial(_scaled, factor))

@@ -27,10 +27,13 @@ def find_terms(problem: Inspected, model: nn.Module, has_values: bool = True) ->
 class _Trial:
     def __init__(self, problem: Inspected, passes: TrialPasses, has_values: bool) -> None:
         self._has_values = has_values
-        self._problem, self._passes, self._inspected = problem, passes, InspectedSamples(problem, passes.device)
+        self._problem = problem
+        self._passes = passes
+        self._inspected = InspectedSamples(problem, passes.device)
         self._labelled: tuple[int, ...] = ()
         for samples in islice(self._inspected.trial_batches(), _BATCHES):
-            self._samples, self._batches = samples, passes.batches(samples)
+            self._samples = samples
+            self._batches = passes.batches(samples)
             self._expected = passes.gradient((whole := passes.forward(self._batches[2])).loss)
             if not has_values or _shows_something(self._expected):
                 break
@@ -40,7 +43,8 @@ class _Trial:
 
     def result(self) -> LossTerms:
         """Return the first hypothesis about the terms that reproduces the batch's gradient, or else the nearest."""
-        terms, least = self._terms(self._seen), 1.0
+        terms = self._terms(self._seen)
+        least = 1.0
         if not self._has_values:
             return replace(next(self._readings(terms)), is_untested=True)
         for reading in self._readings(terms):
@@ -50,7 +54,8 @@ class _Trial:
         again = self._passes.gradient(self._passes.forward(self._batches[2]).loss)
         if self._passes.difference(again, self._expected):  # the loss has noise or state of its own
             first, second, whole = (abs(float(each.loss.detach())) for each in self._seen)
-            is_sum, has_sums = whole > 0.75 * (first + second), _has_free_sums(terms)
+            is_sum = whole > 0.75 * (first + second)
+            has_sums = _has_free_sums(terms)
             is_weighted = bool(terms.counted) or is_sum
             is_sum &= not (terms.counted or has_sums)
             return replace(terms, is_weighted=is_weighted, is_sum=is_sum, is_untested=True)
@@ -88,7 +93,9 @@ class _Trial:
 
     def _terms(self, seen: list[Pass]) -> LossTerms:
         """Return the loss's terms: the reductions over samples that the passes of a batch and of its halves show."""
-        terms, may_ignore, in_halves = dict[Site, Term](), False, seen[0].found | seen[1].found
+        terms = dict[Site, Term]()
+        may_ignore = False
+        in_halves = seen[0].found | seen[1].found
         loops = frozenset(site[:3] for site in seen[2].found if site not in in_halves and site.number + site.turn)
         for site, reduction in seen[2].found.items():
             counts = [each.found[site].count if site in each.found else 0.0 for each in seen]

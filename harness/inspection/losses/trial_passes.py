@@ -50,14 +50,16 @@ class _WithoutNoise(TorchDispatchMode):
 
     def __init__(self, level: float | None) -> None:
         super().__init__()
-        self._level, self._draws = level, 0
+        self._level = level
+        self._draws = 0
 
     @classmethod
     def _should_skip_dynamo(cls) -> bool:
         return False  # the default would import dynamo, which takes a second
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
-        result, name = func(*args, **(kwargs or {})), getattr(func, "__name__", "")
+        result = func(*args, **(kwargs or {}))
+        name = getattr(func, "__name__", "")
         # A caller with its own generator may be making data, not noise.
         if self._level is None or (kwargs or {}).get("generator") is not None:
             return result
@@ -106,19 +108,25 @@ class TrialPasses:
     """
 
     def __init__(self, problem: Inspected, model: nn.Module) -> None:
-        self._problem, self._model, self._parameters = problem, model, trainable(model)
+        self._problem = problem
+        self._model = model
+        self._parameters = trainable(model)
         for module in model.modules():
             if isinstance(module, _BatchNorm):
                 module.eval()
         first = next(iter(self._parameters.values()))
-        dtype, self.device, self.takes_rows = first.dtype, first.device, problem.has_rows
+        dtype = first.dtype
+        self.device = first.device
+        self.takes_rows = problem.has_rows
         self._noise: float | None = 0.1  # the constant that replaces random floats; None for true noise
         # Allows for rounding in losses.
         self.tolerance = 0.1 if dtype.itemsize == 2 else 1e-5 if dtype == torch.float64 else 1e-3
 
     def batches(self, samples: Sequence[int]) -> list[Read]:
         """Return the two halves of a batch, and the batch, all with the same augmentation."""
-        before, whole, middle = GeneratorStates.now(), self.batch(samples), len(samples) // 2
+        before = GeneratorStates.now()
+        whole = self.batch(samples)
+        middle = len(samples) // 2
         halves = slice(middle), slice(middle, None)
         if whole.rows and before.have_advanced() and all(row.shape[:1] == (len(samples),) for row in whole.rows):
             return [*(Read(whole.indices[half], tuple(row[half] for row in whole.rows)) for half in halves), whole]
@@ -172,7 +180,8 @@ class TrialPasses:
 
     def injected(self, batch: Read) -> set[Site]:
         """Return the reductions that get a gradient even from a zeroed loss, as injected auxiliary losses do."""
-        done, sites = self.forward(batch, in_model=True), set[Site]()
+        done = self.forward(batch, in_model=True)
+        sites = set[Site]()
 
         def note(site: Site) -> Any:
             return lambda grads: sites.update(

@@ -31,7 +31,9 @@ def whole_loss(
     Args:
         seen: a callback that gets the reductions of each batch after its first pass.
     """
-    batches, losses, found = list[Part](), list[float](), list[dict[Site, Reduction]]()
+    batches = list[Part]()
+    losses = list[float]()
+    found = list[dict[Site, Reduction]]()
     for batch in parts:
         watcher = Reductions(terms.in_model)
         with watcher.watching() if terms.sites or seen else nullcontext():
@@ -48,7 +50,8 @@ def whole_loss(
             seen(watcher)
     if terms.is_sum:
         return math.fsum(losses)
-    sizes, by_term = [*map(len, batches)], defaultdict[Site, list[Reduction]](list)
+    sizes = [*map(len, batches)]
+    by_term = defaultdict[Site, list[Reduction]](list)
     for site, reduction in (item for each in found for item in each.items()):
         by_term[terms.site_of(site) or site].append(reduction)
     means = {site: each for site, each in by_term.items() if each[0].kind != "sum"}
@@ -112,7 +115,8 @@ def _follows(reductions: Sequence[Reduction], sizes: Sequence[int]) -> bool:
 
 def _pooled(reductions: Sequence[Reduction]) -> float:
     """Return the value of a mean or a sum over all batches together, or the total of a divisor."""
-    kind, total = reductions[0].kind, math.fsum(each.count for each in reductions)
+    kind = reductions[0].kind
+    total = math.fsum(each.count for each in reductions)
     if kind == "divisor":
         return total
     return math.fsum(float(each.value) * (each.used / (total or 1) if kind == "mean" else 1) for each in reductions)

@@ -61,7 +61,8 @@ class Batches:
     @cached_property
     def _generators(self) -> list[Any]:
         if isinstance(self.dataset, Stream):  # a stream's generators decide its order, which is the same on all ranks
-            owners, probed = [self.collate_fn], [[0]] * _PROBED
+            owners = [self.collate_fn]
+            probed = [[0]] * _PROBED
         else:
             owners = [self.dataset, self.collate_fn]
             probed = [[number * len(self.dataset) // _PROBED] for number in range(_PROBED)]
@@ -79,7 +80,8 @@ class Batches:
         return self.collate(self._samples(indices), indices)
 
     def _samples(self, indices: list[int]) -> list[Any]:
-        at_once, samples = getattr(self.dataset, "__getitems__", None), []
+        at_once = getattr(self.dataset, "__getitems__", None)
+        samples = []
         try:
             if at_once:
                 return at_once(indices)
@@ -97,7 +99,8 @@ class Batches:
 
     def _blamed(self, indices: list[int]) -> UserError | None:
         """Narrow a failing batch down to one sample, two samples or all of them, and return that part's error."""
-        alone, pairs = [[each] for each in indices], [[indices[0], each] for each in indices[1:]]
+        alone = [[each] for each in indices]
+        pairs = [[indices[0], each] for each in indices[1:]]
         # Every sample fails alone: all are bad, or `collate_fn` needs several.
         if len(indices) > 1 and all(map(self._error_of, alone)):
             alone = []
@@ -129,7 +132,8 @@ class Batches:
     def _split(self, sample: Any) -> tuple[dict, Any]:
         """Return the inputs, by key or position, and the target of a sample or a batch."""
         if isinstance(sample, Mapping):
-            parts, usual = dict(sample), [key for key in _TARGETS if key in sample]
+            parts = dict(sample)
+            usual = [key for key in _TARGETS if key in sample]
         else:
             parts = dict(enumerate(sample if isinstance(sample, tuple | list) else [sample]))
             usual = [*parts][-1:]

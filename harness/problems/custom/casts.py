@@ -39,7 +39,8 @@ class Caster:
     """
 
     def __init__(self, dtype: str, results: dict[tuple, Any] | None = None) -> None:
-        self._dtype, self._results = dtype, {} if results is None else results
+        self._dtype = dtype
+        self._results = {} if results is None else results
 
     @property
     def _kept(self) -> tuple[Kind, ...] | None:
@@ -81,7 +82,8 @@ class Caster:
                 each.module._buffers[each.name] = each.original.to(next(model.parameters()).device, dtype, copy=True)
             return _trains(model, loss)
 
-        kinds, kept = dict.fromkeys(each.kind for each in buffers), set[Kind]()
+        kinds = dict.fromkeys(each.kind for each in buffers)
+        kept = set[Kind]()
         if works(kinds):
             kept.update(kinds)
         for kind in kinds:

@@ -26,7 +26,10 @@ def measure(
         compute: returns the loss, the outputs and the targets of a batch of indices.
         field: the setting that names the dataset.
     """
-    measurement, last, hits, labels = Measurement(metrics), list[Any](), 0, 0
+    measurement = Measurement(metrics)
+    last = list[Any]()
+    hits = 0
+    labels = 0
 
     def loss_of(batch: Tensor) -> Tensor:
         loss, *last[:] = compute(batch)
@@ -54,10 +57,13 @@ def _classified(outputs: Any, targets: Any, losses: list[Labelled]) -> tuple[Ten
         return None
     ignored = losses[0].ignored if losses else -1
     if outputs.dim() == 2 and targets.shape == outputs.shape[:1]:
-        scores, labels = outputs, targets
+        scores = outputs
+        labels = targets
     elif found := next((each for each in losses if _has_all_labels(each, targets)), None):
         assert found.scores is not None
-        scores, labels, ignored = found.scores.movedim(1, -1).flatten(0, -2), found.labels.flatten(), found.ignored
+        scores = found.scores.movedim(1, -1).flatten(0, -2)
+        labels = found.labels.flatten()
+        ignored = found.ignored
     else:
         return None
     counted = (labels >= 0) & (labels.long() < scores.shape[1]) & (labels.long() != ignored)
@@ -68,7 +74,8 @@ def _has_all_labels(loss: Labelled, targets: Tensor) -> bool:
     """Return whether a loss got exactly the targets that are not ignored, perhaps without the first position."""
     if loss.scores is None or loss.scores.dim() < 2 or targets.dim() < 2:
         return False
-    given, classes = loss.labels.long(), loss.scores.shape[1]
+    given = loss.labels.long()
+    classes = loss.scores.shape[1]
     for wanted in (targets.long(), targets[:, 1:].long()):
         counted = (wanted >= 0) & (wanted < classes) & (wanted != loss.ignored)
         if torch.equal(given[given != loss.ignored], wanted[counted]):

@@ -39,7 +39,8 @@ def build_on_cpu(
         caster, loss: if both are given, buffers keep their dtype as long as a batch's loss can still be computed.
         problem: decides whether the model is large, and on which other device the loss can be tried.
     """
-    model, caster = _made(node), caster or Caster(dtype)
+    model = _made(node)
+    caster = caster or Caster(dtype)
     if loss and caster.is_undecided(model):
         is_large = problem is not None and sum(map(bytes_of, model.parameters())) >= problem._large_bytes
         with _disable_current_modes(), forked_generators():

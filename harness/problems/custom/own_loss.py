@@ -21,7 +21,8 @@ def own_loss(model: nn.Module, args: tuple, kwargs: dict[str, Any]) -> tuple[tor
     if isinstance(outputs, tuple | list) and not hasattr(outputs, "loss"):
         scalars = [each for each in outputs if torch.is_tensor(each) and each.dim() == 0]
         others = [each for each in outputs if torch.is_tensor(each) and each.dim()]
-        loss, outputs = next(iter(scalars), None), next(iter(others), None)
+        loss = next(iter(scalars), None)
+        outputs = next(iter(others), None)
     else:
         loss = outputs.get("loss") if isinstance(outputs, Mapping) else getattr(outputs, "loss", outputs)
     if not (isinstance(loss, torch.Tensor) and loss.dim() == 0):

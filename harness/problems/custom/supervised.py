@@ -283,7 +283,8 @@ class Supervised(Layered):
 
     def _batches(self, name: str = "dataset") -> Batches:
         if name not in self._made:
-            field, dtype = f"problem.{name}", getattr(torch, self.dtype)
+            field = f"problem.{name}"
+            dtype = getattr(torch, self.dtype)
             node = imported(getattr(self, name), field)
             collating = imported(self.collate_fn, "problem.collate_fn") if self.collate_fn else None
             with forked_generators(self.seed):

@@ -58,8 +58,10 @@ def through_experts(
     experts = chosen.masked_fill((chosen < 0) | (chosen >= held), held)
     order, counts = sorted_choices(experts, held)
     order = first_of(order, int(counts.sum()) if has_values(tokens) else held * max(1, round(expected_rows / held)))
-    sources, linear = order // chosen.shape[1], partial(_linear, module, counts.cumsum(0, dtype=torch.int32))
-    experts, first = experts.flatten()[order], "gate_up_proj" if module.has_gate else "up_proj"
+    sources = order // chosen.shape[1]
+    linear = partial(_linear, module, counts.cumsum(0, dtype=torch.int32))
+    experts = experts.flatten()[order]
+    first = "gate_up_proj" if module.has_gate else "up_proj"
     inner = linear(first, copied(tokens, sources))
     factors = copied(weights.flatten(), order)[:, None].to(inner.dtype)
     activated = partial(_activated, module, getattr(module, f"{first}_bias") if module.has_bias else None)
@@ -113,10 +115,12 @@ def _linear(module: Any, ends: torch.Tensor, name: str, rows: torch.Tensor) -> t
     """Multiply each expert's rows, which end at `ends`, by its matrix."""
     if name in getattr(module, "grouped_matmuls", ()):  # float8 has replaced this matmul
         return module.grouped_matmuls[name](rows, ends)
-    weight, kind = getattr(module, name), rows.device.type
+    weight = getattr(module, name)
+    kind = rows.device.type
     if kind != "meta" and torch.is_autocast_enabled(kind) and weight.dtype != torch.float64:
         weight = weight.to(torch.get_autocast_dtype(kind))  # autocast does not cover the grouped matmul
-    rows, matrices = rows.to(weight.dtype), weight if module.is_transposed else weight.mT
+    rows = rows.to(weight.dtype)
+    matrices = weight if module.is_transposed else weight.mT
     if has_values(rows):
         is_grouped = has_grouped_matmul(weight) and len(rows) and not weight.data_ptr() % _ALIGNED_BYTES
         is_grouped = is_grouped and (not rows.is_cuda or torch.cuda.get_device_capability(rows.device) >= (8, 0))
@@ -140,7 +144,8 @@ class _OneByOne(torch.autograd.Function):
     @staticmethod
     @override
     def backward(ctx: Any, gradient: torch.Tensor) -> tuple[torch.Tensor | None, torch.Tensor | None, None]:
-        (rows, matrices), (for_rows, for_matrices, _) = ctx.saved_tensors, ctx.needs_input_grad
+        rows, matrices = ctx.saved_tensors
+        for_rows, for_matrices, _ = ctx.needs_input_grad
         groups = [*zip(rows.tensor_split(ctx.cuts), matrices, gradient.tensor_split(ctx.cuts), strict=True)]
         of_rows = torch.cat([own @ matrix.T for _, matrix, own in groups]) if for_rows else None
         return of_rows, torch.stack([inputs.T @ own for inputs, _, own in groups]) if for_matrices else None, None

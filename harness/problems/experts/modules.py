@@ -25,11 +25,14 @@ class RoutedExperts(nn.Module):
     torch.Size([5, 8])
     """
 
-    has_gate, has_bias, is_transposed = True, False, False
+    has_gate = True
+    has_bias = False
+    is_transposed = False
 
     def __init__(self, num_experts: int, width: int, hidden: int) -> None:
         super().__init__()
-        self.num_experts, self.act_fn = num_experts, silu
+        self.num_experts = num_experts
+        self.act_fn = silu
         self.gate_up_proj = nn.Parameter(torch.randn(num_experts, 2 * hidden, width) * width**-0.5)
         self.down_proj = nn.Parameter(torch.randn(num_experts, width, hidden) * hidden**-0.5)
 

@@ -196,7 +196,8 @@ class CausalLM(NextToken):
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the mean loss per token, over evenly spaced samples of each set."""
-        own, has_test = Measurement(build_metrics(self.metrics)), bool(self._corpus.test.num_samples)
+        own = Measurement(build_metrics(self.metrics))
+        has_test = bool(self._corpus.test.num_samples)
         loss, _ = self._measure(model, self._corpus.train, self.evaluated_samples, None if has_test else own.add)
         found = {"train/loss": loss}
         if has_test:

@@ -54,7 +54,8 @@ def load_corpus(problem: "CausalLM") -> Corpus:
     Raises:
         UserError: if the data cannot be read, or a set is shorter than one sample.
     """
-    reader, most = Reader(problem), _needed_tokens(problem)
+    reader = Reader(problem)
+    most = _needed_tokens(problem)
     train = reader.files(problem.path, "problem.path", most) if problem.path else reader.dataset(problem.split, most)
     if problem.test_path:
         test = reader.files(problem.test_path, "problem.test_path")
@@ -128,7 +129,8 @@ class Reader:
 
     def dataset(self, split: str, most: int | None = None) -> Tokens:
         """Return the tokens of a split, at most `most`."""
-        problem, name = self._problem, os.path.expanduser(str(self._problem.dataset))
+        problem = self._problem
+        name = os.path.expanduser(str(self._problem.dataset))
         with naming_bad_lines(name, problem.text_column):
             fix = "check it, problem.dataset_config, problem.dataset_revision and the names of its splits"
             with loading("problem.dataset", problem.dataset, fix):
@@ -205,7 +207,8 @@ class Reader:
 
 def load_split(name: str, config: str | None, split: str, revision: str | None, streaming: bool = False) -> Any:
     """Load a split of a dataset from the Hub, a folder, files of records, or a `save_to_disk` folder."""
-    datasets, path = library("datasets"), Path(name)
+    datasets = library("datasets")
+    path = Path(name)
     if (path / "dataset_dict.json").is_file():
         return datasets.load_from_disk(name)[split]
     if (path / "state.json").is_file():

@@ -34,7 +34,8 @@ class ModelSource:
     """The model that a problem's settings name. The Hub is asked once; later models come from its local cache."""
 
     def __init__(self, problem: "CausalLM") -> None:
-        self._problem, self._name = problem, os.path.expanduser(problem.model)
+        self._problem = problem
+        self._name = os.path.expanduser(problem.model)
         self._options = {"trust_remote_code": problem.trust_remote_code, "revision": problem.revision or "main"}
 
     def __getstate__(self) -> dict[str, Any]:
@@ -106,8 +107,10 @@ class ModelSource:
     @cached_property
     def _given_config(self) -> Any:
         self._check_sizes()
-        problem, auto = self._problem, library("transformers").AutoConfig
-        name, options = self.adapted or self._name, self._options | ({"revision": "main"} if self.adapted else {})
+        problem = self._problem
+        auto = library("transformers").AutoConfig
+        name = self.adapted or self._name
+        options = self._options | ({"revision": "main"} if self.adapted else {})
         with loading("the base of problem.model" if self.adapted else "problem.model", name, _NAME_A_MODEL), quiet():
             # Without the first two entries, a config.json could name a kernel on the Hub, which is remote code too.
             changes = {"attn_implementation": None, "experts_implementation": None, **problem.config}
@@ -148,14 +151,16 @@ class ModelSource:
         return load()  # e.g. torch files that cannot be memory-mapped; a real mistake will raise again
 
     def _fresh(self, config: Any) -> nn.Module:
-        problem, auto = self._problem, library("transformers").AutoModelForCausalLM
+        problem = self._problem
+        auto = library("transformers").AutoModelForCausalLM
         with loading("problem.model", problem.model, _NAME_A_MODEL), quiet():
             dtype = getattr(torch, problem.dtype)
             return auto.from_config(config, dtype=dtype, trust_remote_code=problem.trust_remote_code)
 
     def _pretrained(self, **options: Any) -> tuple[Any, dict[str, Any]]:
         """Return the pretrained model with its adapters merged, and transformers' loading report."""
-        problem, auto = self._problem, library("transformers").AutoModelForCausalLM
+        problem = self._problem
+        auto = library("transformers").AutoModelForCausalLM
         fix = "name a model with weights that fit its configuration, or set problem.pretrained=false"
         if Path(self._name).is_file():
             fix = "name the model's folder, or set problem.pretrained=false"
@@ -163,13 +168,15 @@ class ModelSource:
         if self._adapter_file:
             library("peft")  # without peft, transformers would leave the adapters out
         with loading("problem.model", problem.model, fix), quiet(), _without_idle_warnings():
-            config, dtype = copy.deepcopy(self.config), getattr(torch, problem.dtype)
+            config = copy.deepcopy(self.config)
+            dtype = getattr(torch, problem.dtype)
             options |= self._options | {"config": config, "dtype": dtype, "output_loading_info": True}
             # with `use_kernels`, code would be downloaded from the Hub
             model, report = auto.from_pretrained(self._name, use_kernels=False, **options)
             # these keys belong to DoRA
             if skipped := {key for key in report["missing_keys"] if "lora_magnitude_vector" in key}:
-                peft, report["missing_keys"] = library("peft"), {*report["missing_keys"]} - skipped
+                peft = library("peft")
+                report["missing_keys"] = {*report["missing_keys"]} - skipped
                 peft.set_peft_model_state_dict(
                     model, peft.load_peft_weights(self._name, "cpu", revision=problem.revision)
                 )
@@ -180,7 +187,8 @@ class ModelSource:
         _make_trainable_(model, getattr(torch, problem.dtype))
         if not problem.lora_rank:
             return model
-        peft, transposed = library("peft"), library("transformers").Conv1D
+        peft = library("peft")
+        transposed = library("transformers").Conv1D
         config = peft.LoraConfig(
             task_type="CAUSAL_LM",
             r=problem.lora_rank,
@@ -238,7 +246,8 @@ def _version(name: str, revision: str | None, file: str) -> str:
 
 def _check(config: Any, problem: "CausalLM") -> None:
     """Refuse a model that cannot be trained to predict the next token from `problem.context` earlier ones."""
-    named, text = f"problem.model={problem.model}", config.get_text_config()
+    named = f"problem.model={problem.model}"
+    text = config.get_text_config()
     encoders = library("transformers.models.auto.modeling_auto").MODEL_FOR_MASKED_LM_MAPPING_NAMES
     if config.is_encoder_decoder or (config.model_type in encoders and not getattr(config, "is_decoder", False)):
         raise UserError(f"{named} has an encoder, which sees the tokens that it should predict: {_NAME_A_MODEL}")

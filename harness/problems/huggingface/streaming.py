@@ -42,7 +42,8 @@ def training_stream(problem: "CausalLM") -> Stream:
 
 def streamed_corpus(problem: "CausalLM", train: Stream) -> Corpus:
     """Return the first samples of the training stream and of the test set, which are evaluated."""
-    reader, context = Reader(problem), problem.context
+    reader = Reader(problem)
+    context = problem.context
     if problem.test_path:
         tokens = reader.files(problem.test_path, "problem.test_path")
         test = Windows(tokens, 0, max(0, len(tokens) - 1) // context)
@@ -73,15 +74,20 @@ class _Packed:
     """The windows `start` .. `stop` - 1 of a split, as an iterable dataset."""
 
     def __init__(self, problem: "CausalLM", split: str, start: int, stop: int | None) -> None:
-        self._problem, self._split, self._start, self._stop = problem, split, start, stop
-        self._reader, self._name = Reader(problem), os.path.expanduser(str(problem.dataset))
+        self._problem = problem
+        self._split = split
+        self._start = start
+        self._stop = stop
+        self._reader = Reader(problem)
+        self._name = os.path.expanduser(str(problem.dataset))
         fix = "check it, problem.dataset_config, problem.dataset_revision and its splits, which a stream cannot slice"
         with naming_bad_lines(self._name, problem.text_column), loading("problem.dataset", problem.dataset, fix):
             self._rows = load_split(self._name, problem.dataset_config, split, problem.dataset_revision, streaming=True)
             self._check_column(next(iter(self._rows), {}))
 
     def __iter__(self) -> Iterator[np.ndarray]:
-        problem, is_empty = self._problem, True
+        problem = self._problem
+        is_empty = True
         with naming_bad_lines(self._name, problem.text_column):
             for window in islice(packed(self._reader.documents(self._rows), problem.context), self._start, self._stop):
                 is_empty = False

@@ -21,7 +21,8 @@ def load_tokenizer(problem: "CausalLM") -> Any:
     if problem.tokenizer == "bytes":
         return None
     field = "problem.tokenizer" if problem.tokenizer else "the tokenizer of problem.model"
-    name, revision = problem.tokenizer or problem.model, None if problem.tokenizer else problem.revision
+    name = problem.tokenizer or problem.model
+    revision = None if problem.tokenizer else problem.revision
     try:
         return _loaded(problem, field, name, revision)
     except UserError:
@@ -31,7 +32,8 @@ def load_tokenizer(problem: "CausalLM") -> Any:
 
 
 def _loaded(problem: "CausalLM", field: str, name: str, revision: str | None) -> Any:
-    name, auto = os.path.expanduser(name), library("transformers").AutoTokenizer
+    name = os.path.expanduser(name)
+    auto = library("transformers").AutoTokenizer
     fix = "set problem.tokenizer to a model that has a tokenizer, such as openai-community/gpt2, or to bytes"
     with loading(field, name, fix), quiet():
         folder = str(Path(name).parent) if os.path.isfile(name) else name

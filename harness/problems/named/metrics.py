@@ -81,7 +81,8 @@ class Measurement:
             return None, None
         with reported("problem.metrics cannot join the outputs of batches", "give all samples one shape"):
             outputs, targets = tree_map(lambda *each: torch.cat(each), *self._batches)
-        self._batches, self._bytes = [], 0
+        self._batches = []
+        self._bytes = 0
         for name, metric in self._metrics.items():
             if _accumulates(metric):
                 with reported(f"problem.metrics.{name} fails", "correct its arguments, such as task and num_classes"):
@@ -125,7 +126,8 @@ def _called(metric: Callable, outputs: Any, targets: Any) -> Any:
         outputs = scores if takes_scores else outputs.argmax(1)
     elif "_regression" not in module:  # one logit or probability for each label
         scores = _probabilities(outputs).reshape(targets.shape).squeeze(-1)
-        outputs, targets = scores if takes_scores else (scores > 0.5).long(), targets.squeeze(-1).long()
+        outputs = scores if takes_scores else (scores > 0.5).long()
+        targets = targets.squeeze(-1).long()
     return metric(targets.numpy(), outputs.numpy())
 
 

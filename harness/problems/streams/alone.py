@@ -59,7 +59,8 @@ def alone(group: OneRank) -> Iterator[None]:
 def _default_group(group: OneRank) -> Iterator[None]:
     """Replace the default group for this thread only, since another thread of the rank may be communicating."""
     owner: Any = type(dist.GroupMember)
-    usual, thread = vars(owner)["WORLD"], threading.get_ident()
+    usual = vars(owner)["WORLD"]
+    thread = threading.get_ident()
     owner.WORLD = property(lambda cls: group if threading.get_ident() == thread else usual.fget(cls), usual.fset)
     try:
         yield

@@ -33,10 +33,14 @@ class Cursor:
     """
 
     def __init__(self, make: Callable[[], Any], field: str, seed: int, first: Sequence[Fingerprint] = ()) -> None:
-        self._make, self._field, self._first = make, field, first
+        self._make = make
+        self._field = field
+        self._first = first
         self._window: deque[Any] = deque()
         self._iterator: Iterator[Any] | None = None
-        self._passes, self.position, self.group = count(), 0, OneRank()
+        self._passes = count()
+        self.position = 0
+        self.group = OneRank()
         self.pass_samples: int | None = None
         self._failure: UserError | None = None
         with forked_generators(seed):
@@ -78,7 +82,8 @@ class Cursor:
 
     def _read_ahead(self, kept: int) -> None:
         """Read ahead for a moment, since entering `_active` takes longer than reading a batch of small samples."""
-        stop, stop_s = self.position + kept // 4, time.perf_counter() + _AHEAD_S
+        stop = self.position + kept // 4
+        stop_s = time.perf_counter() + _AHEAD_S
         try:
             while self.position < stop and time.perf_counter() < stop_s:
                 self._advance(kept)

@@ -35,7 +35,9 @@ class Fingerprint:
     @classmethod
     def of(cls, sample: Any) -> "Fingerprint":
         """Return the fingerprint of a sample."""
-        digest, floats, num_bytes = hashlib.sha256(), [], 0
+        digest = hashlib.sha256()
+        floats = []
+        num_bytes = 0
         for values in _arrays(sample):
             digest.update(f"{values.dtype}{values.shape}".encode())
             if values.dtype.kind == "f":

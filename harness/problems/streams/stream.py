@@ -54,7 +54,10 @@ class Stream:
     def __init__(
         self, make: Callable[[], Any], field: str, seed: int, head_samples: int, epoch_samples: int | None = None
     ) -> None:
-        self._make, self.field, self._seed, self._head_samples = make, field, seed, head_samples
+        self._make = make
+        self.field = field
+        self._seed = seed
+        self._head_samples = head_samples
         self._first: list[Fingerprint] = []
         self._cursors: list[Cursor] = []  # the most recently used cursor comes last
         cursor = self._opened()

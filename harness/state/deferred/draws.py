@@ -17,7 +17,8 @@ Draw = Callable[..., torch.Tensor]  # fills a tensor, and takes the keyword `gen
 _N, _M, _A, _DEGREE = 624, 397, 0x9908B0DF, 19937  # Matsumoto and Nishimura, ACM TOMACS 1998
 _WORDS = slice(3, 3 + _N)  # the generator's words within torch's state, as 64-bit integers
 _GROUP = 16  # `normal_` transforms elements in groups of this size, and redraws a shorter last group
-_WORTH_A_JUMP, _DIGIT = 2**19, 4
+_WORTH_A_JUMP = 2**19
+_DIGIT = 4
 
 
 @cache
@@ -40,7 +41,8 @@ def skip_(generator: torch.Generator, draw: Draw, dtype: torch.dtype, count: int
 def draw_part_(part: torch.Tensor, first: int, count: int, draw: Draw, generator: torch.Generator) -> None:
     """Fill `part` with the slice from index `first` of a random tensor of `count` elements."""
     last_group = max(0, count // _GROUP - 1) * _GROUP
-    start, stop = min(first - first % _GROUP, last_group), -(-(first + len(part)) // _GROUP) * _GROUP
+    start = min(first - first % _GROUP, last_group)
+    stop = -(-(first + len(part)) // _GROUP) * _GROUP
     stop = count if stop > last_group else stop
     if (words := start * _words(part.dtype)) >= _WORTH_A_JUMP:
         _jump_(generator, words)
@@ -58,7 +60,8 @@ def _words(dtype: torch.dtype) -> int:
 
 def _jump_(generator: torch.Generator, count: int) -> None:
     """Advance a generator by `count` >= 624 words. The last are drawn, since a jump leaves 31 bits undefined."""
-    state, jumped = generator.get_state(), (count // _N - 1) * _N
+    state = generator.get_state()
+    jumped = (count // _N - 1) * _N
     words = state.numpy().view(np.uint64)[_WORDS]
     words[:] = np.frombuffer(_jumped(words.astype(np.uint32).tobytes(), jumped), np.uint32)
     generator.set_state(state)
@@ -68,7 +71,8 @@ def _jump_(generator: torch.Generator, count: int) -> None:
 @lru_cache(2048)  # trials build the same model several times
 def _jumped(words: bytes, count: int) -> bytes:
     """Return the state `count` words later. States are summed `_DIGIT` at a time, from a table of all such sums."""
-    sequence, length = _continued(np.frombuffer(words, np.uint32)), _N + _DEGREE
+    sequence = _continued(np.frombuffer(words, np.uint32))
+    length = _N + _DEGREE
     sums = np.zeros((2**_DIGIT, length), np.uint32)
     for bit in range(_DIGIT):
         np.bitwise_xor(sums[: 2**bit], sequence[bit : bit + length], out=sums[2**bit : 2 ** (bit + 1)])

@@ -12,7 +12,8 @@ class OpenFile:
     """A file that stays readable for as long as this object lives, even if it is deleted."""
 
     def __init__(self, path: str) -> None:
-        self._path, self._descriptor = path, os.open(path, os.O_RDONLY)
+        self._path = path
+        self._descriptor = os.open(path, os.O_RDONLY)
         weakref.finalize(self, os.close, self._descriptor)
 
     def read_(self, offset: int, part: torch.Tensor, first: int) -> None:
@@ -21,7 +22,8 @@ class OpenFile:
         while rest:
             if not (count := os.preadv(self._descriptor, [rest], at)):
                 raise OSError(f"{self._path} has become shorter while weights were read from it")
-            rest, at = rest[count:], at + count
+            rest = rest[count:]
+            at = at + count
 
 
 class MappedFiles:

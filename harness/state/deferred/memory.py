@@ -91,7 +91,8 @@ class View:
 
     def value(self, recent: Recent) -> torch.Tensor:
         """Compute the elements of the view."""
-        start, stop = self.span.start // _ALIGNMENT * _ALIGNMENT, -(-self.span.stop // _ALIGNMENT) * _ALIGNMENT
+        start = self.span.start // _ALIGNMENT * _ALIGNMENT
+        stop = -(-self.span.stop // _ALIGNMENT) * _ALIGNMENT
         if not self.span:
             return torch.empty(self.shape, dtype=self.dtype)
         return self.inside(
@@ -120,7 +121,8 @@ class Fill:
     def apply_(self, block: torch.Tensor, start: int, recent: Recent) -> None:
         """Apply the write to `block`, which holds the memory's bytes from `start` on."""
         own = self.target.span
-        first, stop = max(own.start, start), min(own.stop, start + len(block))
+        first = max(own.start, start)
+        stop = min(own.stop, start + len(block))
         part = block[first - start : stop - start].view(self.target.dtype)
         self.fill_(part, (first - own.start) // part.itemsize)
 
@@ -150,7 +152,8 @@ class Call:
             is_read = view.memory is not self.target.memory or self.overwrites
             return view.value(recent) if is_read else view.inside(block, start)
 
-        target, in_place = self.target.inside(block, start), self.output is None
+        target = self.target.inside(block, start)
+        in_place = self.output is None
         args, kwargs = tree_map_only(torch.Tensor, torch.clone, (self.args[in_place:], self.kwargs))
         args, kwargs = tree_map_only(View, tensor_of, (args, kwargs))
         result = self._called((target, *args) if in_place else args, kwargs)

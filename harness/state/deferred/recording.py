@@ -49,7 +49,8 @@ class Recording(TorchDispatchMode):
 
     def __init__(self, min_bytes: int) -> None:
         super().__init__()
-        self._min_bytes, self._files = max(min_bytes, 1), MappedFiles()
+        self._min_bytes = max(min_bytes, 1)
+        self._files = MappedFiles()
         self._memories: WeakKeyDictionary[torch.UntypedStorage, Memory | None] = WeakKeyDictionary()
         self._recent: Recent = {}
 
@@ -151,9 +152,11 @@ class Recording(TorchDispatchMode):
 
     def _write(self, target: View, func: Any, args: tuple, kwargs: dict) -> Fill | Call:
         """Return the record of an operator that writes to its first argument, and advance its generator."""
-        state, is_contiguous = _state_for(func, args, kwargs), args[0].is_contiguous()
+        state = _state_for(func, args, kwargs)
+        is_contiguous = args[0].is_contiguous()
         if is_contiguous and state is not None and func in _DRAWS and can_skip(_DRAWS[func], target.dtype):
-            count, rest = args[0].numel(), args[1:]
+            count = args[0].numel()
+            rest = args[1:]
 
             def draw(part: Tensor, generator: torch.Generator) -> Tensor:
                 return func(part, *rest, generator=generator)
@@ -181,7 +184,8 @@ class Recording(TorchDispatchMode):
         depth = max((each.memory.depth for each in views), default=0) + (torch.Tag.pointwise not in func.tags)
         if depth > _DEPTH:
             return self._now(func, args, kwargs)
-        state, kept = _state_for(func, args, kwargs), self._kept((args, kwargs))
+        state = _state_for(func, args, kwargs)
+        kept = self._kept((args, kwargs))
         shapes = {each.shape for each in tensors if each.ndim}
         is_simple = torch.Tag.pointwise in func.tags and len(shapes) == 1 == len(func._schema.returns) and state is None
         if is_simple and all(each.is_contiguous() for each in tensors) and views:

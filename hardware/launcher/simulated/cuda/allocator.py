@@ -55,7 +55,8 @@ class FusedMemory:
     """Lets the results of compiled functions take the GPU's memory only when a kernel writes them."""
 
     def __init__(self, native: ctypes.CDLL) -> None:
-        self._native, self._is_deferring = native, False
+        self._native = native
+        self._is_deferring = False
 
     @contextmanager
     def deferring(self) -> Iterator[None]:
@@ -93,7 +94,8 @@ def shortage(native: ctypes.CDLL, words: str) -> Exception | None:
     """
     if not (found := _HOST_LACKS.search(words)):
         return None
-    size_bytes, device = int(found[1]), native.twinclock_device()
+    size_bytes = int(found[1])
+    device = native.twinclock_device()
     usage = Usage.from_address(native.twinclock_usage(device))
     cached_bytes = usage.reserved_bytes.current - usage.all.allocated_bytes.current
     free_bytes = torch.cuda.mem_get_info(device)[0] + cached_bytes

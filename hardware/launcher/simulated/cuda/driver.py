@@ -62,8 +62,11 @@ class Driver:
     def __init__(
         self, gpu: Gpu, memory_bytes: int, num_gpus: int, host: int = 0, counters: IO[bytes] | None = None
     ) -> None:
-        self.gpu, self.memory_bytes, self.num_gpus = gpu, memory_bytes, min(num_gpus, _MOST_GPUS - 1)
-        self._host, self._counters = host, mmap.mmap(counters.fileno(), 0) if counters else None
+        self.gpu = gpu
+        self.memory_bytes = memory_bytes
+        self.num_gpus = min(num_gpus, _MOST_GPUS - 1)
+        self._host = host
+        self._counters = mmap.mmap(counters.fileno(), 0) if counters else None
         self._counters_path = counters and f"/proc/{os.getpid()}/fd/{counters.fileno()}"
         self._visible: list[int] | None = None
 

@@ -56,7 +56,8 @@ def _loaded() -> ctypes.CDLL | NoGpus:
         return error  # remembered, since a compiler takes long to fail
     for name, (returned, *given) in _SIGNATURES.items():
         function = getattr(native, f"twinclock_{name}")
-        function.restype, function.argtypes = returned, given
+        function.restype = returned
+        function.argtypes = given
     _hide_real_gpus()
     native.twinclock_load()
     kernels.register(native)

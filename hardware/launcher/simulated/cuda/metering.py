@@ -21,7 +21,9 @@ from hardware.simulated.torch_backend.operators import Operators, wraps_others
 from harness.environment.torch_private import HigherOrderOperator
 
 _aten = torch.ops.aten
-_COPY, _CONVERT, _LIFT = _aten.copy_.default, _aten._to_copy.default, _aten.lift_fresh.default
+_COPY = _aten.copy_.default
+_CONVERT = _aten._to_copy.default
+_LIFT = _aten.lift_fresh.default
 _FLASH = {
     flex.FORWARD: _aten._scaled_dot_product_flash_attention.default,
     flex.BACKWARD: _aten._scaled_dot_product_flash_attention_backward.default,
@@ -65,10 +67,14 @@ class Costs(Operators):
 
     def __init__(self, device: RankAccelerator, roofline: Roofline, gpu: Gpu, use: Use) -> None:
         super().__init__()
-        self.use, self.sync_debug_mode = use, 0
+        self.use = use
+        self.sync_debug_mode = 0
         self.explain: Callable[[Any, Exception], Exception] = lambda operator, error: error
-        self._device, self.roofline, self._gpu = device, roofline, gpu
-        self._launch_s, self._latency_s = roofline.operator_overhead_s, roofline.kernel_latency_s
+        self._device = device
+        self.roofline = roofline
+        self._gpu = gpu
+        self._launch_s = roofline.operator_overhead_s
+        self._latency_s = roofline.kernel_latency_s
         self.meter = cast(GpuMeter, roofline.watch(device.charge, self.wait, _never, self._made))
         self.memory: FusedMemory | None = None
         self.regions = Regions(self.meter)
@@ -162,7 +168,8 @@ class Costs(Operators):
 
     def _flex_attention(self, func: Any, args: tuple) -> Any:
         """Charge `flex_attention` as flash attention over the blocks that its mask leaves."""
-        output, (query, key, value, _, blocks, call) = func(*args), args[:6]
+        output = func(*args)
+        query, key, value, _, blocks, call = args[:6]
         self.meter.end_kernel(query, key, value)
         given: tuple = query, key, value
         if func is flex.BACKWARD:

@@ -78,9 +78,11 @@ class Opening:
 
     def __init__(self, device: RankHost, compute: Compute) -> None:
         assert isinstance(device, RankAccelerator) and isinstance(compute, Roofline) and compute.gpu is not None
-        self._device, self._costs = device, Costs(device, compute, compute.gpu, ctypes.c_bool(False))
+        self._device = device
+        self._costs = Costs(device, compute, compute.gpu, ctypes.c_bool(False))
         self._until_open = ExitStack()
-        num_gpus, host = int(os.environ["LOCAL_WORLD_SIZE"]), int(os.environ["GROUP_RANK"])
+        num_gpus = int(os.environ["LOCAL_WORLD_SIZE"])
+        host = int(os.environ["GROUP_RANK"])
         memory_bytes = int(compute.memory_bytes or sys.maxsize)
         self._driver = Driver(compute.gpu, memory_bytes, num_gpus, host, _counters[-1] if _counters else None)
 
@@ -105,7 +107,8 @@ class Opening:
 
     def offer(self) -> None:
         """Prepare `torch.cuda`, and let the functions by which scripts begin to use GPUs open them."""
-        driver, costs = self._driver, self._costs
+        driver = self._driver
+        costs = self._costs
         functions.install(
             functions.devices(driver, self.open)
             | functions.random_numbers(driver, torch.initial_seed())
@@ -134,7 +137,8 @@ class Opening:
         Raises:
             NoGpus: if they cannot be simulated here.
         """
-        driver, costs = self._driver, self._costs
+        driver = self._driver
+        costs = self._costs
         if driver.is_loaded:
             return
         require("a script on simulated GPUs")

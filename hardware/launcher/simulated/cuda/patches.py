@@ -38,13 +38,15 @@ def apply(native: ctypes.CDLL, capability: tuple[int, int] = (9, 0)) -> None:
             torch.backends.cuda, f"can_use_{name}_attention", _can_use(getattr(SDPBackend, f"{name}_attention".upper()))
         )
     if capability in _CUDNN_FIRST:
-        order, first = torch._C._get_sdp_priority_order(), SDPBackend.CUDNN_ATTENTION.value
+        order = torch._C._get_sdp_priority_order()
+        first = SDPBackend.CUDNN_ATTENTION.value
         torch._C._set_sdp_priority_order([first, *(each for each in order if each != first)])
 
 
 def as_on_cuda(native: ctypes.CDLL, operator: Any, error: Exception) -> Exception:
     """Return the exception that CUDA raises where the CPU's kernel has raised `error`; often it is the same one."""
-    name, words = operator.overloadpacket.__name__, str(error)
+    name = operator.overloadpacket.__name__
+    words = str(error)
     if (lack := shortage(native, words)) is not None:
         return lack
     if "NestedTensorImpl doesn't support" in words:
@@ -109,7 +111,8 @@ def tensor_types() -> None:
 
 def _allocate_storages(native: ctypes.CDLL) -> None:
     """Let storages be made on GPUs, which torch refuses in C++ where it was built without CUDA."""
-    storage_of_cpu, resize_of_cpu = torch.UntypedStorage.__new__, torch.UntypedStorage.resize_
+    storage_of_cpu = torch.UntypedStorage.__new__
+    resize_of_cpu = torch.UntypedStorage.resize_
 
     def new(cls: type, *arguments: Any, device: Any = None, **options: Any) -> torch.UntypedStorage:
         if device is None or torch.device(device).type != "cuda":
@@ -125,7 +128,8 @@ def _allocate_storages(native: ctypes.CDLL) -> None:
             raise shortage(native, failure.decode()) or torch.OutOfMemoryError(failure.decode())
         return storage
 
-    torch.UntypedStorage.__new__, torch.UntypedStorage.resize_ = staticmethod(new), resize
+    torch.UntypedStorage.__new__ = staticmethod(new)
+    torch.UntypedStorage.resize_ = resize
 
 
 def _share_with_nobody() -> None:

@@ -70,7 +70,8 @@ def refuse_all() -> None:
                 continue
             module = import_module(f"torch.{path}")
             for name in names.split() or getattr(module, "__all__", None) or _classes(module):
-                old, new = getattr(module, name, None), refused(f"torch.{path}.{name}", instead)
+                old = getattr(module, name, None)
+                new = refused(f"torch.{path}.{name}", instead)
                 if type(old) is type or type(old).__module__.startswith("pybind11"):
                     old.__new__ = staticmethod(new)  # type: ignore[method-assign]
                 elif old is not None:  # some names are not in all versions

@@ -20,7 +20,8 @@ class Streams:
     """The streams of a rank, and the one that each thread issues to. Only the main thread's work takes time."""
 
     def __init__(self, device: RankAccelerator) -> None:
-        self.device, self.by_id = device, {0: device.default}
+        self.device = device
+        self.by_id = {0: device.default}
         self._pool: dict[tuple[int, int], RankStream] = {}
         self._turns = {priority: count() for priority in range(_PRIORITIES[1], 1)}
         self._thread = threading.local()
@@ -68,7 +69,8 @@ class Stream:
             raise UserError("torch.Stream cannot be simulated: use torch.cpu.Stream() and torch.cpu.stream, or cuda")
         torch.cuda.init()
         index = device_index if device is None else _index(device)
-        self.device_index, self.device_type = torch.cuda.current_device() if index is None else index, _CUDA
+        self.device_index = torch.cuda.current_device() if index is None else index
+        self.device_type = _CUDA
         self.device = torch.device("cuda", self.device_index)
         self.priority = max(_PRIORITIES[1], min(priority, _PRIORITIES[0]))
         self.stream_id = self.streams.new(self.priority) if stream_id is None else stream_id
@@ -149,7 +151,8 @@ class Event:
     def record(self, stream: Stream | None = None) -> None:
         """Record the end of the work that a stream, or the current one, has been given."""
         given: Any = stream or torch.cuda.current_stream()
-        self.signal, self.device = given.mark(), given.device
+        self.signal = given.mark()
+        self.device = given.device
         self.cuda_event = self.event_id = id(self)
 
     def wait(self, stream: Stream | None = None) -> None:

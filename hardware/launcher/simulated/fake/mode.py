@@ -14,7 +14,8 @@ from hardware.simulated.torch_backend.operators import LIKE, NEW, Operators, eff
 from harness.environment.torch_private import tree_leaves
 
 _aten = torch.ops.aten
-_CPU, _FAKE = torch.device("cpu"), torch._C._TorchDispatchModeKey.FAKE
+_CPU = torch.device("cpu")
+_FAKE = torch._C._TorchDispatchModeKey.FAKE
 _COMPOSED = ("c10d", "_c10d_functional", "_c10d_functional_autograd", "_dtensor", "fsdp")  # their kernels call aten's
 _UNSEEN: Any = object()
 _FILLS = {"zeros": 0, "zeros_like": 0, "new_zeros": 0, "ones": 1, "ones_like": 1, "new_ones": 1}
@@ -30,7 +31,8 @@ class SkipsLargeOperators(Operators):
 
     def __init__(self, reads: Reads) -> None:
         super().__init__()
-        self._reads, self._is_rank = reads, True
+        self._reads = reads
+        self._is_rank = True
         self._effects: dict[tuple, Effect | None] = {}
         os.register_at_fork(after_in_child=lambda: setattr(self, "_is_rank", False))  # a DataLoader's worker computes
 

@@ -20,7 +20,8 @@ _SCATTER = (_aten.scatter.src, _aten.scatter_.src)
 
 def spread(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any], result: Any) -> bool:
     """Spread the indices that one of `CHOICES` has returned, if its scores are made up; return whether they are."""
-    scores, indices = args[0], result if isinstance(result, torch.Tensor) else result[1]
+    scores = args[0]
+    indices = result if isinstance(result, torch.Tensor) else result[1]
     names = {each.name: each.default_value for each in operator._schema.arguments}
     dim = (names | dict(zip(names, args, strict=False)) | dict(kwargs))["dim"]
     is_ordered = operator.overloadpacket is _aten.sort

@@ -7,7 +7,8 @@ import torch
 TRUE, STAND_IN, UNWRITTEN = range(3)  # the states of a storage: true values, made-up ones, or memory never written
 SMALL = 2**14  # elements up to which floating-point results are computed, and results get stand-ins
 INTEGER_BYTES = 2**26  # up to which integers and booleans are computed: tokens, positions, masks
-_STATE, _CONSTANT = "_twinclock_state", "_twinclock_constant"
+_STATE = "_twinclock_state"
+_CONSTANT = "_twinclock_constant"
 
 
 def state(tensor: torch.Tensor) -> int:
@@ -74,7 +75,8 @@ def keep_constant(tensor: torch.Tensor, value: Any) -> None:
 
 def write_constant(tensor: torch.Tensor) -> None:
     """Fill the storage of a tensor with its constant."""
-    storage, value = tensor.untyped_storage(), torch.tensor(constant(tensor), device="cpu").to(tensor.dtype)
+    storage = tensor.untyped_storage()
+    value = torch.tensor(constant(tensor), device="cpu").to(tensor.dtype)
     tensor.data.as_strided((storage.nbytes() // tensor.itemsize,), (1,), 0).fill_(value)
     delattr(storage, _CONSTANT)
     written(tensor)

@@ -65,7 +65,8 @@ class Arena:
 
     def __init__(self, memory: mmap.mmap, is_fake: bool = False) -> None:
         self.is_fake = is_fake
-        self.memory, self._address = memory, ctypes.addressof(ctypes.c_char.from_buffer(memory))
+        self.memory = memory
+        self._address = ctypes.addressof(ctypes.c_char.from_buffer(memory))
         self._end = _NOTE_BYTES
         self._free: dict[int, list[int]] = defaultdict(list)
 
@@ -88,7 +89,8 @@ class Arena:
     def copy(self, tensor: torch.Tensor, offset: int, into: bool) -> None:
         """Copy a tensor into the arena, or out of it, at no virtual time."""
         if tensor.is_contiguous() and not (tensor.is_conj() or tensor.is_neg()):
-            here, there = tensor.data_ptr(), self._address + offset
+            here = tensor.data_ptr()
+            there = self._address + offset
             ctypes.memmove(*((there, here) if into else (here, there)), tensor.nbytes)
             return
         with _disable_current_modes(), torch.no_grad():

@@ -25,7 +25,9 @@ class RankFabric:
     direct_pairs = None  # a script chooses its libraries itself
 
     def __init__(self, engine: RankEngine, arena: Arena, library: str) -> None:
-        self.engine, self.arena, self.library = engine, arena, library
+        self.engine = engine
+        self.arena = arena
+        self.library = library
         self._numbers = count()
 
     def channel(self, key: GroupKey, rank: int) -> AnyChannel[RankPart]:
@@ -39,8 +41,11 @@ class RankChannel:
     """A stand-in for `Channel`, which describes the arguments of the methods, in the process of a rank."""
 
     def __init__(self, fabric: RankFabric, number: int, ranks: Sequence[int]) -> None:
-        self.ranks, self.library = ranks, fabric.library
-        self._engine, self._arena, self._number = fabric.engine, fabric.arena, number
+        self.ranks = ranks
+        self.library = fabric.library
+        self._engine = fabric.engine
+        self._arena = fabric.arena
+        self._number = number
 
     def connect(self) -> None:
         """Create the group's NCCL communicator now."""

@@ -33,7 +33,8 @@ class RankHost(Processor[RankPart]):
 
     def __init__(self, engine: RankEngine, pace: Pace, core: SharedCore = UNSHARED) -> None:
         super().__init__(engine, pace, core)
-        self.engine, self.futures = engine, Outstanding(engine)
+        self.engine = engine
+        self.futures = Outstanding(engine)
         self.is_apart: Callable[[], bool] = lambda: False
         self.issued_s = 0.0
         self._polls_s = (0.0, -1.0)  # when a run of unsuccessful polls began, and when the last one ended
@@ -41,7 +42,8 @@ class RankHost(Processor[RankPart]):
     @override
     def passed(self, signal: Signal) -> bool:
         """Poll a signal. A loop that only polls backs off, so that a long wait takes few polls."""
-        activity, (began_s, ended_s) = self.engine.current, self._polls_s
+        activity = self.engine.current
+        began_s, ended_s = self._polls_s
         began_s = began_s if activity.local_s == ended_s else activity.local_s
         if super().passed(signal):
             return True
@@ -82,7 +84,8 @@ class RankStream(StreamCalls):
     """A stand-in for a stream of an accelerator, which has the same number in the launcher."""
 
     def __init__(self, device: "RankAccelerator", number: int) -> None:
-        self.device, self.number = device, number
+        self.device = device
+        self.number = number
         self.stream_id, self.device_index, self.device_type = number, 0, 1  # FSDP2 of torch 2.15 reads them; 1 is CUDA
 
     def put(self, signal: Signal) -> None:
@@ -115,7 +118,8 @@ class RankAccelerator(RankHost):
         super().__init__(engine, pace)
         self._launch_s = launch_s
         self.default = self._current = self._told = RankStream(self, 0)
-        self._count, self._is_forked = 0, False
+        self._count = 0
+        self._is_forked = False
         os.register_at_fork(after_in_child=partial(setattr, self, "_is_forked", True))
 
     @override

@@ -26,7 +26,8 @@ class KnownSignal(Signal):
 
     def __init__(self, engine: "RankEngine", number: int) -> None:
         super().__init__()
-        self._engine, self.number = engine, number
+        self._engine = engine
+        self.number = number
 
     def __del__(self) -> None:
         self._engine.forget(self.number)
@@ -45,7 +46,10 @@ class RankPart:
     """
 
     def __init__(self, ended: KnownSignal, parcel: Parcel, is_message: bool, peer: int | None) -> None:
-        self.ended, self.parcel, self.is_message, self.peer = ended, parcel, is_message, peer
+        self.ended = ended
+        self.parcel = parcel
+        self.is_message = is_message
+        self.peer = peer
 
 
 class RankEngine:
@@ -68,7 +72,8 @@ class RankEngine:
         self._place = CodePlace()
         self._moving: dict[int, RankPart] = {}  # parts whose values have not moved
         self._ending: dict[int, RankPart] = {}  # parts that have not ended; one that timed out ends before values move
-        self._count, self._launcher = 0, os.getppid()
+        self._count = 0
+        self._launcher = os.getppid()
 
     def signal(self) -> KnownSignal:
         """Return a signal with a number of its own."""

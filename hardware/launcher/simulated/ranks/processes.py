@@ -52,11 +52,17 @@ class RankProcess:
     def __init__(
         self, rank: int, pid: int, wire: Wire, memory: mmap.mmap, stacks: int, outputs: Sequence[Output]
     ) -> None:
-        self.rank, self.pid, self.wire, self.memory = rank, pid, wire, memory
-        self._stacks, self._outputs = stacks, outputs
-        self.listening, self._showing = False, threading.Lock()
+        self.rank = rank
+        self.pid = pid
+        self.wire = wire
+        self.memory = memory
+        self._stacks = stacks
+        self._outputs = outputs
+        self.listening = False
+        self._showing = threading.Lock()
         self.failure: TwinclockError | None = None
-        self.failed_at_s, self.killed_by = 0.0, 0
+        self.failed_at_s = 0.0
+        self.killed_by = 0
         self._failed_s: float | None = None  # host time at which a failure was first seen
 
     def check(self, ended: bool = False) -> None:
@@ -79,7 +85,8 @@ class RankProcess:
 
     def place(self) -> CodePlace | None:
         """Ask the rank where in the user's code it is; return None if it does not answer."""
-        known_bytes, give_up_s = os.fstat(self._stacks).st_size, time.monotonic() + _ANSWER_S
+        known_bytes = os.fstat(self._stacks).st_size
+        give_up_s = time.monotonic() + _ANSWER_S
         with suppress(ProcessLookupError):
             os.kill(self.pid, _WHERE_ARE_YOU)
         while time.monotonic() < give_up_s:
@@ -193,7 +200,9 @@ def forked(
 
 
 def _fork(rank: int, is_shown: bool, life: Life, elders: Sequence[RankProcess], guard: int) -> RankProcess:
-    memory, (here, there), stacks = shared_memory(), wire(), memory_file(f"rank{rank}")
+    memory = shared_memory()
+    here, there = wire()
+    stacks = memory_file(f"rank{rank}")
     has_output = is_shown or rank == 0  # a parent passes on the output of its ranks
     outputs = [Output(rank, stream, is_shown) for stream in (sys.stdout, sys.stderr)] if has_output else []
     if pid := fork():

@@ -53,8 +53,12 @@ class Proxy:
     ) -> None:
         machine = simulation.machine
         self._gate = gate or Gate(machine.engine)
-        self._engine, self._fabric, self._store = machine.engine, machine.fabric, machine.store.view()
-        self._place, self._device, self._process = place, place.timelines, process
+        self._engine = machine.engine
+        self._fabric = machine.fabric
+        self._store = machine.store.view()
+        self._place = place
+        self._device = place.timelines
+        self._process = process
         self._views = Views(process.memory)
         self._where = CodePlace()
         self.steps: list[tuple[Signal, int]] = []
@@ -165,7 +169,8 @@ class Proxy:
         self._accelerator.transfer(launch_s, run_s, to_host)
 
     def _on_step(self) -> None:
-        account, ended = self._device.account, self._device.mark()
+        account = self._device.account
+        ended = self._device.mark()
         self.steps.append((ended, self._fabric.sent_bytes[self._place.rank]))
         self._fabric.sent[self._place.rank].cut()
         if len(account.steps) < account.events_kept:
@@ -195,7 +200,8 @@ class Proxy:
         tensors = [self._views.tensor(spec) for spec in specs]
         operation, matched, inputs, written, gives, factor = described
         factor = tensors[factor[0]] if isinstance(factor, list) else factor
-        given, got = [tensors[place] for place in inputs], [tensors[place] for place in written]
+        given = [tensors[place] for place in inputs]
+        got = [tensors[place] for place in written]
         collective, rank, kind, payload_bytes, root, unequal = rest
         call = Call(operation, [tensors[place] for place in matched], given, got, gives, factor)
         part = self._channels[channel].meet(
@@ -221,7 +227,8 @@ class Proxy:
 
         part.valued.then(moved)
         part.ended.then(lambda: self._ended.append((number, part.ended.at_s)))
-        self._signals[number], self._parts[number] = part.ended, part
+        self._signals[number] = part.ended
+        self._parts[number] = part
 
     def _on_work(self, number: int, timeout_s: float, blocks: bool) -> None:
         part = self._parts.pop(number)
@@ -232,8 +239,10 @@ class Proxy:
         self._works[number] = self._device.host_work(part, (), _unasked, timeout_s), part
 
     def _on_wait(self, number: int, timeout_s: float) -> None:
-        activity, (work, part) = self._activity, self._works[number]
-        give_up_s, pending = activity.now() + timeout_s, True
+        activity = self._activity
+        work, part = self._works[number]
+        give_up_s = activity.now() + timeout_s
+        pending = True
 
         def go_on() -> None:
             if pending and part.ended.at_s <= give_up_s and part.ended.at_s < activity.dies_s:

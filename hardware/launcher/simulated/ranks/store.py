@@ -30,7 +30,8 @@ class RankStore(dist.Store):
 
     def __init__(self, engine: RankEngine, timeout: timedelta = TIMEOUT, space: str = "") -> None:
         super().__init__()
-        self._engine, self._space = engine, space
+        self._engine = engine
+        self._space = space
         self.set_timeout(timeout)
         _kept.append(self)
 
@@ -171,7 +172,9 @@ class TCPStore(RankStore):
         servers = store.view(timeout, "servers")
         if is_master and port == 0:
             port = _FREE_PORTS + servers.add("free", 1)
-        self.host, self.port, self.libuvBackend = host_name, int(port), use_libuv is not False
+        self.host = host_name
+        self.port = int(port)
+        self.libuvBackend = use_libuv is not False
         space = ""
         if str(port) != os.environ.get("MASTER_PORT"):
             server = _serve(servers, port, multi_tenant) if is_master else _connect(servers, host_name, port)

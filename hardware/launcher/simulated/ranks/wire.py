@@ -21,7 +21,8 @@ class Wire:
     """
 
     def __init__(self, reads: int, writes: int) -> None:
-        self._reads, self._writes = reads, writes
+        self._reads = reads
+        self._writes = writes
 
     def send(self, message: Any) -> None:
         """Send a message; wait while the pipe is full."""
@@ -67,5 +68,6 @@ class Wire:
 
 def wire() -> tuple[Wire, Wire]:
     """Return the two ends of a new connection."""
-    (up_reads, up_writes), (down_reads, down_writes) = os.pipe(), os.pipe()
+    up_reads, up_writes = os.pipe()
+    down_reads, down_writes = os.pipe()
     return Wire(up_reads, down_writes), Wire(down_reads, up_writes)

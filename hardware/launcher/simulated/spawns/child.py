@@ -47,7 +47,8 @@ class Child:
     @staticmethod
     def pickled(process: BaseProcess, variables: Mapping[str, str | None]) -> "Child":
         """Pack a process as the start method `spawn` does. The rank fetches open files from this process."""
-        data, preparation = io.BytesIO(), spawn.get_preparation_data(process.name)
+        data = io.BytesIO()
+        preparation = spawn.get_preparation_data(process.name)
         preparation.pop("twinclock", None)  # see `parent.py`
         context.set_spawning_popen(_FETCHES_FILES)  # type: ignore[arg-type]
         try:
@@ -60,7 +61,9 @@ class Child:
     @staticmethod
     def forked(process: BaseProcess, variables: Mapping[str, str | None]) -> "Child":
         """Keep a process for the start method `fork`, which passes the state of random generators on."""
-        kept, of_torch, of_numpy = copy.copy(process), torch.get_rng_state(), np.random.get_state()
+        kept = copy.copy(process)
+        of_torch = torch.get_rng_state()
+        of_numpy = np.random.get_state()
 
         def load() -> BaseProcess:
             torch.set_rng_state(of_torch)
@@ -79,7 +82,8 @@ class Child:
         apply_changes(self.variables)
         if before_group is not None:
             before_group(borrow_variables(self.lent))
-        process, raised = self.load(), list[BaseException]()
+        process = self.load()
+        raised = list[BaseException]()
         run = process.run
 
         def caught() -> None:

@@ -44,14 +44,16 @@ def laid_out(
     network: Any = hardware.network
     if counts[1:] and counts[0] < getattr(network, "devices_per_host", 0):
         network = replace(network, devices_per_host=counts[0])
-    hardware, notes = replace(hardware, num_workers=len(nodes), network=network), []
+    hardware = replace(hardware, num_workers=len(nodes), network=network)
+    notes = []
     network.check(len(nodes))
     if max(counts) > getattr(network, "devices_per_host", len(nodes)):
         notes.append(
             f"a parent started {max(counts)} ranks, and a host of {options.hardware} has {network.devices_per_host} "
             "devices: the ranks were timed on several hosts"
         )
-    added, children = environments(nodes, options.agent, restarts), []
+    added = environments(nodes, options.agent, restarts)
+    children = []
     for environment, child in zip(added, (each for request in requests for each in request.children), strict=True):
         size = environment["LOCAL_WORLD_SIZE"]
         children.append(replace(child, variables={"LOCAL_WORLD_SIZE": size, **child.variables}))

@@ -69,13 +69,19 @@ class Parent:
         began_s: float,
         has_deaths: bool = False,
     ) -> None:
-        self._engine, self._server, self._options, self._began_s = engine, server, options, began_s
+        self._engine = engine
+        self._server = server
+        self._options = options
+        self._began_s = began_s
         self._nodes = [int(each["GROUP_RANK"]) for each in environments]
         self._parents: list[int] = []  # the ranks whose spawns are simulated together, once that is known
         self._dies_s = engine.current.dies_s
         self._running: dict[Spawn, float] = {}  # the spawns that have begun and not ended, and when they began
         self._gathering: Spawn | None = None
-        self._count, self._spawned_s, self._looks, self._is_starting = 0, 0.0, 0, False
+        self._count = 0
+        self._spawned_s = 0.0
+        self._looks = 0
+        self._is_starting = False
         self._environment: dict[str, str] = {}
         self.role = Role(is_alone, len(environments), bool(options.rank_flag) or has_deaths, self._release)
 
@@ -162,11 +168,13 @@ class Parent:
             spawn.children.append(child if spawn.may_group else replace(child, lent=spawning.read_place()))
             return Handle(spawn, len(spawn.children) - 1, lambda: self._is_starting)
 
-        self._is_starting, process._Popen = True, popen
+        self._is_starting = True
+        process._Popen = popen
         try:
             _START(process)
         finally:
-            self._is_starting, self._looks = False, 0
+            self._is_starting = False
+            self._looks = 0
 
     def _begin(self) -> None:
         if self._gathering is not None and self._gathering.children:
@@ -215,7 +223,8 @@ class Parent:
     def _submit(self, spawn: Spawn) -> int:
         self._count += 1
         parents = self._parents or [self._engine.current.rank]
-        node, num_nodes = parents.index(self._engine.current.rank), len(parents)
+        node = parents.index(self._engine.current.rank)
+        num_nodes = len(parents)
         now_s = self._running[spawn] = self._engine.now_s()
         for stream in (sys.stdout, sys.stderr):
             stream.flush()

@@ -98,7 +98,8 @@ class Server:
     """
 
     def __init__(self, simulate: Simulate, steps: int | None) -> None:
-        self._simulate, self._steps = simulate, steps
+        self._simulate = simulate
+        self._steps = steps
         self._asks, self._listens = socket.socketpair()
         self._records = memory_file("spawns")
 
@@ -196,7 +197,8 @@ class Server:
         except TwinclockError as error:
             outcome = Outcome(Attempt(failure=error), [1] * num_ranks, None)
         attempt, exit_codes, failed, has_group, _ = outcome
-        attempt.num_spawned, note = num_ranks, None
+        attempt.num_spawned = num_ranks
+        note = None
         if attempt.failure is not None:
             note = note_of(attempt.failure, failed or 0)
             attempt.failure = WorkerFailed(note[1])  # not every error can be pickled

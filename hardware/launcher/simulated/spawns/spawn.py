@@ -33,12 +33,15 @@ class Spawn:
         may_group: bool = True,
         is_awaited: bool = False,
     ) -> None:
-        self._submit, self._ended = submit, ended
+        self._submit = submit
+        self._ended = ended
         self.may_group = may_group
         self.is_awaited = is_awaited
         self.children: list[Child] = []
         self.connection, self.other = Pipe()
-        self.has_begun, self.first, self.pids = False, 0, list[int]()
+        self.has_begun = False
+        self.first = 0
+        self.pids = list[int]()
         self.ending: Ending | None = None
 
     def is_running(self) -> bool:
@@ -74,7 +77,8 @@ class Spawn:
             failure = "failed", "the launcher of the spawned ranks has ended before them", "", 0
             message = Ending([1] * (self.first + len(self.children)), 0, failure, 0.0)
         if isinstance(message, Ending):
-            self.ending, self.children = message, []
+            self.ending = message
+            self.children = []
             self._ended(self, message)
         else:
             self.pids = message
@@ -88,7 +92,9 @@ class Handle:
     """
 
     def __init__(self, spawn: Spawn, index: int, is_starting: Callable[[], bool]) -> None:
-        self._spawn, self._index, self._is_starting = spawn, index, is_starting
+        self._spawn = spawn
+        self._index = index
+        self._is_starting = is_starting
         self._file = Connection(os.dup(spawn.connection.fileno()))  # readable when the spawn has ended
         self.sentinel = self._file.fileno()
 
@@ -151,7 +157,8 @@ class Context(ProcessContext):
         self.sentinels = {}
         if ending.failure is None:
             return True
-        failure, code = failure_of(ending.failure), ending.exit_codes[ending.failed]
+        failure = failure_of(ending.failure)
+        code = ending.exit_codes[ending.failed]
         index = (ending.failed - self._spawn.first) % len(self.processes)
         pid = self.processes[index].pid or 0
         error: Exception

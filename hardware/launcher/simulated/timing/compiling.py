@@ -26,7 +26,8 @@ class Regions:
     """
 
     def __init__(self, meter: GpuMeter) -> None:
-        self._meter, self._is_inside = meter, False
+        self._meter = meter
+        self._is_inside = False
         self.edges = list[int]()
 
     def fused(self, function: Callable) -> Callable:

@@ -32,7 +32,8 @@ class Decomposes(Operators):
 
 def install() -> None:
     """Let each block of inference mode in the main thread decompose its operators, for good."""
-    enter, leave = torch.inference_mode.__enter__, torch.inference_mode.__exit__
+    enter = torch.inference_mode.__enter__
+    leave = torch.inference_mode.__exit__
 
     def entered(block: Any) -> None:
         require("inference mode in a simulated script")
@@ -44,7 +45,8 @@ def install() -> None:
             block._decomposes.__exit__(*error)
         leave(block, *error)
 
-    torch.inference_mode.__enter__, torch.inference_mode.__exit__ = entered, left
+    torch.inference_mode.__enter__ = entered
+    torch.inference_mode.__exit__ = left
 
 
 @cache

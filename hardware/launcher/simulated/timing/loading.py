@@ -78,14 +78,16 @@ class _Worker:
     """The times of the pending requests to one DataLoader worker, and when it finished its last batch."""
 
     def __init__(self) -> None:
-        self.asked_s, self.free_s = deque[float](), 0.0
+        self.asked_s = deque[float]()
+        self.free_s = 0.0
 
 
 class Loading:
     """Times the DataLoaders of a rank."""
 
     def __init__(self, engine: RankEngine) -> None:
-        self._engine, self._pid = engine, os.getpid()
+        self._engine = engine
+        self._pid = os.getpid()
         self._workers = WeakKeyDictionary[Any, dict[int, _Worker]]()  # the workers of each DataLoader iterator
         self._is_starting = False  # whether one of torch's own loops is forking its workers
         self._untimed_s = list[float]()  # untimed seconds of sampled batches, divided by the number of workers
@@ -96,7 +98,8 @@ class Loading:
         if torch_private.missing("timing a script's DataLoader"):
             note("the workers of DataLoaders take no virtual time with this version of torch")
             return
-        loop, kinds = torch_private._MultiProcessingDataLoaderIter, torch_private._DatasetKind
+        loop = torch_private._MultiProcessingDataLoaderIter
+        kinds = torch_private._DatasetKind
         _around(torch_private._BaseDataLoaderIter, "__init__", self._begin)
         for name in ("__init__", "_reset", "_try_put_index", "_process_data"):
             _around(loop, name, getattr(self, f"_on_{name.strip('_')}"))
@@ -121,7 +124,8 @@ class Loading:
         if is_worker and not self._is_starting:
             return fetcher
         if is_worker:
-            worker_clock, self._engine.current.dies_s = WorkerClock(), inf
+            worker_clock = WorkerClock()
+            self._engine.current.dies_s = inf
 
         def virtual_s() -> float:
             return self._engine.now_s() + worker_clock.slept_s if worker_clock else 0.0

@@ -37,15 +37,18 @@ class Profiler:
     """
 
     def __init__(self, device: RankHost, meter: Any) -> None:
-        self._device, self._meter = device, meter
-        self._spans, self._labels = list[_Span](), list[_Span]()
+        self._device = device
+        self._meter = meter
+        self._spans = list[_Span]()
+        self._labels = list[_Span]()
 
     def install(self) -> None:
         """Take the place of torch's recorder, permanently."""
         activities = {ProfilerActivity.CPU, *([ProfilerActivity.CUDA] if self._device.streams else [])}
         torch.autograd._supported_activities = torchs._supported_activities = lambda: set(activities)
         torch.autograd._add_metadata_json = torchs._prepare_profiler = lambda *_, **__: None
-        torchs._enable_profiler, torchs._disable_profiler = self._start, self._stop
+        torchs._enable_profiler = self._start
+        torchs._disable_profiler = self._stop
         torchs._toggle_collection_dynamic = lambda records, activities: self._listen(records)
         torchs.profile._parse_kineto_results = _events
         torchs.profile.export_chrome_trace = _export
@@ -56,7 +59,8 @@ class Profiler:
             "torch.profiler shows the virtual time of operators and labels, but no collectives, memory, flops or "
             "stacks; the run's timeline has the collectives and the streams"
         )
-        self._spans, self._labels = [], []
+        self._spans = []
+        self._labels = []
         self._listen(True)
 
     def _stop(self) -> list[_Span]:
@@ -72,7 +76,8 @@ class Profiler:
 
     def _record(self, meter: Any, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         engine = self._device.engine
-        begin_s, issued_s = engine.now_s(), self._device.issued_s
+        begin_s = engine.now_s()
+        issued_s = self._device.issued_s
         output = type(meter).__torch_dispatch__(meter, func, types, args, kwargs)
         if func is BEGIN_PHASE:
             self._labels.append(_Span(args[0], begin_s, begin_s))
@@ -91,7 +96,9 @@ def _events(profile: torchs.profile, spans: list[_Span], **options: Any) -> list
     """Return torch's events of the host, and one for each kernel."""
     events = list[FunctionEvent]()
     for span in spans:
-        begin_us, end_us, device_us = 1e6 * span.begin_s, 1e6 * span.end_s, 1e6 * span.device_s
+        begin_us = 1e6 * span.begin_s
+        end_us = 1e6 * span.end_s
+        device_us = 1e6 * span.device_s
         shapes = span.shapes if profile.record_shapes else []
         common = {"input_shapes": shapes, "stack": [], "use_device": profile.use_device, "flops": 0}
         events.append(FunctionEvent(len(events), span.name, 1, begin_us, end_us, **common))

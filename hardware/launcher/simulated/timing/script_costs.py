@@ -24,7 +24,8 @@ class ScriptCosts:
     """
 
     def __init__(self, device: RankHost, compute: Compute, names_gpus: bool) -> None:
-        self._device, self._names_gpus = device, names_gpus
+        self._device = device
+        self._names_gpus = names_gpus
         self._loading = Loading(device.engine)
         self._gpus = Opening(device, compute) if has_gpus(compute) else None
         self._meter = self._gpus.watch() if self._gpus else compute.watch(device.charge, device.read, lambda: False)

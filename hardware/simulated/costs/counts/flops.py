@@ -56,7 +56,8 @@ def _batched(flops: Callable[[int, int], float]) -> Callable[..., float]:
 
 
 def _solve(matrix: Sequence[int], right: Sequence[int]) -> float:
-    n, columns = matrix[-1], right[-1] if len(right) >= len(matrix) else 1
+    n = matrix[-1]
+    columns = right[-1] if len(right) >= len(matrix) else 1
     return prod(matrix[:-2]) * (2 * n**3 / 3 + 2 * n**2 * columns)
 
 
@@ -66,13 +67,15 @@ def _solve_triangular(matrix: Sequence[int], right: Sequence[int]) -> float:
 
 def _qr(m: int, n: int) -> float:
     """Return the flops of R by Householder, and as many again for a thin Q."""
-    rows, columns = max(m, n), min(m, n)
+    rows = max(m, n)
+    columns = min(m, n)
     return 4 * (rows * columns**2 - columns**3 / 3)
 
 
 def _svd(m: int, n: int) -> float:
     """Return the flops of singular values and thin vectors, by Golub-Reinsch."""
-    rows, columns = max(m, n), min(m, n)
+    rows = max(m, n)
+    columns = min(m, n)
     return 14 * rows * columns**2 + 8 * columns**3
 
 

@@ -64,7 +64,8 @@ def is_attention(name: str) -> bool:
 def matmul_of(name: str, inputs: tuple) -> Matmul:
     """Return the sizes of a matmul. The groups of a grouped one are taken to be equally large."""
     left, right = inputs[_FIRST_MATRIX[name] :][:2]
-    (m, k), n = left.shape[-2:], right.shape[-1]
+    m, k = left.shape[-2:]
+    n = right.shape[-1]
     if "grouped" not in name or left.dim() == right.dim() == 3:
         return Matmul(prod(left.shape[:-2]), m, k, n)
     if right.dim() == 3:
@@ -77,12 +78,16 @@ def matmul_of(name: str, inputs: tuple) -> Matmul:
 
 def attention_of(operator: Any, inputs: tuple, options: Mapping[str, Any]) -> Attention:
     """Return the sizes of fused attention. Packed sequences are taken to be equally long."""
-    name, given = operator.overloadpacket.__name__, dict(zip(_names(operator), inputs, strict=False), **options)
-    query, key, value = given["query"], given["key"], given["value"]
+    name = operator.overloadpacket.__name__
+    given = dict(zip(_names(operator), inputs, strict=False), **options)
+    query = given["query"]
+    key = given["key"]
+    value = given["value"]
     positions = -3 if name.startswith(_POSITIONS_FIRST) else -2
     starts = given.get("cum_seq_q", given.get("cu_seqlens_q")) if positions == -3 else None
     packed = 1 if starts is None else max(1, len(starts) - 1)
-    queries, keys = query.shape[positions] / packed, key.shape[positions] / packed
+    queries = query.shape[positions] / packed
+    keys = key.shape[positions] / packed
     heads = packed * prod(query.shape[:-1]) // max(1, query.shape[positions])
     visible = keys / 2 if given.get("is_causal") or given.get("custom_mask_type") else keys
     if (window := given.get("window_size_left") or given.get("window_size") or 0) > 0:

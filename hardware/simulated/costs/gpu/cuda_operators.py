@@ -18,7 +18,9 @@ from harness.environment.torch_private import FakeTensor, _disable_current_modes
 
 Call = tuple[Any, tuple, Any]  # an operator, its inputs and its output
 _aten = torch.ops.aten
-_NORM, _DROPOUT, _ATTENTION = _aten.rms_norm.default, _aten.dropout.default, _aten.scaled_dot_product_attention.default
+_NORM = _aten.rms_norm.default
+_DROPOUT = _aten.dropout.default
+_ATTENTION = _aten.scaled_dot_product_attention.default
 
 
 class Charging(Protocol):
@@ -35,14 +37,17 @@ class _Replacements:
     """The replacements, which are registered while any thread has a meter."""
 
     def __init__(self) -> None:
-        self.thread, self._lock, self._users = threading.local(), threading.Lock(), 0
+        self.thread = threading.local()
+        self._lock = threading.Lock()
+        self._users = 0
         self._library: Any = None
 
     @contextmanager
     def charged_to(self, meter: Charging) -> Iterator[None]:
         """Replace the operators of the calling thread in a block."""
         require("a simulated GPU")
-        before, self.thread.meter = getattr(self.thread, "meter", None), meter
+        before = getattr(self.thread, "meter", None)
+        self.thread.meter = meter
         with self._lock:
             self._users += 1
             if self._library is None:
@@ -61,7 +66,8 @@ class _Replacements:
                     self._library = None
 
     def _call(self, operator: Any, on_gpu: Callable[..., Tensor | None], *args: Any, **kwargs: Any) -> Tensor:
-        meter, on_cpu = getattr(self.thread, "meter", None), partial(_decomposed, operator, args, kwargs)
+        meter = getattr(self.thread, "meter", None)
+        on_cpu = partial(_decomposed, operator, args, kwargs)
         is_plain = meter is not None and type(args[0]) in (Tensor, nn.Parameter, FakeTensor) and args[0].numel() > 0
         output = on_gpu(meter, on_cpu, *args, **kwargs) if is_plain else None
         return on_cpu() if output is None else output
@@ -124,7 +130,8 @@ def _attention(
         return fused(query, key, value, mask, True, p, is_causal, scale=scale)[0]
     if p == 0 and query.size(-1) == value.size(-1) and query.stride(-1) == key.stride(-1) == value.stride(-1) == 1:
         return None  # the CPU has one operator for it too
-    given, y = (query, key, value), _outline((*query.shape[:-1], value.size(-1)), query.dtype)
+    given = (query, key, value)
+    y = _outline((*query.shape[:-1], value.size(-1)), query.dtype)
     backward = _aten._scaled_dot_product_flash_attention_for_cpu_backward.default, (y, *given, y, mask, p, is_causal)
     return meter.charged_as(on_cpu, given, (fused, (*given, mask, True, p, is_causal), y), (*backward, given))
 
@@ -140,7 +147,8 @@ def _unfused(
 ) -> Tensor:
     """Return attention by its formula in the dtype of its inputs, as Megatron-LM does without flash attention."""
     if (groups := query.size(1) // key.size(1)) > 1:
-        key, value = key.repeat_interleave(groups, 1), value.repeat_interleave(groups, 1)
+        key = key.repeat_interleave(groups, 1)
+        value = value.repeat_interleave(groups, 1)
     scores = (query * (query.size(-1) ** -0.5 if scale is None else scale)) @ key.mT
     if is_causal:
         mask = torch.ones(scores.shape[-2:], dtype=torch.bool, device=query.device).tril()

@@ -58,7 +58,8 @@ class Result:
     def __init__(self, storage: torch.UntypedStorage, gone: Callable[[int], None], is_activation: bool) -> None:
         self.is_activation = is_activation
         key = self.key = storage._cdata
-        self.storage, self.nbytes = weakref.ref(storage, lambda _: gone(key)), storage.nbytes()
+        self.storage = weakref.ref(storage, lambda _: gone(key))
+        self.nbytes = storage.nbytes()
         self.operands: list[Result] = []
         self.sources: dict[Place, Source] = {}
 
@@ -66,7 +67,8 @@ class Result:
 @cache
 def is_fusible(operator: Any) -> bool:
     """Return whether an operator can be part of a fused kernel."""
-    name, tags = operator.overloadpacket.__name__, operator.tags
+    name = operator.overloadpacket.__name__
+    tags = operator.tags
     if name.startswith(_NEVER) or torch.Tag.nondeterministic_seeded in tags:
         return False
     return torch.Tag.pointwise in tags or torch.Tag.reduction in tags or name in _ALSO or name.startswith("_foreach_")
@@ -84,7 +86,9 @@ class Fusion:
     """
 
     def __init__(self, run: Callable[[int], None], stored: Callable[[torch.UntypedStorage], None]) -> None:
-        self._run, self._stored, self.postpones = run, stored, False
+        self._run = run
+        self._stored = stored
+        self.postpones = False
         self._postponed = set[int]()  # keys of `_unwritten`
         self._unwritten: dict[int, Result] = {}  # by storage, while that is alive
         self._open: list[Result] = []  # results of the open kernel, in order
@@ -119,22 +123,29 @@ class Fusion:
     def _end(self, keys: set[int], postpones: bool) -> None:
         if not (keys or self._open or self._updates):
             return
-        results, updates, is_open = self._open, self._updates, set(self._open)
+        results = self._open
+        updates = self._updates
+        is_open = set(self._open)
         results = [*(self._unwritten[key] for key in keys if self._unwritten[key] not in is_open), *results]
-        moved, written = dict(self._updated), dict[Result, dict[Place, Source]]()
-        self._open, self._updates, self._updated = [], [], {}
+        moved = dict(self._updated)
+        written = dict[Result, dict[Place, Source]]()
+        self._open = []
+        self._updates = []
+        self._updated = {}
         read: dict[Place, Source] = {}
         for result in (*results, *updates):
             recomputed_from = dict(result.sources)
             for operand in result.operands:
                 recomputed_from |= written.get(operand, operand.sources)
-            result.operands, result.sources = [], recomputed_from
+            result.operands = []
+            result.sources = recomputed_from
             storage = result.storage() if self._unwritten.get(result.key) is result else None
             is_cheap = (result.is_activation or postpones) and _nbytes(recomputed_from) <= _SLACK * result.nbytes
             if storage is not None and (result.key in keys or not is_cheap):
                 place = result.key, 0, result.nbytes
                 read |= recomputed_from
-                written[result], moved[place] = {place: Source(storage, result.nbytes)}, result.nbytes
+                written[result] = {place: Source(storage, result.nbytes)}
+                moved[place] = result.nbytes
                 self._gone(result.key)
                 self._stored(storage)
             elif storage is not None and not result.is_activation:
@@ -147,7 +158,8 @@ class Fusion:
             self._run(_nbytes(read) + sum(moved.values()))
 
     def _add(self, read: Mapping[int, torch.Tensor], written: Iterable[torch.Tensor], given: Mapping[int, Any]) -> None:
-        operands, sources = [], {}
+        operands = []
+        sources = {}
         for tensor in read.values():
             storage = tensor.untyped_storage()
             if (result := self._unwritten.get(storage._cdata)) is not None:
@@ -157,7 +169,8 @@ class Fusion:
         is_recorded = torch.is_grad_enabled() and any(each.requires_grad for each in read.values())
         for tensor in written:
             result = Result(tensor.untyped_storage(), self._gone, is_recorded)
-            result.operands, result.sources = operands, sources
+            result.operands = operands
+            result.sources = sources
             if id(tensor) in given and result.key not in self._unwritten:
                 self._updates.append(result)
                 self._updated[_place(tensor)] = tensor.nbytes

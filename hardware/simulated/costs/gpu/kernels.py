@@ -85,7 +85,8 @@ class Kernels(Component):
         )
         width = 3 * key_size + 2 * value_size if attention.is_backward else key_size + value_size
         key_s = 2 * TILE * width * multiprocessors / reached  # of one key in one tile
-        tiles, tile_keys = _tiles(attention.queries), attention.visible + self.attention_tile_keys[kernel]
+        tiles = _tiles(attention.queries)
+        tile_keys = attention.visible + self.attention_tile_keys[kernel]
         waves = attention.heads * tiles / multiprocessors
         if attention.visible == attention.keys and waves > 1 and tiles >= 1:  # equal tiles end in whole waves
             return key_s * ceil(waves) * tile_keys

@@ -44,10 +44,14 @@ class GpuMeter(Meter):
         made: "Made | None",
     ) -> None:
         super().__init__(roofline, charge, read, lambda: self._is_hidden or free(), made)
-        self.is_fusing, self._is_hidden, self._has_prices = bool(roofline.fused), False, False
-        self.is_compiled, self._named = False, NamedKernels() if roofline.fused == PARTIAL else None
+        self.is_fusing = bool(roofline.fused)
+        self._is_hidden = False
+        self._has_prices = False
+        self.is_compiled = False
+        self._named = NamedKernels() if roofline.fused == PARTIAL else None
         self.fuses_attention = roofline.kernels is None or roofline.kernels.attention != UNFUSED
-        self._fusion, self._exits = Fusion(self._run_fused, made or (lambda _: None)), ExitStack()
+        self._fusion = Fusion(self._run_fused, made or (lambda _: None))
+        self._exits = ExitStack()
         self._matmuls = deque[tuple[int, float]](maxlen=2)  # the storage of each of the last results, and its seconds
 
     def __enter__(self) -> Self:
@@ -92,7 +96,9 @@ class GpuMeter(Meter):
         always = bool(self._roofline.fused)
         if not is_compiled and (self.is_compiled or not always):
             self.end_kernel()
-        self.is_fusing, self.is_compiled, self._fusion.postpones = always or is_compiled, is_compiled, is_compiled
+        self.is_fusing = always or is_compiled
+        self.is_compiled = is_compiled
+        self._fusion.postpones = is_compiled
 
     @contextmanager
     def fusing(self) -> Iterator[None]:
@@ -123,9 +129,11 @@ class GpuMeter(Meter):
             output = run()
         if output.grad_fn is None:
             return output
-        before, nodes = {each.grad_fn for each in inputs if each is not None}, list[Any]([output.grad_fn])
+        before = {each.grad_fn for each in inputs if each is not None}
+        nodes = list[Any]([output.grad_fn])
         for node in nodes:
-            node.metadata[_PRICE], self._has_prices = 0.0, True
+            node.metadata[_PRICE] = 0.0
+            self._has_prices = True
             earlier = {each for each, _ in node.next_functions if each is not None and each.next_functions}
             nodes += earlier - before - set(nodes)
         nodes[0].metadata[_PRICE] = self._roofline.operator_s(backward[0], backward[1], {}, backward[2])
@@ -141,7 +149,8 @@ class GpuMeter(Meter):
         return True
 
     def _fuse(self, func: Any, types: Any, args: tuple, kwargs: dict, is_chosen: bool) -> Any:
-        given, name = tensors((*args, *kwargs.values())).values(), func.overloadpacket.__name__
+        given = tensors((*args, *kwargs.values())).values()
+        name = func.overloadpacket.__name__
         is_scalar = given and not any(each.dim() for each in given)  # such as an optimizer's count of its steps
         if name in ALLOCATE or (is_scalar and (name == "_local_scalar_dense" or func is _ADD or "foreach" in name)):
             return super().__torch_dispatch__(func, types, args, kwargs)

@@ -58,8 +58,11 @@ class _Repeating(Operators):
 
     def __init__(self, library: Native, meter: Meter, prices: list[Prices]) -> None:
         super().__init__()
-        self._native, self._meter, self._prices = library, meter, prices
-        self._skips, self._steps = meter.skips, meter.steps
+        self._native = library
+        self._meter = meter
+        self._prices = prices
+        self._skips = meter.skips
+        self._steps = meter.steps
         self._left: int | BaseException | None = None  # the number of a call that has run, or why charging it failed
 
     @contextmanager
@@ -80,7 +83,8 @@ class _Repeating(Operators):
         output = self._native.computed()
         if isinstance(left, BaseException):
             raise left
-        price, prices = self._meter.price(func, args, kwargs or {}, output), self._prices[self._steps.is_stepping]
+        price = self._meter.price(func, args, kwargs or {}, output)
+        prices = self._prices[self._steps.is_stepping]
         if len(prices) == KEPT_PRICES:
             prices.clear()
         if left != UNNUMBERED:

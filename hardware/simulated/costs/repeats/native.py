@@ -14,7 +14,8 @@ from hardware.simulated.torch_backend.compiling import CompilerFailed, NoCompile
 from harness.environment.torch_versions import is_tried
 
 UNNUMBERED = -1  # the number of a call whose result has no signature, such as a sparse tensor
-_NAME, _SOURCES = "signatures", [Path(__file__).with_name("signatures.cpp")]
+_NAME = "signatures"
+_SOURCES = [Path(__file__).with_name("signatures.cpp")]
 
 
 class Native:

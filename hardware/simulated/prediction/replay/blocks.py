@@ -57,9 +57,13 @@ class Blocks:
     """
 
     def __init__(self, player: Player, library: Library, give_up: Callable[[str], None], replays: bool) -> None:
-        self.player, self.library, self.give_up, self.replays = player, library, give_up, replays
+        self.player = player
+        self.library = library
+        self.give_up = give_up
+        self.replays = replays
         self.called: set[Block] | None = None
-        self.may_replay, self.replayed = False, 0
+        self.may_replay = False
+        self.replayed = 0
         self.modules: set[nn.Module] = set()
         with torch._C._DisableTorchDispatch():
             self.anchor = torch.empty(0, requires_grad=True)  # an input that needs a gradient, for every block
@@ -75,7 +79,9 @@ class Blocks:
 
     def accumulate(self, parameter: Any, like: Like, matmul_s: float | None) -> None:
         """Do with a complete gradient what autograd's AccumulateGrad does."""
-        player, earlier, hooks = self.player, parameter.grad, parameter._post_accumulate_grad_hooks
+        player = self.player
+        earlier = parameter.grad
+        hooks = parameter._post_accumulate_grad_hooks
         if earlier is None:
             gradient = comes_from_matmul(player.new(like), matmul_s)
             is_dense = like.is_laid_out_as(parameter)
@@ -114,14 +120,18 @@ class Block:
     """Stands in for the `forward` of a block."""
 
     def __init__(self, blocks: Blocks, module: nn.Module) -> None:
-        self.blocks, self._module, self.__wrapped__ = blocks, module, module.forward
+        self.blocks = blocks
+        self._module = module
+        self.__wrapped__ = module.forward
         self._slots = [(each._parameters, name) for each in module.modules() for name in each._parameters]
-        self._modules, self._positions = [*module.modules()], positions(module)
+        self._modules = [*module.modules()]
+        self._positions = positions(module)
         self._number: int | None = None
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         """Replay the forward pass if that is possible, else run it."""
-        blocks, forward = self.blocks, self.__wrapped__
+        blocks = self.blocks
+        forward = self.__wrapped__
         is_free = blocks.player.device.engine.current.uncharged
         if blocks.called is None or is_free or not args or torch._C._current_graph_task_id() != -1:
             return forward(*args, **kwargs)
@@ -143,7 +153,8 @@ class Block:
         return _Output.apply(_Replayed.apply(args[0], blocks.anchor, held), held)
 
     def _recorded(self, args: tuple, kwargs: dict[str, Any], parameters: list[Any]) -> BlockPass | str:
-        library, position = self.blocks.library, self.blocks.player.position
+        library = self.blocks.library
+        position = self.blocks.player.position
         if type(args[0]) is not FakeTensor or not all(map(_is_plain, parameters)):
             return "its input or a parameter is of another kind"
         try:
@@ -199,7 +210,9 @@ class _Held:
     """Holds the memory that a replayed block keeps from its forward pass for its backward pass."""
 
     def __init__(self, blocks: Blocks, found: BlockPass, parameters: list[Any], inputs: list[Any]) -> None:
-        self.blocks, self.found, self.parameters = blocks, found, parameters
+        self.blocks = blocks
+        self.found = found
+        self.parameters = parameters
         self.storages: dict[Release, torch.UntypedStorage] = {
             number: each.untyped_storage() for number, each in enumerate(inputs) if number in found.saves
         }
@@ -228,7 +241,8 @@ class _Replayed(torch.autograd.Function):
     @override
     def backward(ctx: Any, _: None) -> tuple[torch.Tensor | None, None, None]:
         held = ctx.held
-        blocks, found = held.blocks, held.found
+        blocks = held.blocks
+        found = held.found
         if "gradient" not in held.storages:
             blocks.give_up("a block gets no gradient, or goes backward twice")
         held.saved_bytes = 0

@@ -50,7 +50,9 @@ class Burst:
     """
 
     def __init__(self, entries: Sequence[Entry], launch_s: float, alone: Callable[[Collective], Alone | None]) -> None:
-        self.stream, self.host_s, self.sent_bytes = entries[0].stream, 0.0, 0
+        self.stream = entries[0].stream
+        self.host_s = 0.0
+        self.sent_bytes = 0
         self.counts: Counter[Alone] = Counter()
         self._steps: list[_Run | _Exchange] = []
         self._sizes: dict[Collective, tuple[int, str]] = {}
@@ -59,7 +61,9 @@ class Burst:
             self._steps += [self._run(some)] if is_charge else self._exchanges(some, launch_s, alone)
 
     def _run(self, charges: list[Any]) -> _Run:
-        ready_s, total_s, operators = 0.0, 0.0, []
+        ready_s = 0.0
+        total_s = 0.0
+        operators = []
         for _, launch_s, run_s in charges:
             self.host_s += launch_s
             if run_s:
@@ -71,7 +75,8 @@ class Burst:
         self, entries: list[Any], launch_s: float, alone: Callable[[Collective], Alone | None]
     ) -> Iterator[_Exchange]:
         for entry in entries:
-            collective, found = entry.collective, None
+            collective = entry.collective
+            found = None
             if isinstance(entry, Start):
                 found = alone(collective)
                 assert found is not None
@@ -88,8 +93,11 @@ class Burst:
         Args:
             numbers: the numbers of exchanges in a timeline.
         """
-        device, computed = stream.device, stream.computing.add
-        account, ends_s, lane_s = device.account, dict[Collective, float](), 0.0
+        device = stream.device
+        computed = stream.computing.add
+        account = device.account
+        ends_s = dict[Collective, float]()
+        lane_s = 0.0
         others = [each for each in device.kernels._streams if each is not stream]
         device.kernels._streams[stream] = None  # so that the kernels of other streams find these
         for step in self._steps:

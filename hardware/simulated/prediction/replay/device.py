@@ -49,7 +49,8 @@ class TapedMemory(DeviceMemory):
     def sort(self, modules: Iterable[nn.Module]) -> None:
         """Find `kinds` at the end of a step's backward passes, when gradients are complete and activations gone."""
         weights = [each for module in modules for each in module._parameters.values() if each is not None]
-        of_weights, of_gradients = _keys(weights), _keys(each.grad for each in weights if each.is_leaf)
+        of_weights = _keys(weights)
+        of_gradients = _keys(each.grad for each in weights if each.is_leaf)
         state = sum(nbytes for key, nbytes in self._kept.items() if key not in of_weights and key not in of_gradients)
         weights_bytes = sum(self._sizes.get(key, 0) for key in of_weights)
         gradients_bytes = sum(self._sizes.get(key, 0) for key in of_gradients)
@@ -135,12 +136,16 @@ class TapedDevice(StreamDevice):
         self.writing: Recording | None = None
         super().__init__(engine, pace, launch_s, share)
         self._default.__class__ = TapedStream
-        self.memory, self.engine, self.launch_s = TapedMemory(), engine, launch_s
+        self.memory = TapedMemory()
+        self.engine = engine
+        self.launch_s = launch_s
 
     @contextmanager
     def recording(self, is_trial: bool = False, is_step: bool = False) -> Iterator[Recording]:
         """Record the work of a block. A trial leaves no trace on the clock, in the memory or in another recording."""
-        before, peak_bytes, known = self.writing, self.memory.peak_bytes, {*self.memory._sizes} if is_trial else set()
+        before = self.writing
+        peak_bytes = self.memory.peak_bytes
+        known = {*self.memory._sizes} if is_trial else set()
         self.writing = self.memory.recording = recording = Recording(is_trial, is_step)
         begun_bytes = self.memory.now_bytes
         try:
@@ -249,7 +254,10 @@ class _RecordedWork(dist.Work):
         work: dist.Work | None,
     ) -> None:
         super().__init__()
-        self._device, self._collective, self._tensors, self._work = device, collective, tensors, work
+        self._device = device
+        self._collective = collective
+        self._tensors = tensors
+        self._work = work
         self._recording = device.writing
 
     def wait(self, *timeout: Any, **options: Any) -> bool:

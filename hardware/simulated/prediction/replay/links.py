@@ -49,7 +49,8 @@ class ReservedLinks(CollapsedLinks):
         issued: the collectives that tapes have issued one by one.
     """
 
-    reserves, issued = False, 0
+    reserves = False
+    issued = 0
 
     def __init__(self, network: Network, engine: Engine, symmetry: Symmetry) -> None:
         super().__init__(network, engine, symmetry)
@@ -74,7 +75,8 @@ class ReservedLinks(CollapsedLinks):
         key = plan, devices.tobytes()
         if key not in self._alone:
             prepared = self._look_up(plan, devices)
-            neighbours, classes = np.isin(self._hosts, hosts := self._hosts[devices]), self._symmetry.classes
+            neighbours = np.isin(self._hosts, hosts := self._hosts[devices])
+            classes = self._symmetry.classes
             is_own = len(devices) > 1 and np.ptp(classes[neighbours]) == 0
             taken_s = self._links.solved(prepared.program)[0] if is_own and prepared.program is not None else None
             links = frozenset(prepared.links.tolist())
@@ -97,9 +99,11 @@ class ReservedLinks(CollapsedLinks):
         """Return whether no other exchange has used reserved links, or shared the device of a rank that reserved."""
         met_s = defaultdict[int, float](float)
         for (rank, reserved), listed in self._reserved.items():
-            windows, between_s = np.array(listed), self._between_s[rank, reserved]
+            windows = np.array(listed)
+            between_s = self._between_s[rank, reserved]
             for key, uses in self._uses.items():
-                devices, plan = np.frombuffer(key[1], np.int64), key[0]
+                devices = np.frombuffer(key[1], np.int64)
+                plan = key[0]
                 is_message = plan.num_ranks == 2 and len(plan.rounds) == 1 and len(plan.rounds[0][0].sources) == 1
                 if reserved.isdisjoint(self._prepared[key].links.tolist()) and (is_message or rank not in devices):
                     continue
@@ -111,7 +115,8 @@ class ReservedLinks(CollapsedLinks):
 
     @override
     def carry(self, plan: Plan, devices: np.ndarray, ended: Ended) -> None:
-        alone, begin_s = self.alone(plan, devices) if self.reserves else None, self._env.now
+        alone = self.alone(plan, devices) if self.reserves else None
+        begin_s = self._env.now
         if alone and alone.is_inside and devices.tobytes() not in self._shared and self._has_carried(plan, devices):
             self.reserve(_NO_RANK, Counter([alone]), begin_s, begin_s + alone.taken_s)
             self._env.timeout(alone.taken_s).callbacks.append(lambda _: ended(_FIRST))

@@ -32,9 +32,13 @@ class ReplayedPasses(Repeats):
     """
 
     def __init__(self, blocks: Blocks) -> None:
-        self.blocks, self.player = blocks, blocks.player
-        self.in_pass, self.replays_blocks, self.replayed = False, False, 0
-        self.steps, self._done = ReplayedSteps(self.player, blocks.replays), (0, 0.0)
+        self.blocks = blocks
+        self.player = blocks.player
+        self.in_pass = False
+        self.replays_blocks = False
+        self.replayed = 0
+        self.steps = ReplayedSteps(self.player, blocks.replays)
+        self._done = (0, 0.0)
         self._tapes: dict[Hashable, Tape | str] = {}  # or why there is none
 
     @property
@@ -81,7 +85,8 @@ class ReplayedPasses(Repeats):
     @contextmanager
     def running(self, replays_blocks: bool = True) -> Iterator[None]:
         """Mark a pass, or a part of one, that is run."""
-        self.in_pass, self.replays_blocks = True, replays_blocks
+        self.in_pass = True
+        self.replays_blocks = replays_blocks
         try:
             yield
             end_before()
@@ -99,7 +104,9 @@ class _ReplayedStage(StagePasses):
     """The passes of a pipeline stage. The parts of a replayed pass return tensors without a graph."""
 
     def __init__(self, passes: ReplayedPasses, num_micro_batches: int, splits_backward: bool) -> None:
-        self._passes, self._count, self._splits_backward = passes, num_micro_batches, splits_backward
+        self._passes = passes
+        self._count = num_micro_batches
+        self._splits_backward = splits_backward
         self._parts: dict[str, tuple[Tape, Any] | str] = {}  # a tape and its result, or why there is none
         self._replayed: dict[int, bool] = {}
 
@@ -111,7 +118,8 @@ class _ReplayedStage(StagePasses):
         return result
 
     def _run(self, part: str, micro_batch: int, compute: Callable[[], Result]) -> Result:
-        passes, is_usual = self._passes, self._passes.blocks.replays and micro_batch > 0
+        passes = self._passes
+        is_usual = self._passes.blocks.replays and micro_batch > 0
         end_before()
         if part == "forward":
             is_whole = "forward" in self._parts and not any(isinstance(each, str) for each in self._parts.values())
@@ -132,7 +140,8 @@ class _ReplayedStage(StagePasses):
         return result
 
     def _play(self, part: str) -> Any:
-        found, player = self._parts.get(part, "it has not been recorded"), self._passes.player
+        found = self._parts.get(part, "it has not been recorded")
+        player = self._passes.player
         if isinstance(found, str):
             self._passes.blocks.give_up(f"the {part} part of a stage's pass cannot be replayed: {found}")
         assert not isinstance(found, str)

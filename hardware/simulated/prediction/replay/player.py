@@ -41,7 +41,8 @@ class Player:
 
     def __init__(self, rank: int, world: RankWorld, reserves: bool) -> None:
         self.device: TapedDevice = world.device
-        self._rank, self._world = rank, world
+        self._rank = rank
+        self._world = world
         self._fabric: Any = world.fabric
         self._reserves = reserves and isinstance(getattr(world.fabric, "links", None), ReservedLinks)
         self._begun: dict[object, Any] = {}  # the last work of each collective, and the last signal of each event
@@ -68,7 +69,8 @@ class Player:
         self, post: Callable[..., dist.Work], messages: Messages, sends: bool, tensor: Any, *rest: Any
     ) -> dist.Work:
         """Record a call of `Messages.post_on`, which is `post`."""
-        call, recording = partial(post, messages, sends, tensor, *rest), self.device.writing
+        call = partial(post, messages, sends, tensor, *rest)
+        recording = self.device.writing
         groups: Any = self._world.pg_map
         position = next((number for number, each in enumerate(groups) if each._messages is messages), None)
         if recording is None or not recording.is_step or position is None or not values.is_fake(tensor):
@@ -90,7 +92,8 @@ class Player:
         device.memory.play(tape)
         if not tape.entries:
             return
-        current, recording = device.current_stream(), device.writing
+        current = device.current_stream()
+        recording = device.writing
         if recording is not None and is_pass:
             recording.tape.entries.append(Pass(current, tape))
         elif recording is not None:
@@ -110,7 +113,8 @@ class Player:
         return tape.compiled[key]
 
     def _issue(self, entries: list[Burst | Entry], current: Stream) -> None:
-        device, begun = self.device, self._begun
+        device = self.device
+        begun = self._begun
         for entry in entries:
             stream = entry.stream or current
             if isinstance(entry, Burst):
@@ -137,7 +141,8 @@ class Player:
                 stream.put(begun[entry.event])
 
     def _burst(self, burst: Burst, stream: Stream) -> None:
-        engine, fabric = self.device.engine, self._fabric
+        engine = self.device.engine
+        fabric = self._fabric
         host_s = engine.current.now()
         engine.current.charge(burst.host_s)
         self.device.account.issuing.add(host_s, engine.current.local_s)
@@ -157,7 +162,8 @@ class Player:
         """Return what a collective takes alone; see `ReservedLinks.alone`."""
         key = collective.group, collective.kind, collective.payload_bytes, collective.root, collective.call.targets
         if key not in self._alone_by_call:
-            fabric, devices = self._fabric, self._group(collective)._channel._devices
+            fabric = self._fabric
+            devices = self._group(collective)._channel._devices
             plan = fabric._plans.get(fabric.protocol, *key[1:], devices)
             self._alone_by_call[key] = fabric.links.alone(plan, devices) if len(devices) > 1 else None
         found = self._alone_by_call[key]

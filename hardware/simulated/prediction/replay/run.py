@@ -47,7 +47,10 @@ class Replay:
     """
 
     def __init__(self, applies: bool, replays: bool, reserves: bool = True, rotates: bool = True) -> None:
-        self.applies, self._replays, self._reserves, self._rotates = applies, replays, reserves, rotates
+        self.applies = applies
+        self._replays = replays
+        self._reserves = reserves
+        self._rotates = rotates
         self._machine: Machine
         self._libraries: dict[int, Library] = {}
         self._thread = threading.local()
@@ -94,14 +97,18 @@ class Replay:
             links.reserves = self._replays and self._reserves
             if self._rotates:
                 links.rotate()
-        call, meet, post, thread = nn.Module.__call__, SimulatedGroup._meet, Messages.post_on, self._thread
+        call = nn.Module.__call__
+        meet = SimulatedGroup._meet
+        post = Messages.post_on
+        thread = self._thread
 
         def is_outermost() -> bool:
             passes = getattr(thread, "passes", None)
             return passes is not None and passes.in_pass and passes.blocks.called is None
 
         def outermost(module: nn.Module, /, *args: Any, **kwargs: Any) -> Any:
-            passes, blocks = thread.passes, thread.passes.blocks
+            passes = thread.passes
+            blocks = thread.passes.blocks
             blocks.find(module)
             # The hooks of DDP's reducer hang on autograd's nodes, where a replayed block does not reach them.
             blocks.called = set()

@@ -87,7 +87,8 @@ class Signature:
         own = sorted(vars(module).keys() - _OF_EVERY_MODULE - left_out - {POSITION})
         kind: Any = type(module)
         if left_out and is_sharded(module):  # FSDP gives it a class of its own and state, which only its hooks use
-            kind, own = kind.__bases__[-1], [name for name in own if not name.startswith("__composable")]
+            kind = kind.__bases__[-1]
+            own = [name for name in own if not name.startswith("__composable")]
         children = [*module._modules.values()]  # the names of a Sequential's children are their positions
         values = [children if name == "_modules" else vars(module)[name] for name in own]
         return kind, *own, self.of(values)

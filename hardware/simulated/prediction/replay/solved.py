@@ -19,7 +19,8 @@ class SolvedLinks(Links):
 
     def __init__(self, network: Network, engine: Engine, num_devices: int) -> None:
         super().__init__(network, engine, num_devices)
-        self._network, self._num_devices = network, num_devices
+        self._network = network
+        self._num_devices = num_devices
         self._solved: dict[Program, tuple[float | None, np.ndarray, np.ndarray]] = {}
         self._counts: dict[Program, int] = {}  # how often each has been alone
 
@@ -32,11 +33,14 @@ class SolvedLinks(Links):
         """
         if made not in self._solved:
             quiet, links = self._idle
-            ends, before, begin_s = list[float](), links.carried(), quiet.env.now
+            ends = list[float]()
+            before = links.carried()
+            begin_s = quiet.env.now
             links.begin(made, lambda _: ends.append(quiet.env.now - begin_s))
             quiet.env.run()
             carried = links.carried() - before
-            used, together = np.flatnonzero(carried.any(0)), max(ends) - min(ends) <= ROUNDING * max(ends)
+            used = np.flatnonzero(carried.any(0))
+            together = max(ends) - min(ends) <= ROUNDING * max(ends)
             self._solved[made] = max(ends) if together else None, used, carried[:, used]
         return self._solved[made]
 

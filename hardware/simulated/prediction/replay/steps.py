@@ -26,7 +26,9 @@ class ReplayedSteps:
     """
 
     def __init__(self, player: Player, replays: bool) -> None:
-        self._player, self._replays, self.replayed = player, replays, 0
+        self._player = player
+        self._replays = replays
+        self.replayed = 0
         self._tapes: dict[Hashable, Tape] = {}
         self._taken = Counter[Hashable]()
 

@@ -123,7 +123,9 @@ class Recording:
     """
 
     def __init__(self, is_trial: bool, is_step: bool = False) -> None:
-        self.tape, self.is_trial, self.is_step = Tape(), is_trial, is_step
+        self.tape = Tape()
+        self.is_trial = is_trial
+        self.is_step = is_step
         self.made: dict[int, int] = {}
         self.pending: set[Collective | Message] = set()
         self.events: dict[object, object] = {}

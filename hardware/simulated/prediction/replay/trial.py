@@ -55,7 +55,8 @@ class Trial:
     """One recording of a block."""
 
     def __init__(self, player: Player) -> None:
-        self._player, self._watched = player, dict[Release, weakref.ref]()
+        self._player = player
+        self._watched = dict[Release, weakref.ref]()
         self._found: BlockPass | None = None
         self._recording: Recording
 
@@ -93,7 +94,9 @@ class Trial:
         self, forward: Callable[..., Any], likes: Sequence[Like], anchor: torch.Tensor
     ) -> tuple[BlockPass, Any]:
         inputs = _Ends.apply(anchor, partial(self._watch, 0, likes[0]), self._input_gradient)
-        version, recording, before_bytes = inputs._version, self._recording, watchers.collected_bytes()
+        version = inputs._version
+        recording = self._recording
+        before_bytes = watchers.collected_bytes()
         output = forward(inputs, *[self._watch(number, like) for number, like in enumerate(likes) if number])
         end_before(output)
         if not is_fake(output) or output._is_view() or inputs._version != version:

@@ -17,7 +17,8 @@ _LOCKED = (
     "problem=least_squares problem.samples=8 problem.features=4 budget.steps=4 algorithm.batch_size=8 "
     "algorithm.locking=global_mutex"
 )
-_DEEP, _ADAMW = f"{SMALL} problem.hidden_sizes=[16,16,16,16,16,16,16]", "algorithm/optimizer=adamw"
+_DEEP = f"{SMALL} problem.hidden_sizes=[16,16,16,16,16,16,16]"
+_ADAMW = "algorithm/optimizer=adamw"
 _SMALL_STEPS = "algorithm.learning_rate=0.001"
 _CLIENTS = "algorithm.num_clients=8 algorithm.participation=0.5 algorithm.local_epochs=1"
 _CHOSEN = ("tracking", "runs_dir", "baseline", "replay", "resume", "hydra.run.dir")
@@ -111,7 +112,8 @@ class Choice:
         for key in _CHOSEN:
             require(key not in given, key, "is chosen by this command: leave it out", given.get(key))
         known = [*dict.fromkeys(case.option for case in CASES)]
-        names, workers = given.pop("algorithm", ",".join(known)).split(","), given.pop("hardware.num_workers", None)
+        names = given.pop("algorithm", ",".join(known)).split(",")
+        workers = given.pop("hardware.num_workers", None)
         for name in names:
             require(name in known, "algorithm", f"must be among {', '.join(known)} with hardware=gpus", name)
         is_count = workers is None or (workers.isdecimal() and int(workers) > 0)

@@ -65,11 +65,17 @@ class Check:
 
     def __init__(self, case: Case, choice: Choice, machine: Machine, folder: Path, limit_s: float) -> None:
         self.result = Result(case)
-        self._case, self._choice, self._machine, self._folder, self._limit_s = case, choice, machine, folder, limit_s
+        self._case = case
+        self._choice = choice
+        self._machine = machine
+        self._folder = folder
+        self._limit_s = limit_s
 
     def run(self) -> None:
         """Run the case and fill in the result. If one run fails, the other runs are still tried."""
-        case, count, asked = self._case, len(self._machine.devices), self._choice.num_workers
+        case = self._case
+        count = len(self._machine.devices)
+        asked = self._choice.num_workers
         if (needed := max(case.least_gpus, (asked or 0) + case.servers)) > count:
             self.result.skipped = f"needs {needed} GPUs, and there {f'are {count}' if count > 1 else 'is 1'}"
             return
@@ -95,7 +101,8 @@ class Check:
         """Compare the final weights in float64. The CPU repeats the order in which the GPUs took their batches."""
         words = [*common, *self._case.values.split(), "problem.dtype=float64", "budget.observations=2"]
         if self._case.resumes:
-            on_gpus, replay = self._stopped_and_resumed([*words, *self._gpus]), []
+            on_gpus = self._stopped_and_resumed([*words, *self._gpus])
+            replay = []
         else:
             on_gpus = self._run("values", "the run on GPUs", [*words, *self._gpus])
             replay = [f"replay={on_gpus}"] if (on_gpus / DECISIONS).exists() else []

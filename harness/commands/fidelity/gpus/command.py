@@ -29,9 +29,11 @@ def check_gpus(settings: Sequence[str], limit_s: float) -> int:
     """
     choice = Choice.of(settings)
     build(composed(["hardware=gpus", *choice.hardware]).hardware, "hardware")
-    machine, console = _machine(limit_s), Terminal()
+    machine = _machine(limit_s)
+    console = Terminal()
     import_module("harness.commands.run.start")  # imported once, before the runs are forked
-    folder, results = Path("runs", "fidelity", f"{datetime.now():%Y-%m-%d_%H-%M-%S}-gpus"), list[Result]()
+    folder = Path("runs", "fidelity", f"{datetime.now():%Y-%m-%d_%H-%M-%S}-gpus")
+    results = list[Result]()
     folder.mkdir(parents=True)
     console.say(f"{len(choice.cases)} cases on {len(machine.devices)} x {machine.devices[0].name}")
     for doubt in machine.doubts():

@@ -66,7 +66,8 @@ class Machine:
 
     def doubts(self) -> list[str]:
         """Return the ways in which the simulated twin may differ from this machine, one sentence each."""
-        first, found = self.devices[0].name, []
+        first = self.devices[0].name
+        found = []
         if not self._known:
             found += [f"no file in conf/hardware/compute describes {first}: predictions are for {self._nearest}"]
         elif "PCIE" in first.upper() or "NVL" in first:

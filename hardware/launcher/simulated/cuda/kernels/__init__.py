@@ -43,7 +43,8 @@ _kept = list[torch.library.Library]()  # kernels stay registered while this obje
 
 def register(native: ctypes.CDLL) -> None:
     """Register the kernels for CUDA's dispatch key."""
-    aten, own = torch.library.Library("aten", "IMPL"), torch.library.Library("twinclock", "IMPL")
+    aten = torch.library.Library("aten", "IMPL")
+    own = torch.library.Library("twinclock", "IMPL")
     with warnings.catch_warnings(action="ignore"):  # about kernels that are replaced
         for library, kernels in ((aten, _KERNELS), (own, flex.KERNELS | flash.KERNELS)):
             for name, kernel in kernels.items():

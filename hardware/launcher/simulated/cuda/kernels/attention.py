@@ -104,7 +104,8 @@ def _packed(
     query: Tensor, key: Tensor, value: Tensor, starts: Tensor | None, key_starts: Tensor | None, _: int, __: int,
     dropout: float, is_causal: bool, debug: bool, **options: Any,
 ) -> tuple[Tensor, ...]:  # fmt: skip
-    seed, output = _drawn(query, dropout), torch.zeros_like(query)
+    seed = _drawn(query, dropout)
+    output = torch.zeros_like(query)
     sums = query.new_zeros(query.size(1), len(query), dtype=torch.float32)
     for rows, _, call in _sequences((query, key, value), (starts, key_starts), dropout, is_causal, int(seed), options):
         _batch(output[rows])[:], sums[None, :, rows] = call.forward()
@@ -115,8 +116,10 @@ def _packed_backward(
     grad: Tensor, query: Tensor, key: Tensor, value: Tensor, output: Tensor, sums: Tensor, *rest: *_Seeded,
     **options: Any,
 ) -> tuple[Tensor, ...]:  # fmt: skip
-    starts, (dropout, is_causal, seeds, _) = rest[:2], rest[4:]
-    grads, seed = tuple(map(torch.zeros_like, (query, key, value))), int(seeds[0]) if dropout else 0
+    starts = rest[:2]
+    dropout, is_causal, seeds, _ = rest[4:]
+    grads = tuple(map(torch.zeros_like, (query, key, value)))
+    seed = int(seeds[0]) if dropout else 0
     for rows, columns, call in _sequences((query, key, value), starts, dropout, is_causal, seed, options):
         found = call.backward(_batch(grad[rows]), _batch(output[rows]), sums[None, :, rows])
         for whole, part, values in zip(grads, (rows, columns, columns), found, strict=True):

@@ -19,7 +19,10 @@ def lstm_cell(
     note(_STEPWISE)
     gates = _with_bias(hidden_gates, hidden_bias) + _with_bias(input_gates, input_bias)
     entry, forget, update, exit_ = gates.chunk(4, 1)
-    entry, forget, update, exit_ = entry.sigmoid(), forget.sigmoid(), update.tanh(), exit_.sigmoid()
+    entry = entry.sigmoid()
+    forget = forget.sigmoid()
+    update = update.tanh()
+    exit_ = exit_.sigmoid()
     following = forget * cell + entry * update
     return exit_ * following.tanh(), following, torch.cat([entry, forget, update, exit_], 1)
 

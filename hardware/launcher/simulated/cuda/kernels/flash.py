@@ -46,8 +46,10 @@ _library.define(f"flash_attn({_GIVEN}, {_OPTIONS}) -> (Tensor, Tensor, Tensor)")
 _library.define(f"flash_attn_backward({_GIVEN}, {_SAVED}, {_OPTIONS}) -> (Tensor, Tensor, Tensor)")
 _library.define(f"flash_attn_cached(Tensor query, {_CACHE}, {_OPTIONS}) -> (Tensor, Tensor)")
 _library.define("rotary(Tensor x, Tensor cos, Tensor sin, bool interleaved, bool inverse) -> Tensor")
-FORWARD, BACKWARD = torch.ops.twinclock.flash_attn.default, torch.ops.twinclock.flash_attn_backward.default
-CACHED, ROTARY = torch.ops.twinclock.flash_attn_cached.default, torch.ops.twinclock.rotary.default
+FORWARD = torch.ops.twinclock.flash_attn.default
+BACKWARD = torch.ops.twinclock.flash_attn_backward.default
+CACHED = torch.ops.twinclock.flash_attn_cached.default
+ROTARY = torch.ops.twinclock.rotary.default
 
 
 def _heads_first(sequence: Tensor) -> Tensor:
@@ -87,7 +89,8 @@ def _sequences(
     for number, (sample, (begin, end), (first, last)) in enumerate(bounds):
         last = last if key_lengths is None else first + int(key_lengths[number])
         begin += _blind(end - begin, last - first, options.after)
-        rows, columns = (*sample, slice(begin, end)), (*sample, slice(first, last))
+        rows = (*sample, slice(begin, end))
+        columns = (*sample, slice(first, last))
         if begin < end:
             yield rows, columns, _call(query[rows], key[columns], value[columns], options, number, seed)
 
@@ -127,7 +130,8 @@ def _backward(
     query: Tensor, key: Tensor, value: Tensor, starts: Tensor | None, key_starts: Tensor | None,
     key_lengths: Tensor | None, grad: Tensor, output: Tensor, sums: Tensor, seed: Tensor, *rest: *_Flat,
 ) -> tuple[Tensor, ...]:  # fmt: skip
-    grads, given = _grads(query, key, value), (query, key, value, starts, key_starts, key_lengths)
+    grads = _grads(query, key, value)
+    given = (query, key, value, starts, key_starts, key_lengths)
     for rows, columns, call in _sequences(*given, Options(*rest), int(seed)):
         found = call.backward(*(_heads_first(each[rows]) for each in (grad, output, sums.mT)))
         for whole, part, values in zip(grads, (rows, columns, columns), found, strict=True):
@@ -140,7 +144,9 @@ def _cached(
     pages: Tensor | None, *rest: *_Flat,
 ) -> tuple[Tensor, Tensor]:  # fmt: skip
     """Append key and value to the cache, and attend to it. A row of `pages` lists the entries of one sample."""
-    options, page_size, num_new = Options(*rest), keys.size(1), 0 if key is None else key.size(1)
+    options = Options(*rest)
+    page_size = keys.size(1)
+    num_new = 0 if key is None else key.size(1)
     output, sums = _results(query, values, options.version)
     room = page_size * (1 if pages is None else pages.size(1))
     for sample in range(len(query)):
@@ -152,19 +158,24 @@ def _cached(
         if num_new:
             assert key is not None and value is not None, "k needs v"
             new = page[-num_new:], at[-num_new:] % page_size
-            keys[new], values[new] = key[sample], value[sample]
+            keys[new] = key[sample]
+            values[new] = value[sample]
         if (begin := _blind(query.size(1), length, options.after)) < query.size(1):
-            rows, columns = (sample, slice(begin, None)), (page, at % page_size)
+            rows = (sample, slice(begin, None))
+            columns = (page, at % page_size)
             _write(_call(query[rows], keys[columns], values[columns], options, sample, 0), rows, output, sums)
     return output, sums
 
 
 def _rotary(x: Tensor, cos: Tensor, sin: Tensor, interleaved: bool, inverse: bool) -> Tensor:
     """Rotate pairs of the first features of x by angles that broadcast over it, or back."""
-    half, output = cos.size(-1), x.clone()
+    half = cos.size(-1)
+    output = x.clone()
     pair = (slice(0, 2 * half, 2), slice(1, 2 * half, 2)) if interleaved else (slice(half), slice(half, 2 * half))
-    (first, second), sin = (x[..., each].float() for each in pair), -sin if inverse else sin
-    output[..., pair[0]], output[..., pair[1]] = first * cos - second * sin, first * sin + second * cos
+    first, second = (x[..., each].float() for each in pair)
+    sin = -sin if inverse else sin
+    output[..., pair[0]] = first * cos - second * sin
+    output[..., pair[1]] = first * sin + second * cos
     return output
 
 

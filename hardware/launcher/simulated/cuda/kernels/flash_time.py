@@ -46,7 +46,8 @@ def _read(tensor: Tensor | None) -> list[int] | None:
 def _lengths(tensor: Tensor, starts: Tensor | None) -> list[int]:
     if starts is None:
         return [tensor.size(1)] * len(tensor)
-    count, found = len(starts) - 1, _read(starts)
+    count = len(starts) - 1
+    found = _read(starts)
     return [len(tensor) // count] * count if found is None else np.diff(found).tolist()
 
 
@@ -54,13 +55,15 @@ def _computing_s(
     roofline: Roofline, query: Tensor, value: Tensor, sizes: Iterable[tuple[int, int]], args: tuple, is_backward: bool
 ) -> float:
     """Return the seconds in which a pass computes, given the number of queries and of keys in each sequence."""
-    options, kernels = flash.Options(*args[-len(flash.Options._fields) :]), roofline.kernels
+    options = flash.Options(*args[-len(flash.Options._fields) :])
+    kernels = roofline.kernels
     if not (counts := Counter(each for each in sizes if min(each) > 0)):
         return 0.0
     if options.version == 2 and kernels is not None and _SECOND_VERSION in kernels.attention_forward:
         roofline = replace(roofline, kernels=replace(kernels, attention=_SECOND_VERSION))
     pairs = sum(count * visible_pairs(*size, options.before, options.after) for size, count in counts.items())
-    num_queries, longest = sum(count * size[0] for size, count in counts.items()), max(size[1] for size in counts)
+    num_queries = sum(count * size[0] for size, count in counts.items())
+    longest = max(size[1] for size in counts)
     lengths = num_queries / counts.total(), longest, pairs / num_queries
     attention = Attention(counts.total() * query.size(-2), *lengths, query.size(-1), value.size(-1), is_backward)
     return roofline.attention_s(attention, roofline.reached(query.dtype, torch.ops.aten.mm))
@@ -80,7 +83,8 @@ def _attention_s(roofline: Roofline, args: tuple, results: tuple) -> float:
 def _cached_s(roofline: Roofline, args: tuple, results: tuple) -> float:
     """Return the seconds of attention over a cache, of which it reads only the keys in the window."""
     query, keys, cached_values, key, value, lengths, pages, _, _, before = args[:10]
-    room, num_new = keys.size(1) * (1 if pages is None else pages.size(1)), 0 if key is None else key.size(1)
+    room = keys.size(1) * (1 if pages is None else pages.size(1))
+    num_new = 0 if key is None else key.size(1)
     filled = [min(room, each + num_new) for each in _read(lengths) or [room] * len(query)]
     num_read = sum(each if before < 0 else min(each, before + query.size(1)) for each in filled)
     read_bytes = num_read * sum(prod(each.shape[2:]) * each.itemsize for each in (keys, cached_values))

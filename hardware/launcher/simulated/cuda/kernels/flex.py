@@ -23,7 +23,8 @@ _GIVEN = "Tensor query, Tensor key, Tensor value, Tensor[] captured, Tensor[] bl
 _library = torch.library.Library("twinclock", "FRAGMENT")
 _library.define(f"flex_attention({_GIVEN}) -> (Tensor, Tensor, Tensor)")
 _library.define(f"flex_attention_backward({_GIVEN}, Tensor grad, Tensor grad_sums) -> Tensor[]")
-FORWARD, BACKWARD = torch.ops.twinclock.flex_attention.default, torch.ops.twinclock.flex_attention_backward.default
+FORWARD = torch.ops.twinclock.flex_attention.default
+BACKWARD = torch.ops.twinclock.flex_attention_backward.default
 
 
 @dataclass(frozen=True, eq=False)
@@ -77,7 +78,8 @@ class _Function(torch.autograd.Function):
         ctx: Any, call: Call, blocks: Sequence[Tensor], query: Tensor, key: Tensor, value: Tensor, *captured: Tensor
     ) -> tuple[Tensor, Tensor, Tensor]:
         output, sums, largest = FORWARD(query, key, value, captured, blocks, id(call))
-        ctx.call, ctx.blocks = call, blocks
+        ctx.call = call
+        ctx.blocks = blocks
         ctx.save_for_backward(output, sums, query, key, value, *captured)  # a real kernel keeps its results too
         ctx.mark_non_differentiable(largest)
         return output, sums, largest
@@ -93,7 +95,8 @@ class _Swapped(TorchFunctionMode):
 
     def __init__(self, swaps: dict[int, Tensor]) -> None:
         self.found: dict[int, Tensor] = {}
-        self._swaps, self._made = swaps, dict[int, Any]()
+        self._swaps = swaps
+        self._made = dict[int, Any]()
 
     def __torch_function__(
         self, func: Callable, types: Sequence[type], args: tuple = (), kwargs: dict[str, object] | None = None
@@ -110,7 +113,8 @@ class _Swapped(TorchFunctionMode):
 
 
 def _captured(score_mod: Callable, device: torch.device) -> list[Tensor]:
-    score, index = torch.zeros((), device=device), torch.zeros((), dtype=torch.int32, device=device)
+    score = torch.zeros((), device=device)
+    index = torch.zeros((), dtype=torch.int32, device=device)
     with _Swapped({}) as mode:
         score_mod(score, index, index, index, index)
     return list(mode.found.values())
@@ -138,7 +142,8 @@ def _parts(
     query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], blocks: Sequence[Tensor], call: Call
 ) -> Iterator[tuple[tuple, tuple[Tensor, ...]]]:
     """Yield the index of some queries of one sample, and the three results for them."""
-    (height, width), num_keys = call.block_size, key.size(2)
+    height, width = call.block_size
+    num_keys = key.size(2)
     listed = [_listed(blocks[at], blocks[at + 1], -(-num_keys // width)) for at in range(0, len(blocks), 2)]
     partial, *full = (each.expand(*query.shape[:2], -1, -1) for each in listed)
     swaps = {id(old): new for old, new in zip(call.captured, captured, strict=True)}
@@ -154,7 +159,8 @@ def _parts(
             seen = partial[block] & call.mask_mod(b + sample, h, q + begin, k)
             return seen | full[0][block] if full else seen
 
-        index, own = (slice(sample, sample + 1), slice(None), slice(begin, begin + step)), min(sample, len(key) - 1)
+        index = (slice(sample, sample + 1), slice(None), slice(begin, begin + step))
+        own = min(sample, len(key) - 1)
         tensors = query[index], key[own, None], value[own, None]
         return index, torch_private.math_attention(*tensors, score_mod, (mask_mod,), call.scale, {})
 

@@ -36,7 +36,8 @@ class Attention:
 
     def forward(self) -> tuple[Tensor, Tensor]:
         """Return the output, and the log-sum-exp of each query's scores."""
-        query, (key, value) = self.query, self._for_each_head()
+        query = self.query
+        key, value = self._for_each_head()
         if self._fits_the_cpu():
             return _aten._scaled_dot_product_flash_attention_for_cpu(
                 query, key, value, 0.0, self.is_causal, attn_mask=self._whole_bias(), scale=self.scale
@@ -50,7 +51,8 @@ class Attention:
 
     def backward(self, grad: Tensor, output: Tensor, sums: Tensor, for_bias: bool = False) -> tuple[Tensor, ...]:
         """Return the gradients of query, key and value, and that of the bias if it is wanted."""
-        query, (key, value) = self.query, self._for_each_head()
+        query = self.query
+        key, value = self._for_each_head()
         sums = sums.flatten(2)[..., : query.size(2)]
         if self._fits_the_cpu() and not for_bias:
             options = {"attn_mask": self._whole_bias(), "scale": self.scale}
@@ -61,7 +63,8 @@ class Attention:
             grads = [torch.empty_like(each) for each in (query, key, value)]
             grads += [query.new_empty(*query.shape[:3], key.size(2))] if for_bias else []
             for sample, (scores, kept) in enumerate(self._scores(key)):
-                weights, given = (scores - sums[sample, ..., None]).exp(), grad[sample].float()
+                weights = (scores - sums[sample, ..., None]).exp()
+                given = grad[sample].float()
                 along = (given * output[sample]).sum(-1, keepdim=True)
                 of_scores = weights * ((given @ value[sample].float().mT) * kept - along)
                 if self.softcap:
@@ -72,12 +75,14 @@ class Attention:
                 if for_bias:
                     grads[3][sample] = of_scores
         of_key, of_value = (each.unflatten(1, (self.key.size(1), -1)).sum(2) for each in grads[1:3])
-        of_key, of_value = torch.empty_like(self.key).copy_(of_key), torch.empty_like(self.value).copy_(of_value)
+        of_key = torch.empty_like(self.key).copy_(of_key)
+        of_value = torch.empty_like(self.value).copy_(of_value)
         return grads[0], of_key, of_value, *grads[3:]
 
     def within(self, before: int, after: int) -> "Attention":
         """Return the call with FlashAttention's window: the last query is at the last key; -1 is no limit."""
-        num_queries, num_keys = self.query.size(2), self.key.size(2)
+        num_queries = self.query.size(2)
+        num_keys = self.key.size(2)
         if before < 0 and (after < 0 or (after == 0 and num_queries == num_keys)):
             return replace(self, is_causal=after == 0)
         seen = self.query.new_ones(num_queries, num_keys, dtype=torch.bool)
@@ -106,7 +111,8 @@ class Attention:
 
     def _scores(self, key: Tensor) -> Iterator[tuple[Tensor, Tensor | float]]:
         """Yield the scores of each sample, and the factors by which dropout multiplies its weights."""
-        bias, generator = self._whole_bias(), torch.Generator(key.device).manual_seed(self.seed)
+        bias = self._whole_bias()
+        generator = torch.Generator(key.device).manual_seed(self.seed)
         for sample, query in enumerate(self.query):
             scores = self._capped(query, key[sample])
             if bias is not None:

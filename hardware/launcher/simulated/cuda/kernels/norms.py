@@ -108,7 +108,8 @@ def rms_norm_backward(
     grad: Tensor, batch: Tensor, shape: list[int], inverse: Tensor, weight: Tensor | None, wanted: list[bool]
 ) -> tuple[Tensor | None, Tensor | None]:
     """Return the gradients of the batch and of the weight."""
-    grad, normalised = _widened(grad), _widened(batch) * inverse
+    grad = _widened(grad)
+    normalised = _widened(batch) * inverse
     scaled = grad if weight is None else grad * weight
     along = (scaled * normalised).mean(list(range(-len(shape), 0)), keepdim=True)
     of_batch = ((scaled - normalised * along) * inverse).to(batch.dtype).contiguous() if wanted[0] else None

@@ -90,7 +90,9 @@ class RMSNorm(torch.nn.Module):
         device: torch.device | str | int | None = None, dtype: torch.dtype | None = None,
     ) -> None:
         super().__init__()
-        self.eps, self.dropout_p, self.zero_centered_weight = eps, dropout_p, zero_centered_weight
+        self.eps = eps
+        self.dropout_p = dropout_p
+        self.zero_centered_weight = zero_centered_weight
         self.weight = torch.nn.Parameter(torch.empty(hidden_size, device=device, dtype=dtype))
         self.register_parameter("bias", None)
         self.reset_parameters()

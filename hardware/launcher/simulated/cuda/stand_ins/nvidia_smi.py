@@ -38,7 +38,8 @@ class _Parser(argparse.ArgumentParser):
 
 def _gpus(host: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the fields of each GPU. Its memory is in MiB, and what all ranks have reserved counts as used."""
-    counters, total = Path(host["counters"]).read_bytes(), host["memory_bytes"] >> 20
+    counters = Path(host["counters"]).read_bytes()
+    total = host["memory_bytes"] >> 20
     used = [each >> 20 for each in struct.unpack_from(f"{len(host['uuids'])}q", counters, host["offset"])]
     same = {"name": host["name"], "compute_cap": host["capability"], "driver_version": _DRIVER, "count": len(used)}
     return [
@@ -69,12 +70,14 @@ def _table(gpus: list[dict[str, Any]], fields: list[str], style: list[str]) -> l
 
 def main() -> None:
     """Print what the arguments ask for."""
-    parser, host = _Parser("nvidia-smi"), json.loads(os.environ[_HOST])
+    parser = _Parser("nvidia-smi")
+    host = json.loads(os.environ[_HOST])
     parser.add_argument("-L", "--list-gpus", action="store_true")
     parser.add_argument("-i", "--id")
     parser.add_argument("--query-gpu")
     parser.add_argument("--format", default="csv")
-    asked, gpus = parser.parse_args(), _gpus(host)
+    asked = parser.parse_args()
+    gpus = _gpus(host)
     if asked.id is not None:
         gpus = [gpu for gpu in gpus if {str(gpu["index"]), gpu["uuid"]} & set(asked.id.split(","))]
     if not gpus:

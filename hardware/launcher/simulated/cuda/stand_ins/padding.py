@@ -21,7 +21,8 @@ def unpad_input(
 ) -> tuple[Tensor, Tensor, Tensor, int, Tensor]:
     """Return the tokens in either mask, their indices, the starts of sequences, the longest length and used lengths."""
     kept = attention_mask if unused_mask is None else attention_mask + unused_mask
-    lengths, indices = kept.sum(-1, dtype=torch.int32), kept.flatten().nonzero().flatten()
+    lengths = kept.sum(-1, dtype=torch.int32)
+    indices = kept.flatten().nonzero().flatten()
     starts = torch.nn.functional.pad(lengths.cumsum(0, dtype=torch.int32), (1, 0))
     tokens = index_first_axis(hidden_states.flatten(0, 1), indices)
     return tokens, indices, starts, int(lengths.max()), attention_mask.sum(-1, dtype=torch.int32)

@@ -68,12 +68,14 @@ class Builder(InterpreterBuilder):
     def install(self) -> None:
         """Let the interpreter use this builder, permanently."""
         interpreter.interpreter_builder = interpreter.interpreter_semantic.builder = self
-        interpreter._get_np_dtype, TensorHandle.__post_init__ = _held_as, _round
+        interpreter._get_np_dtype = _held_as
+        TensorHandle.__post_init__ = _round
 
     def begin(self, traffic: Traffic) -> None:
         """Begin to count a launch."""
         self.traffic, self.flops, self.reads_integers = traffic, Counter[str](), False
-        self._polled, self._num_polls = 0, 0
+        self._polled = 0
+        self._num_polls = 0
 
     def __getattr__(self, name: str) -> Any:
         refused(f"Triton's operation {name.removeprefix('create_')}", _INSTEAD)()
@@ -183,13 +185,16 @@ class Builder(InterpreterBuilder):
         self, pointers: TensorHandle, value: TensorHandle, left: np.ndarray, old: TensorHandle
     ) -> TensorHandle:
         """Add in rounds, in each of which an address occurs once. `left` is the mask of what has yet to be added."""
-        native, name, stored = interpreter._interpreter, value.dtype.scalar.name, _stored_as(value.dtype)
+        native = interpreter._interpreter
+        name = value.dtype.scalar.name
+        stored = _stored_as(value.dtype)
         while (places := np.flatnonzero(left)).size:
             now = np.zeros(left.shape, bool)
             now.flat[places[np.unique(pointers.data.ravel()[places], return_index=True)[1]]] = True
             before = floats.from_bits(native.load(pointers.data, now, np.zeros(now.shape, stored), stored), name)
             native.store(pointers.data, floats.to_bits(before + value.data, name), now)
-            old.data[now], left = before[now], left & ~now
+            old.data[now] = before[now]
+            left = left & ~now
         return old
 
     def _touch(

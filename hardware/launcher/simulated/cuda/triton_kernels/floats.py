@@ -10,7 +10,8 @@ _TYPES = NARROW | {"fp16": torch.float16, "fp32": torch.float32}
 
 def _narrowed(values: np.ndarray, name: str) -> torch.Tensor:
     """Round to the nearest even value. As on a GPU, float8 saturates."""
-    dtype, wide = _TYPES[name], torch.from_numpy(np.array(values, np.float32))
+    dtype = _TYPES[name]
+    wide = torch.from_numpy(np.array(values, np.float32))
     return (wide.clamp(-torch.finfo(dtype).max, torch.finfo(dtype).max) if dtype.itemsize == 1 else wide).to(dtype)
 
 

@@ -96,7 +96,9 @@ def _run(roofline: Roofline, function: Any, bound: inspect.BoundArguments, sizes
         return _sampled[key].run_s
     _builder.begin(traffic)
     _builder.set_grid_dim(*sizes)
-    program, count, parameters = source.rewritten(function), 0, bound.signature.parameters
+    program = source.rewritten(function)
+    count = 0
+    parameters = bound.signature.parameters
     arguments = {name: _converted(value, parameters[name].annotation) for name, value in bound.arguments.items()}
     runs_all = traffic.has_values or prod(sizes) <= _MOST
     try:
@@ -145,7 +147,8 @@ def _converted(value: Any, annotation: Any) -> Any:
 
 def _sample(sizes: tuple[int, ...]) -> Iterator[tuple[int, ...]]:
     """Yield the indices of programs that are spread over a grid."""
-    done, works = 0, set[float]()
+    done = 0
+    works = set[float]()
     for number in range(_MOST):
         if number == _FEWEST and len(works) == 1:
             return
@@ -171,5 +174,6 @@ def _seconds(roofline: Roofline, num_programs: int, scale: float) -> float:
 
 def _matmul_rate(roofline: Roofline, name: str) -> float:
     """Return a matmul's flops per second. A GPU without tf32 or float8 has the rate of the next wider type."""
-    rates, wider = roofline.flops_per_s, {"tf32": "float32", "float8": "float16", "bfloat16": "float32"}
+    rates = roofline.flops_per_s
+    wider = {"tf32": "float32", "float8": "float16", "bfloat16": "float32"}
     return rates.get(roofline.matmul_precision or name) or roofline.reached(getattr(torch, wider.get(name, name)), None)

@@ -37,7 +37,8 @@ def _change(costs: Costs, triton: Any) -> None:
         return MethodType(function, owner) if isinstance(owner, triton.language.core.base_value) else function
 
     def replace_in(kind: Any) -> None:
-        kind.run, kind.__get__ = run, bind
+        kind.run = run
+        kind.__get__ = bind
         kind.__call__ = lambda function, *given, **named: _grid(triton).call(function, given, named)
 
     replace_in(triton.JITFunction)
@@ -88,7 +89,8 @@ def _bench(
     return_mode: str = "mean",
 ) -> float | list[float]:  # fmt: skip
     """Return the virtual milliseconds of a function's second call. Thousands of equal calls would add nothing."""
-    start, end = torch.cuda.Event(enable_timing=True), torch.cuda.Event(enable_timing=True)
+    start = torch.cuda.Event(enable_timing=True)
+    end = torch.cuda.Event(enable_timing=True)
     fn()
     for tensor in grad_to_none or ():
         tensor.grad = None

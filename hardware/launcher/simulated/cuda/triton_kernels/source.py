@@ -46,7 +46,9 @@ def rewritten(function: FunctionType) -> Callable[..., Any]:
     lines, first_line = inspect.getsourcelines(function)
     tree = ast.parse(textwrap.dedent("".join(lines)))
     definition: Any = tree.body[0]
-    definition.decorator_list, definition.returns, definition.args.defaults = [], None, []
+    definition.decorator_list = []
+    definition.returns = None
+    definition.args.defaults = []
     for argument in definition.args.args:
         argument.annotation = None
     tree = ast.increment_lineno(ast.fix_missing_locations(_Rewriter().visit(tree)), first_line - 1)

@@ -60,7 +60,8 @@ class Traffic:
             begin = (storage := tensor.untyped_storage()).data_ptr()
             region = found.setdefault(begin, Region(tensor, begin, begin + storage.nbytes()))
             region.given_bytes = max(region.given_bytes, min(tensor.nbytes, storage.nbytes()))
-        self.regions, self.makes_pointers = [*found.values(), Region(None, 0, 2**64)], False
+        self.regions = [*found.values(), Region(None, 0, 2**64)]
+        self.makes_pointers = False
         self.has_values = all(region.state != values.UNWRITTEN for region in self.regions)
 
     def touch(self, addresses: np.ndarray, mask: np.ndarray, size: int, writes: bool) -> tuple[Region, np.ndarray]:
@@ -69,10 +70,12 @@ class Traffic:
         Raises:
             torch.AcceleratorError: if it writes outside all tensors.
         """
-        chosen, elsewhere = addresses[mask], self.regions[-1]
+        chosen = addresses[mask]
+        elsewhere = self.regions[-1]
         if not chosen.size:
             return elsewhere, mask
-        lowest, highest = int(chosen.min()), int(chosen.max()) + size
+        lowest = int(chosen.min())
+        highest = int(chosen.max()) + size
         region = next(each for each in self.regions if each.begin <= lowest and highest <= each.end)
         if region is elsewhere and not self.makes_pointers:
             return self._touch_inside(addresses, mask, size, writes)
