@@ -29,7 +29,7 @@ from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.replica.outer import OuterAlgorithm
 from algorithms.parts.servers.buffers import SentBuffers
 from algorithms.parts.servers.correspondence import Correspondence
-from algorithms.parts.step.sums import round_into_, widened
+from algorithms.parts.sums import round_into_, widened
 from harness.core.contract.headers import announce
 from harness.core.worker import Worker
 from harness.problems.base import Problem

@@ -29,7 +29,7 @@ _ASKED = ("check", "check_workers", "constants", "computes_in", "alike", "notice
 class EarlierHooks(Component):
     """Lets subclasses override the hooks of earlier versions, and call them by `super()`.
 
-    `harness.moved` adds `steadies` and `frees_memory`, which are functions of `algorithms.parts.advice` now.
+    `harness.deprecated.moved` adds `steadies` and `frees_memory`, which are functions of `algorithms.parts.advice` now.
     """
 
     def __init_subclass__(cls, **options: Any) -> None:

@@ -29,7 +29,7 @@ from algorithms.parts.federation.tasks import GOODBYE, Task, message
 from algorithms.parts.optimizers.built_in import FlatOptimizer
 from algorithms.parts.servers.buffers import SentBuffers
 from algorithms.parts.servers.correspondence import Correspondence
-from algorithms.parts.step.sums import round_into_, widened
+from algorithms.parts.sums import round_into_, widened
 from harness.core.contract.preflight import Rounds
 from harness.core.worker import Worker
 from harness.errors import require

@@ -35,7 +35,7 @@ from algorithms.parts.federation.clients import Clients, ClientTrainer, WithClie
 from algorithms.parts.federation.tasks import Task, answers, assign_tasks, dismiss
 from algorithms.parts.optimizers.built_in import FlatOptimizer
 from algorithms.parts.servers.buffers import SentBuffers
-from algorithms.parts.step.sums import round_into_, widened
+from algorithms.parts.sums import round_into_, widened
 from harness.core.contract.preflight import Rounds
 from harness.core.worker import Worker
 from harness.errors import require

@@ -51,10 +51,10 @@ from algorithms.parts.split_models.local_weights import SplitStep
 from algorithms.parts.split_models.split_optimizer import Groups
 from algorithms.parts.split_models.trace import Trace, trace_of
 from algorithms.parts.split_models.unfilled import Unfilled
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.step.footprint import Footprint
 from algorithms.parts.step.gradient import GradientAlgorithm, backward
 from algorithms.parts.step.weighing import weighing_of
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
 from harness.environment import torch_private
 from harness.errors import require

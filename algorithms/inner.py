@@ -27,8 +27,8 @@ from algorithms.parts.replica.inner import Inner
 from algorithms.parts.replica.replica import Replica
 from algorithms.parts.replica.split import SplitReplica
 from algorithms.parts.split_models.mesh import Mesh
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.step.gradient import GradientAlgorithm
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
 from harness.errors import UserError, require
 from harness.problems.base import Problem

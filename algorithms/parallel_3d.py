@@ -35,6 +35,7 @@ from algorithms.parts.fsdp.sharded_parameters import ShardedParameters
 from algorithms.parts.fsdp.wrapping import LossRoot, Sharding
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.parallelize.mesh_checks import check_mesh, without_effect
 from algorithms.parts.pipeline.balance import Balance
 from algorithms.parts.pipeline.held_stages import hold_stages
 from algorithms.parts.pipeline.micro_batches import Passes, cut_batch
@@ -46,17 +47,16 @@ from algorithms.parts.split_models.local_parameters import LocalParameter, local
 from algorithms.parts.split_models.local_weights import LocalWeights, SplitStep
 from algorithms.parts.split_models.master_parameters import MasterParameters, Precision
 from algorithms.parts.split_models.mesh import AXES, Mesh, Shape, mesh_of
-from algorithms.parts.split_models.mesh_checks import check_mesh, without_effect
 from algorithms.parts.split_models.shared_batches import stream_of_tensor_group
 from algorithms.parts.split_models.split_optimizer import Groups
 from algorithms.parts.split_models.trace import trace_of
 from algorithms.parts.split_models.unfilled import Unfilled
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.parts.step.weighing import weighing_of
 from algorithms.parts.tensor_parallel.layers import LayerSplit
 from algorithms.parts.tensor_parallel.overlap import PIECES
 from algorithms.parts.tensor_parallel.plan import allows_sequence_parallel
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.contract.preflight import ring_pairs
 from harness.core.contract.repeats import equal_passes
 from harness.core.worker import Worker

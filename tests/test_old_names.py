@@ -1,4 +1,4 @@
-"""The names and YAML files of earlier versions still work. If one is missing, add a row to harness/moved.py.
+"""The names and YAML files of earlier versions still work. If one is missing, add a row to harness/deprecated/moved.py.
 
 `old_versions/names.txt` lists each module with its public names. `conf_*.json` hold the YAML files that each version
 added or changed. `interrupted_run` has a checkpoint.
@@ -22,9 +22,9 @@ import torch
 from commands import ROOT, command, python
 from hydra import compose, initialize_config_dir
 
+from harness.deprecated.moved import MOVED
+from harness.deprecated.old_names import OldNameFinder, Table
 from harness.errors import UserError
-from harness.moved import MOVED
-from harness.old_names import OldNameFinder, Table
 from harness.runner.setup import run_info
 from harness.settings.build import build
 

@@ -66,7 +66,7 @@ def share(package: str) -> None:
             sys.meta_path.remove(SharedFinder)
             claimed.clear()
             raise
-        import_module("harness.old_names").install()
+        import_module("harness.deprecated.old_names").install()
 
 
 def _refuse_windows() -> None:

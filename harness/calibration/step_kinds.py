@@ -17,8 +17,8 @@ from algorithms.parts.pipeline.schedules import PipelineSchedule
 from algorithms.parts.pipeline.stages import check_layered
 from algorithms.parts.split_models.flat_parameters import FlatParameters
 from algorithms.parts.split_models.split_optimizer import Groups, world_group
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.calibration import twins
 from harness.calibration.loops import BATCH, Bench, Step, Turn
 from harness.core.worker import Worker

@@ -1,1 +1,1 @@
-"""Code without a successor, which keeps programs for earlier versions working. `harness/moved.py` leads to it."""
+"""Code without a successor, which keeps programs for earlier versions working. `moved.py` leads to it."""

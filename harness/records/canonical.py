@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from harness.old_names import current_name
+from harness.deprecated.old_names import current_name
 
 
 def plain(value: Any) -> Any:

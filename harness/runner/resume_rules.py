@@ -9,8 +9,8 @@ from typing import Any
 
 from algorithms.parts.compression.compressor import Uncompressed
 from harness.core.checkpoints.folder import Checkpoint, CheckpointFolder
+from harness.deprecated.old_names import current_name
 from harness.errors import UserError, require
-from harness.old_names import current_name
 from harness.records.canonical import differences, plain
 from harness.records.manifest import RunInfo
 from harness.runner.setup import Setup

@@ -12,8 +12,8 @@ from hydra.core.utils import setup_globals
 from hydra.types import RunMode
 from omegaconf import DictConfig, OmegaConf, open_dict, read_write
 
+from harness.deprecated.old_names import current_name
 from harness.errors import UserError
-from harness.old_names import current_name
 from harness.records.canonical import differences
 from harness.settings import composing  # noqa: F401 - prepares Hydra for the caller's `hydra.compose`
 from harness.settings.arguments import is_override

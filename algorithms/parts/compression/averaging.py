@@ -15,7 +15,7 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.parts.compression.error_feedback import Sender
-from algorithms.parts.step.sums import round_into_, widened
+from algorithms.parts.sums import round_into_, widened
 from harness.core.contract.inner_work import inner_work
 from harness.state.stateful import Stateful
 

@@ -20,7 +20,7 @@ from typing_extensions import override
 
 from algorithms.parts.compression.bits import joined, packed, unpacked_rows, viewed_rows
 from algorithms.parts.compression.pieces import PerTensor
-from algorithms.parts.step.sums import wide
+from algorithms.parts.sums import wide
 
 _DEVIATIONS = 6  # the width of all bins together, in standard deviations
 _ROW = 4096  # the number of values per partial sum; float32 would lose the small terms of a longer sum

@@ -31,7 +31,7 @@ from algorithms.parts.compression.bins import dequantized, quantized, quantized_
 from algorithms.parts.compression.bits import packed, unpacked_rows, viewed_rows
 from algorithms.parts.compression.buckets import PIECE, cut
 from algorithms.parts.compression.pieces import PerTensor
-from algorithms.parts.step.sums import wide
+from algorithms.parts.sums import wide
 from harness.errors import require
 from harness.rules import Count, Why, Within
 

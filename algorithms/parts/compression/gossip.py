@@ -20,7 +20,7 @@ from algorithms.parts.compression.bits import joined
 from algorithms.parts.compression.compressor import Compressor
 from algorithms.parts.compression.differences import KnownByDifferences
 from algorithms.parts.mixing.matrices import Row, begin_messages
-from algorithms.parts.step.sums import FEW, widened
+from algorithms.parts.sums import FEW, widened
 from harness.state.stateful import Stateful
 
 

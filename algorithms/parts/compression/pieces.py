@@ -20,7 +20,7 @@ from algorithms.parts.compression.averaging import Averaging, CollectiveAveragin
 from algorithms.parts.compression.buckets import InBuckets, cut, is_large, numel
 from algorithms.parts.compression.compressor import LossyCompressor
 from algorithms.parts.compression.error_feedback import Sender
-from algorithms.parts.step.sums import wide
+from algorithms.parts.sums import wide
 from harness.core.worker import Worker
 from harness.rules import UpToOne
 

@@ -29,7 +29,7 @@ from algorithms.parts.compression.averaging import Averaging, CollectiveAveragin
 from algorithms.parts.compression.buckets import BUCKET, InBuckets, is_large, numel
 from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.compression.error_feedback import ErrorFeedback
-from algorithms.parts.step.sums import wide
+from algorithms.parts.sums import wide
 from harness.core.worker import Worker
 from harness.rules import Count
 

@@ -15,8 +15,8 @@ from algorithms.parts.context.plan import context_plan
 from algorithms.parts.context.ring import Ring
 from algorithms.parts.split_models.trace import trace_of
 from algorithms.parts.split_models.unfilled import Unfilled
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.tensor_parallel.randomness import ShardedRandomness
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.problems.base import Problem
 from harness.problems.batch import Batch, Samples
 from harness.problems.chain import Arguments, LearnedPositions, block_arguments, chain_of, decoder_of

@@ -11,9 +11,9 @@ from torch import nn
 from algorithms.parts.experts.dispatch import Route, through_split_experts
 from algorithms.parts.experts.load import Load
 from algorithms.parts.split_models.local_parameters import DimShard, LocalParameter
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.tensor_parallel.activations import TensorGroup
 from algorithms.parts.tensor_parallel.plan import is_within
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.problems.experts.modules import experts_in
 from harness.rules import Within
 from harness.state.contents import SHARDS

@@ -11,16 +11,16 @@ import torch.distributed as dist
 from torch import nn
 
 from algorithms.flat import flatten_
-from algorithms.parts.fsdp.shards import JoinedShards
 from algorithms.parts.pipeline.chain_checks import why_no_chain
 from algorithms.parts.pipeline.stages import holders, inputs_like, overwrite_inputs, units
 from algorithms.parts.split_models.flat_parameters import slots_of
 from algorithms.parts.split_models.local_parameters import FlatShard, LocalParameter, local_parameters, observed_part
 from algorithms.parts.split_models.split_optimizer import Groups, Settings, SplitOptimizer, world_group
 from algorithms.parts.split_models.unfilled import Unfilled
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
+from algorithms.parts.step.shards import JoinedShards
 from algorithms.parts.step.unused import MARK, UnusedParameters
 from algorithms.parts.step.weighing import Loss, weighing_of
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
 from harness.problems.batch import Samples
 from harness.problems.chain import chain_of

@@ -22,7 +22,7 @@ import numpy as np
 import torch
 import torch.distributed as dist
 
-from algorithms.parts.step.sums import FEW, round_into_, widened
+from algorithms.parts.sums import FEW, round_into_, widened
 from harness.core.contract.preflight import Preflight
 from harness.environment.sizes import MIXED_WORKERS
 from harness.errors import UserError, require

@@ -24,8 +24,8 @@ from algorithms.parts.pipeline.static_shapes import with_static_shapes
 from algorithms.parts.split_models.checks import paths_differ
 from algorithms.parts.split_models.shared_batches import BatchReader
 from algorithms.parts.split_models.trace import trace_of
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.step.weighing import Weighing, weighing_of
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.contract.repeats import StagePasses, stage_passes
 from harness.core.worker import Worker
 from harness.errors import UserError

@@ -7,8 +7,8 @@ from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
 from algorithms.parts.replica.replica import Replica, SingleReplica
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.step.gradient import GradientAlgorithm
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.rules import Component

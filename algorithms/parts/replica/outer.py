@@ -35,8 +35,8 @@ from algorithms.base import Axis, KnownSettings, Preflight
 from algorithms.parts.replica.inner import Inner, SingleWorker
 from algorithms.parts.replica.replica import Replica
 from algorithms.parts.servers.buffers import SentBuffers
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.step.gradient import GradientAlgorithm
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.rules import optional, shared_settings

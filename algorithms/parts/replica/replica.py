@@ -14,9 +14,9 @@ from algorithms.parts.compression.compressor import Compression
 from algorithms.parts.optimizers.built_in import FlatOptimizer, PlainSGD
 from algorithms.parts.replica.weights import Piece, Weights
 from algorithms.parts.split_models.local_parameters import local_parameters
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.contract.inner_work import inner_work
 from harness.core.contract.repeats import equal_step
 from harness.core.worker import Worker

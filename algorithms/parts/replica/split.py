@@ -12,9 +12,9 @@ from algorithms.parts.replica.replica import Replica, Vector
 from algorithms.parts.replica.weights import Piece, Weights
 from algorithms.parts.split_models.local_parameters import observed_part
 from algorithms.parts.split_models.local_weights import SplitStep
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.parts.step.unused import still_marked
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.contract.inner_work import inner_work
 from harness.core.worker import Worker
 from harness.problems.base import Problem

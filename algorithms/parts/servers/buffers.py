@@ -11,7 +11,7 @@ import torch
 from torch import nn
 
 from algorithms.parts.compression.bits import split
-from algorithms.parts.step.sums import widened
+from algorithms.parts.sums import widened
 from harness.errors import UserError
 from harness.state.stateful import Stateful
 from harness.state.watched_parameters import watched_parameters

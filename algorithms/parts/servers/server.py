@@ -13,7 +13,7 @@ from algorithms.parts.compression.compressor import messages
 from algorithms.parts.optimizers.built_in import FlatOptimizer
 from algorithms.parts.servers.correspondence import Correspondence
 from algorithms.parts.step.gradient import clip_, squared_norm
-from algorithms.parts.step.sums import round_into_, widened
+from algorithms.parts.sums import round_into_, widened
 from harness.core.worker import Worker
 from harness.state.parameters import Slot
 from harness.state.stateful import Stateful

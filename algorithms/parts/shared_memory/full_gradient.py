@@ -7,7 +7,7 @@ from typing_extensions import override
 
 from algorithms.parts.shared_memory.replicas import Replica
 from algorithms.parts.shared_memory.vector import SharedVector
-from algorithms.parts.step.sums import widened
+from algorithms.parts.sums import widened
 from harness.core.worker import Worker
 from harness.kernels.access import Access
 from harness.kernels.sparse_linear import SparseLinearKernel

@@ -19,7 +19,7 @@ import torch
 import torch.distributed as dist
 from torch.distributed.device_mesh import DeviceMesh
 
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.contract.preflight import Axis
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError

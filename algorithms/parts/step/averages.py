@@ -11,11 +11,11 @@ from torch import nn
 from torch.nn.parallel import DistributedDataParallel
 
 from algorithms.parts.compression.averaging import Averaging
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.step.flat_model import Average
 from algorithms.parts.step.gradient import Block, GradientAlgorithm, Loss, backward
 from algorithms.parts.step.unused import MARK, UnusedParameters
 from algorithms.parts.step.weighing import weighing_of
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.problems.batch import Samples

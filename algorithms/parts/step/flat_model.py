@@ -25,11 +25,11 @@ from algorithms.flat import flatten_, layout_behind
 from algorithms.parts.optimizers.bound import BoundOptimizer
 from algorithms.parts.optimizers.built_in import FlatOptimizer, PlainSGD
 from algorithms.parts.optimizers.named_state import ModelAndOptimizer, held_in
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
 from algorithms.parts.step.footprint import Footprint
 from algorithms.parts.step.gradient import Block, GradientAlgorithm, backward, clip_flat_
 from algorithms.parts.step.unused import NeverUsed, UnusedParameters, still_marked
 from algorithms.parts.step.weighing import weighing_of
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.contract.inner_work import inner_work
 from harness.core.worker import Worker
 from harness.problems.base import Problem

@@ -5,12 +5,12 @@ import torch.distributed as dist
 from torch import nn
 from torch.nn.functional import pad
 
-from algorithms.parts.fsdp.shards import shard_of
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
 from algorithms.parts.optimizers.named_state import ModelAndOptimizer, held_in
 from algorithms.parts.step.data_parallel import ShardedOptimizerState
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import clip_, squared_norm
+from algorithms.parts.step.shards import shard_of
 from harness.core.worker import Worker
 from harness.state.parameters import Slot, flat_parameters, layout_of, layout_of_shard, whole_parameter_shards
 

@@ -17,7 +17,7 @@ import torch
 import torch.distributed as dist
 from torch import nn
 
-from algorithms.parts.split_models.worker_mesh import WorkerMesh
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.contract.deferred import check_later
 from harness.errors import UserError
 from harness.inspection.losses.counts import agree

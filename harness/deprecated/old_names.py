@@ -1,4 +1,4 @@
-"""An import hook that serves the old names of `harness.moved`. It imports nothing until an old name is used."""
+"""An import hook that serves the old names of `moved.py`. It imports nothing until an old name is used."""
 
 import os
 import sys
@@ -11,7 +11,7 @@ from operator import attrgetter
 from types import CodeType, ModuleType
 from typing import Any
 
-from harness.moved import MOVED
+from harness.deprecated.moved import MOVED
 from twinclock_imports import ROOT
 from twinclock_imports.shared_names import OurLoader, claimed
 from twinclock_imports.users_modules import has_ours, users_module
@@ -34,7 +34,7 @@ def current_name(path: str) -> str:
 
 
 class Table:
-    """Resolves the rows of `harness.moved`."""
+    """Resolves the rows of `harness.deprecated.moved`."""
 
     def __init__(self, rows: dict[str, str]) -> None:
         self.modules = {old: new for old, new in rows.items() if ":" not in old}

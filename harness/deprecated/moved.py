@@ -9,7 +9,7 @@ When you move or rename something public, add a row, in alphabetical order:
     "module:Class.old": "other.module:new"      a method that is a function now
 
 A row may lead to another row. A sentence in place of the new name becomes an ImportError; that is only for internals
-that cannot work any more. `harness/old_names.py` serves the table, and `harness/deprecated/` holds old code that has no
+that cannot work any more. `old_names.py` serves the table, and `harness/deprecated/` holds old code that has no
 successor. The old names of commands, such as `python -m harness.compare`, give no warning.
 """
 
@@ -53,7 +53,11 @@ MOVED = {
     "algorithms.mixing.matrices:WEIGHTINGS": "harness.deprecated.choices:WEIGHTINGS",
     "algorithms.mixing.matrices:messages_per_step": "harness.deprecated.traffic:messages_per_step",
     "algorithms.parameter_server:CONSISTENCIES": "harness.deprecated.choices:CONSISTENCIES",
+    "algorithms.parts.fsdp.shards": "algorithms.parts.step.shards",
     "algorithms.parts.split_models.checks:check_separable": "harness.deprecated.splitting:check_separable",
+    "algorithms.parts.split_models.mesh_checks": "algorithms.parts.parallelize.mesh_checks",
+    "algorithms.parts.split_models.worker_mesh": "algorithms.parts.worker_mesh",
+    "algorithms.parts.step.sums": "algorithms.parts.sums",
     "algorithms.pipelining": "algorithms.parts.pipeline",
     "algorithms.pipelining.balance:BALANCES": "harness.deprecated.choices:BALANCES",
     "algorithms.pipelining.balance:check_balance": "harness.deprecated.choices:check_balance",
@@ -306,7 +310,7 @@ MOVED = {
     "harness.datasets:read_text": "harness.deprecated.files:read_text",
     "harness.datasets:signs": "harness.deprecated.files:signs",
     "harness.dealing": "harness.core.worker.index_sampler",
-    "harness.deprecated.imports": "harness.old_names",
+    "harness.deprecated.imports": "harness.deprecated.old_names",
     "harness.environment.install_torch:CPU_INDEX": "harness.deprecated.choices:CPU_INDEX",
     "harness.fidelity": "harness.commands.fidelity",
     "harness.files": "harness.data_files",
@@ -333,8 +337,10 @@ MOVED = {
     "harness.models.random_streams": "harness.state.random_streams",
     "harness.models.repeats": "harness.core.contract.repeats",
     "harness.models.weights": "harness.state.weights",
+    "harness.moved": "harness.deprecated.moved",
     "harness.observer": "harness.core.worker.observer",
     "harness.observer:LOOKS": "harness.core.worker.observer:CHECKS",
+    "harness.old_names": "harness.deprecated.old_names",
     "harness.options": "harness.settings.options",
     "harness.order": "harness.sampling.order",
     "harness.order:HELD": "harness.sampling.order:MAX_BLOCKS",
