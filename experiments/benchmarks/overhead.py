@@ -24,6 +24,7 @@ from sklearn.datasets import load_digits
 from experiments.benchmarks import overhead_script
 from experiments.benchmarks.overhead_script import BATCH, CASES, PARTS, SIZES, WORKERS
 from harness.core.worker.program import Program
+from harness.environment.parent import die_with_parent
 from harness.runner.check import check
 from harness.runner.setup import Setup, compose
 from harness.settings.composing import composed
@@ -103,8 +104,8 @@ def other_programs(number: int) -> Iterator[None]:
 
 def _compute() -> None:
     os.setsid()  # as programs of another terminal, with which Linux shares cores by halves
-    parent = os.getppid()
-    while os.getppid() == parent:  # which may be killed
+    die_with_parent()
+    while True:
         sum(range(10_000))
 
 

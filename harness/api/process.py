@@ -4,7 +4,6 @@ import json
 import os
 import signal
 import sys
-import threading
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +13,7 @@ from omegaconf import DictConfig
 from harness.commands.run.hydra_main import beginning, for_hydra, leave
 from harness.environment.ending import end_quickly
 from harness.environment.hidden import scrubbed
+from harness.environment.parent import terminate_with_caller
 from harness.environment.user_signals import as_sigterm
 from harness.errors import REMEDIES, TwinclockError, Unexpected, UserError, unwritable
 from harness.settings.folders import CONF
@@ -30,7 +30,7 @@ def main() -> None:
     os.environ["HYDRA_FULL_ERROR"] = "1"  # makes Hydra raise the exception instead of printing it
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
-    threading.Thread(target=_end_with_caller, name="caller", daemon=True).start()
+    terminate_with_caller()
     answer: dict[str, Any] = {}
     try:
         if is_tuning := request.get("task") == "tuning":
@@ -70,10 +70,3 @@ def _described(error: Exception) -> dict[str, str]:
     kind = type(error).__name__ if isinstance(error, TwinclockError) else UserError.__name__
     said = sentence(error).replace("add -m to run them all", "call twinclock.run once for each")
     return {"kind": kind, "error": scrubbed(said), "details": scrubbed(getattr(error, "details", ""))}
-
-
-def _end_with_caller() -> None:
-    """End the run when the caller exits, which closes standard input. A run with checkpoints saves first."""
-    while os.read(0, 1):
-        pass
-    os.kill(os.getpid(), signal.SIGTERM)

@@ -16,7 +16,7 @@ from multiprocessing import Pipe, util
 from multiprocessing.connection import Connection
 from typing import Any
 
-from harness.environment.processes import die_with
+from harness.environment.parent import die_with_parent
 from harness.environment.system import is_linux
 from harness.errors import TwinclockError, Unexpected
 from twinclock_imports.shared_names import BEGIN
@@ -41,10 +41,10 @@ class MeasuringProcess:
                 process_group=0,  # Ctrl-C reaches only the caller, and one signal kills the process and its children
             )
         self.folders: list[str] = []  # temporary folders that a killed process cannot remove
-        self.kill = weakref.finalize(self, _kill, self._process, self.connection, self.folders)
+        self.kill = weakref.finalize(self, _kill_group, self._process, self.connection, self.folders)
 
 
-def _kill(process: subprocess.Popen, connection: Connection, folders: list[str]) -> None:
+def _kill_group(process: subprocess.Popen, connection: Connection, folders: list[str]) -> None:
     """Kill the process and its group. Workers that have left the group die with their parent."""
     with suppress(ProcessLookupError, PermissionError):  # macOS refuses to signal a group of zombies
         os.killpg(process.pid, signal.SIGKILL)
@@ -61,17 +61,17 @@ def temporary_folder() -> str:
 
 def serve(descriptor: int, parent: int) -> None:
     """Answer the calls that come through a socket, until the parent closes it or ends."""
-    die_with(parent)
+    die_with_parent(parent)
     priority = os.sched_getparam(0).sched_priority if is_linux() else 0
     if priority > 1:  # under `chrt`, spinning threads would starve the parent
         os.sched_setparam(0, os.sched_param(priority - 1))
     os.set_inheritable(descriptor, False)
     with Connection(descriptor) as connection, suppress(EOFError, ConnectionError):
         while True:
-            connection.send(_answer(connection.recv()))
+            connection.send(_answer_call(connection.recv()))
 
 
-def _answer(function: Callable[[], Any]) -> tuple[Any, TwinclockError | None]:
+def _answer_call(function: Callable[[], Any]) -> tuple[Any, TwinclockError | None]:
     try:
         result = function()
         return list(result) if isinstance(result, Iterator) else result, None

@@ -1,21 +1,12 @@
-"""Reads the state of processes, and lets a process end with its parent, on Linux and on macOS."""
+"""Reads the state of processes, on Linux and on macOS."""
 
-import ctypes
 import os
 import resource
-import signal
 import sys
-import threading
-import time
-from collections.abc import Callable
-from functools import partial
 
 import psutil
 
 from harness.environment.system import is_linux
-
-PR_SET_PDEATHSIG = 1  # prctl(2)
-LOOK_S = 0.2  # seconds between two checks of the parent, where the kernel does not signal its end
 
 
 def is_stopped(pid: int) -> bool:
@@ -38,34 +29,6 @@ def find_open_files() -> dict[int, str]:
     if is_linux():
         return {int(name): f"/proc/self/fd/{name}" for name in os.listdir("/proc/self/fd")}
     return {file.fd: file.path for file in psutil.Process().open_files()}
-
-
-def die_with(parent: int) -> None:
-    """Let this process be killed when its parent, which has this pid, ends in any way.
-
-    On Linux that happens as soon as the thread ends that started this process.
-    """
-    if is_linux():
-        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-    else:
-        die_after(partial(_wait_until_orphaned, parent))
-    if os.getppid() != parent:
-        os.kill(os.getpid(), signal.SIGKILL)
-
-
-def die_after(wait: Callable[[], object]) -> None:
-    """Start a thread that kills this process once `wait` has returned."""
-
-    def watch() -> None:
-        wait()
-        os.kill(os.getpid(), signal.SIGKILL)
-
-    threading.Thread(target=watch, name="watch over the parent", daemon=True).start()
-
-
-def _wait_until_orphaned(parent: int) -> None:
-    while os.getppid() == parent:
-        time.sleep(LOOK_S)
 
 
 def _read_status(pid: int) -> str:

@@ -26,7 +26,8 @@ from hardware.real.cores.rows_file import RowsFile
 from hardware.real.workers.crew import as_failure
 from hardware.real.workers.rank_place import RankPlace
 from harness.core.worker.program import Program
-from harness.environment.processes import die_with, find_open_files
+from harness.environment.parent import die_with_parent
+from harness.environment.processes import find_open_files
 from harness.environment.system import allowed_cpus, pin
 from harness.errors import TwinclockError, WorkerFailed
 from harness.problems.base import Problem
@@ -83,7 +84,7 @@ class _Process:
         self._answered = -1  # the first answer only reports that the loader is ready
         self._status: int | None = None
         parent = os.getpid()
-        cpus = _cpus(place)
+        cpus = _choose_cpus(place)
         sys.stdout.flush()
         sys.stderr.flush()
         try:
@@ -92,8 +93,8 @@ class _Process:
             raise WorkerFailed(f"{name} cannot be started ({error.strerror}): lower loader.num_workers") from None
         if self.pid == 0:
             try:
-                _leave(parent, cpus)
-                _serve(name, problem, program, self._file, requests, answers)
+                _become_loader(parent, cpus)
+                _serve_requests(name, problem, program, self._file, requests, answers)
             finally:
                 os._exit(1)
         requests.close()
@@ -131,7 +132,7 @@ class _Process:
             try:
                 self._answers.recv_bytes()
             except EOFError:
-                raise WorkerFailed(self._obituary()) from None
+                raise WorkerFailed(self._describe_exit()) from None
             self._answered += 1
 
     def end(self) -> None:
@@ -154,13 +155,13 @@ class _Process:
             else:
                 time.sleep(0.001)
 
-    def _exit_code(self) -> int:
+    def _wait_for_exit_code(self) -> int:
         if self._status is None:
             self._status = os.waitpid(self.pid, 0)[1]
         return os.waitstatus_to_exitcode(self._status)
 
-    def _obituary(self) -> str:
-        code = self._exit_code()
+    def _describe_exit(self) -> str:
+        code = self._wait_for_exit_code()
         if code == -signal.SIGKILL:
             fix = "if memory has run out, lower loader.num_workers or loader.prefetch_factor"
             return f"{self._name} was killed by signal 9 (SIGKILL): {fix}"
@@ -205,16 +206,16 @@ class _Loaders:
         return _Request(process, *process.ask(indices, stream), self._pinning)
 
 
-def _cpus(place: RankPlace) -> set[int]:
+def _choose_cpus(place: RankPlace) -> set[int]:
     """Return the CPUs to which no worker is pinned, or all CPUs if that leaves fewer than one per worker."""
     everywhere = allowed_cpus(os.getppid()) | {*place.crew.cpus[place.rank]}  # the parent is not pinned
     free = everywhere.difference(*place.crew.cpus)
     return free if len(free) >= len({*place.crew.cpus}) else everywhere
 
 
-def _leave(parent: int, cpus: set[int]) -> None:
+def _become_loader(parent: int, cpus: set[int]) -> None:
     """Turn a newly forked process into a loader: set its signals, threads, CPUs and files."""
-    die_with(parent)
+    die_with_parent(parent)
     signal.set_wakeup_fd(-1)
     for number in FOR_THE_RUN:
         signal.signal(number, signal.SIG_IGN)
@@ -236,7 +237,7 @@ def _reopen_files() -> None:
                 os.close(own)
 
 
-def _serve(
+def _serve_requests(
     name: str, problem: Problem, program: Program, file: RowsFile, requests: Connection, answers: Connection
 ) -> NoReturn:
     """Answer requests until this process is killed."""

@@ -107,14 +107,14 @@ class _Parent:
     def __enter__(self) -> Self:
         try:
             for rank in range(self._crew.num_workers):
-                self._start(rank)
+                self._start_worker(rank)
         except BaseException:
-            self._stop()
+            self._stop_workers()
             raise
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._stop()
+        self._stop_workers()
 
     def listen(self) -> None:
         """Serve the workers until all have ended or one has failed."""
@@ -122,18 +122,18 @@ class _Parent:
         progress = self._monitor
         with suspending(self._processes):
             while not self._failures and len(self._ended) < self._crew.num_workers:
-                self._serve(min(due_s, pause_s) - time.perf_counter())
+                self._serve_workers(min(due_s, pause_s) - time.perf_counter())
                 if time.perf_counter() >= pause_s:
                     pause_s = self._pauses.look() + time.perf_counter()
                 if time.perf_counter() >= due_s:
                     progress(processed(self._counters))
-                    self._look_for_stopped(STOPPED_LOOKS)
+                    self._fail_if_stopped(STOPPED_LOOKS)
                     due_s = time.perf_counter() + PROGRESS_S
         settled_s = time.perf_counter() + SETTLE_S
         while self._failures and self._open and time.perf_counter() < settled_s:
-            self._serve(settled_s - time.perf_counter())
-        if self._in_vain():
-            self._look_for_stopped(1)
+            self._serve_workers(settled_s - time.perf_counter())
+        if self._have_only_waits_failed():
+            self._fail_if_stopped(1)
         progress(processed(self._counters))
 
     def fail(self, error: BaseException) -> None:
@@ -144,7 +144,7 @@ class _Parent:
         """Return the result of the run."""
         self._take_snapshots()
         observations = sorted(self._observations, key=lambda observation: observation.samples)
-        execution = Execution(observations=observations, failure=self._failure())
+        execution = Execution(observations=observations, failure=self._choose_failure())
         if self._failures:
             execution.add_measures(so_far([*self._measured.values()]))
             return execution
@@ -152,7 +152,7 @@ class _Parent:
         conclude(execution, finished, self._start_s, self._shares, self._names, self._pauses.spans)
         return execution
 
-    def _start(self, rank: int) -> None:
+    def _start_worker(self, rank: int) -> None:
         ours, theirs = self._context.Pipe()
         launch = Launch(
             rank=rank,
@@ -176,16 +176,16 @@ class _Parent:
         theirs.close()
         self._open[ours] = rank
 
-    def _serve(self, timeout_s: float) -> None:
+    def _serve_workers(self, timeout_s: float) -> None:
         sentinels = {self._processes[rank].sentinel: pipe for pipe, rank in self._open.items()}
         for ready in wait([*self._open, *sentinels], max(timeout_s, 0.0)):
             if isinstance(ready, Connection):
-                self._receive(ready)
+                self._receive_message(ready)
             elif sentinels[ready] in self._open:
-                self._bury(sentinels[ready])
-        self._let_meet()
+                self._reap_process(sentinels[ready])
+        self._release_barrier()
 
-    def _receive(self, pipe: Connection) -> bool:
+    def _receive_message(self, pipe: Connection) -> bool:
         """Take one message, and return whether more may follow."""
         rank = self._open[pipe]
         try:
@@ -215,17 +215,17 @@ class _Parent:
             for message in log.take():
                 self._observations.append(self._monitor.keep(unpacker.unpack(message.packed, message.files)))
 
-    def _bury(self, pipe: Connection) -> None:
+    def _reap_process(self, pipe: Connection) -> None:
         """Take the last messages of a process that has ended, then record how it ended."""
         rank = self._open[pipe]
-        while pipe in self._open and pipe.poll() and self._receive(pipe):
+        while pipe in self._open and pipe.poll() and self._receive_message(pipe):
             pass
         if self._open.pop(pipe, None) is not None and rank not in self._ended:
             self._processes[rank].join()
             # A death explains the broken connections of all other workers, which may have been reported first.
-            self.fail(WorkerFailed(self._obituary(rank)))
+            self.fail(WorkerFailed(self._describe_exit(rank)))
 
-    def _look_for_stopped(self, looks: int) -> None:
+    def _fail_if_stopped(self, looks: int) -> None:
         """Fail the run if `looks` checks in a row have found a worker's process stopped."""
         stopped = [rank for rank in self._open.values() if is_stopped(self._processes[rank].pid)]
         self._stopped = {rank: self._stopped.get(rank, 0) + 1 for rank in stopped}
@@ -233,7 +233,7 @@ class _Parent:
             who = f"{self._names[rank]} (pid {self._processes[rank].pid})"
             self.fail(WorkerFailed(f"{who} was stopped by a signal (SIGSTOP), and the others wait for it"))
 
-    def _obituary(self, rank: int) -> str:
+    def _describe_exit(self, rank: int) -> str:
         process = self._processes[rank]
         who = f"{self._names[rank]} (pid {process.pid})"
         code = process.exitcode
@@ -246,24 +246,24 @@ class _Parent:
             )
         return f"{who} was killed by signal {-code} ({signal.Signals(-code).name})"
 
-    def _let_meet(self) -> None:
+    def _release_barrier(self) -> None:
         """Answer the workers once all have reached the same barrier; a server may have finished already."""
-        come = min(
+        num_ranks = min(
             (each.num_ranks for each in self._arrived.values() if each.num_ranks), default=self._crew.num_workers
         )
-        if any(rank not in self._arrived for rank in range(come)):
+        if any(rank not in self._arrived for rank in range(num_ranks)):
             return
-        arrived = {rank: self._arrived.pop(rank) for rank in range(come)}
+        arrived = {rank: self._arrived.pop(rank) for rank in range(num_ranks)}
         for rank, place in arrived.items():
             if place != arrived[0]:
                 self._failures.append(Failed(disagreement(arrived[0], self._names[rank], place), time.perf_counter()))
                 return
-        answer = self._answer(arrived[0])
-        for pipe in self._pipes[:come]:
+        answer = self._answer_barrier(arrived[0])
+        for pipe in self._pipes[:num_ranks]:
             with suppress(BrokenPipeError):  # the worker has died meanwhile; its sentinel reports the death
                 pipe.send(answer)
 
-    def _answer(self, arrived: Arrived) -> float | int | None:
+    def _answer_barrier(self, arrived: Arrived) -> float | int | None:
         if arrived.place == "start":
             self._start_s = time.perf_counter() + LEAD_S
             self._monitor.began(self._start_s)
@@ -274,7 +274,7 @@ class _Parent:
             self._ended.update(range(self._crew.num_workers))
         return None
 
-    def _failure(self) -> BaseException | None:
+    def _choose_failure(self) -> BaseException | None:
         if not self._failures:
             return None
         is_interrupted = any(isinstance(failed.error, KeyboardInterrupt) for failed in self._failures)
@@ -282,26 +282,26 @@ class _Parent:
             return Killed(host_s=killed_ns / 1e9)
         first = min(self._failures, key=lambda failed: failed.host_s).error
         silent = [self._names[rank] for rank in self._open.values() if rank not in self._finished]
-        if not self._in_vain() or not silent:
+        if not self._have_only_waits_failed() or not silent:
             return first
         return WaitedInVain(f"{first}; no answer from {' and '.join(silent)}")
 
-    def _in_vain(self) -> bool:
+    def _have_only_waits_failed(self) -> bool:
         """Return whether all failed workers failed only because they waited for other workers."""
         return bool(self._failures) and all(isinstance(failed.error, WaitedInVain) for failed in self._failures)
 
-    def _stop(self) -> None:
+    def _stop_workers(self) -> None:
         """End every process and release all resources, whatever state they are in."""
         with deaf():
             started = [process for process in self._processes if process.pid is not None]
             if len(self._ended) == self._crew.num_workers and not self._failures:
-                _join(started)
+                _join_processes(started)
             for rank in self._stopped:
                 self._processes[rank].kill()  # a stopped process reacts to no other signal
             for end in ("kill",) if self._saves else ("terminate", "kill"):
                 for process in started:
                     getattr(process, end)()
-                _join(started)
+                _join_processes(started)
             for process in started:
                 if process.exitcode is not None:  # on a busy machine, a killed process may not have ended yet
                     process.close()
@@ -314,7 +314,7 @@ class _Parent:
                 segment.close()
 
 
-def _join(processes: list[Any]) -> None:
+def _join_processes(processes: list[Any]) -> None:
     deadline_s = time.perf_counter() + GRACE_S
     for process in processes:
         process.join(max(0.0, deadline_s - time.perf_counter()))

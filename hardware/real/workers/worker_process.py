@@ -2,9 +2,7 @@
 
 import contextlib
 import ctypes
-import fcntl
 import math
-import multiprocessing
 import os
 import signal
 import sys
@@ -45,13 +43,13 @@ from harness.core.worker.program import Program
 from harness.data_files import reads
 from harness.environment import torch_private
 from harness.environment.cuda_switches import switched
-from harness.environment.processes import PR_SET_PDEATHSIG, die_after, read_peak_bytes
+from harness.environment.parent import die_with_parent
+from harness.environment.processes import read_peak_bytes
 from harness.environment.system import allowed_cpus, is_linux, pin
 from harness.kernels.minibatch import allowing_passes
 from harness.state.random_streams import RandomStream
 from harness.target import EXCHANGE
 
-F_SETSIG = 10  # fcntl(2)
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3  # mallopt(3)
 
 
@@ -65,30 +63,10 @@ def main(launch: Launch) -> None:
     with contextlib.suppress(BrokenPipeError, EOFError, ConnectionResetError):  # the parent has given up
         line = PipeLine(launch.connection)
         try:
-            _work(launch, line)
+            _run_worker(launch, line)
         except BaseException as error:
             failure = as_failure(launch.name, error)
             line.say(Failed(failure, time.perf_counter()))
-
-
-def die_with_parent() -> None:
-    """Let the kernel kill this process when its parent ends, however that happens.
-
-    The parent holds the other end of this process's start-up pipe, and the kernel signals its closing. PR_SET_PDEATHSIG
-    alone would not suffice: to the kernel, the parent of this process is the fork server, which outlives the real
-    parent for as long as this process runs. Off Linux, a thread waits for the closing.
-    """
-    parent = multiprocessing.parent_process()
-    assert parent is not None
-    if not is_linux():
-        die_after(parent.join)
-        return
-    fcntl.fcntl(parent.sentinel, fcntl.F_SETOWN, os.getpid())
-    fcntl.fcntl(parent.sentinel, F_SETSIG, signal.SIGKILL)
-    fcntl.fcntl(parent.sentinel, fcntl.F_SETFL, fcntl.fcntl(parent.sentinel, fcntl.F_GETFL) | fcntl.FASYNC)
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-    if not parent.is_alive():
-        os.kill(os.getpid(), signal.SIGKILL)
 
 
 def keep_freed_memory(top_bytes: int = 256 << 20) -> None:
@@ -127,7 +105,9 @@ def touch(program: Program, trains_on_cpu: bool = False) -> None:
     cause page faults. A model that is split may have no room for that. On a GPU, `moved` makes the pass.
     """
     if trains_on_cpu:
-        program.touch(torch.device("cpu"), samples=1 if program.algorithm.splits_model else _pass_size(program))
+        program.touch(
+            torch.device("cpu"), samples=1 if program.algorithm.splits_model else _find_micro_batch_size(program)
+        )
     program.warm_up()
 
 
@@ -139,12 +119,12 @@ def moved(program: Program, device: torch.device) -> Program:
     torch.cuda.reset_peak_memory_stats(device)  # the peak includes the warm-up, but not the trial passes of rank 0
     program = replace(program, problem=program.problem.without_kernel().to(device))
     sharing = math.prod(axis.size for axis in program.preflight.axes if not axis.own_batches)
-    program.touch(device, samples=-(-_pass_size(program) // sharing))
+    program.touch(device, samples=-(-_find_micro_batch_size(program) // sharing))
     torch.cuda.empty_cache()  # NCCL allocates outside of torch's cache
     return program
 
 
-def _pass_size(program: Program) -> int:
+def _find_micro_batch_size(program: Program) -> int:
     """Return the size of a micro-batch, which is the batch size if gradients are not accumulated."""
     algorithm = program.algorithm
     passes = algorithm.known_settings.accumulate * algorithm.known_settings.micro_batches
@@ -157,7 +137,7 @@ def warm_up(meter: Meter, device: torch.device) -> None:
     meter.clear()
 
 
-def _work(launch: Launch, line: Line) -> None:
+def _run_worker(launch: Launch, line: Line) -> None:
     os.environ.clear()
     os.environ.update(launch.environment)
     print_into_log()
@@ -244,7 +224,7 @@ def train(program: Program, place: RankPlace, meter: Meter) -> Ledger:
         place.straggler = Straggler(factor, clock, partial(RankPlace.spend, weakref.proxy(place), idle=False))
         meter.before_start = place.straggler.lag
     begin_cpu_s = time.thread_time()
-    with mortal(program.attempt, place.rank, clock, partial(_die, place)):
+    with mortal(program.attempt, place.rank, clock, partial(_kill_worker, place)):
         program.run(worker)
         place.settle()
     finish_s = time.perf_counter()
@@ -265,7 +245,7 @@ def train(program: Program, place: RankPlace, meter: Meter) -> Ledger:
         sent_bytes=meter.sent_bytes,
         peak_bytes=read_peak_bytes(),
         device_peak_bytes=torch.cuda.max_memory_allocated(place.device) if on_device else None,
-        details=_details(place, meter) if place.crew.events_kept else None,
+        details=_collect_details(place, meter) if place.crew.events_kept else None,
         host_bytes=meter.host_bytes,
     )
 
@@ -280,12 +260,12 @@ def _time_averaging(program: Program, place: RankPlace, meter: Meter) -> float |
     return seconds
 
 
-def _die(place: RankPlace) -> None:
+def _kill_worker(place: RankPlace) -> None:
     place.swap("killed_ns", 0, time.perf_counter_ns())
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-def _details(place: RankPlace, meter: Meter) -> Details:
+def _collect_details(place: RankPlace, meter: Meter) -> Details:
     return Details(
         kept=place.crew.events_kept,
         steps=meter.stopwatch.seconds(np.array(place.steps)),

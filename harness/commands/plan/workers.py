@@ -11,7 +11,7 @@ from typing import Any
 from harness.commands.plan.layouts import Layout
 from harness.commands.plan.question import Question
 from harness.commands.plan.simulation import Prediction, predict
-from harness.environment.processes import die_after
+from harness.environment.parent import die_with_parent
 from harness.environment.system import allowed_cpus, is_linux, pin
 from harness.errors import UserError
 
@@ -53,9 +53,7 @@ def _begin(question: Question, free: list[int], count: Any) -> None:
     with count.get_lock():  # a simulation stays on the core on which it begins
         pin({free[count.value]})
         count.value += 1
-    parent = multiprocessing.parent_process()
-    assert parent is not None
-    die_after(parent.join)
+    die_with_parent()
 
 
 def _predict(job: Job) -> Prediction | str:

@@ -21,8 +21,8 @@ from hydra.types import HydraContext, RunMode
 from omegaconf import DictConfig, open_dict, read_write
 
 from hardware.real.signals import deaf
-from hardware.real.workers.worker_process import die_with_parent
 from harness.commands.tune.executing import run_trial
+from harness.environment.parent import die_with_parent
 from harness.environment.system import pin
 from harness.errors import UserError
 from harness.settings.folders import CONF

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from runpy import run_path
 
-from hardware.real.workers.worker_process import die_with_parent
+from harness.environment.parent import die_with_parent
 from twinclock_imports import ROOT
 
 LOOK_S = 0.02
@@ -55,7 +55,7 @@ def isolated(
     """
     log.parent.mkdir(parents=True, exist_ok=True)
     log.write_bytes(b"")
-    process = multiprocessing.get_context("fork").Process(target=_call, args=(function, log))
+    process = multiprocessing.get_context("fork").Process(target=_call_in_child, args=(function, log))
     process.start()
     deadline_s = time.monotonic() + limit_s
     try:
@@ -81,7 +81,7 @@ def run_command(arguments: Sequence[str], log: Path, limit_s: float, meanwhile: 
     return isolated(run, log, limit_s, meanwhile)
 
 
-def _call(function: Callable[[], object], log: Path) -> None:
+def _call_in_child(function: Callable[[], object], log: Path) -> None:
     die_with_parent()
     os.setsid()  # only the parent gets Ctrl-C, and it then kills this process
     descriptor = os.open(log, os.O_WRONLY | os.O_APPEND)
