@@ -17,6 +17,7 @@ from pathlib import Path
 from types import FrameType
 
 from harness.data_files.stamps import file_stamp, listing_stamp
+from harness.environment.json_lines import parse_lines, write_line
 from harness.environment.system import is_linux
 from twinclock_imports import HOME, ROOT
 from twinclock_imports.users_modules import is_ours
@@ -71,8 +72,9 @@ def report_to_parent() -> None:
 def first_stamps() -> dict[str, str]:
     """Return the stamp that each "kind:name" had when it was first seen. Call this while no worker runs."""
     if _log >= 0:
-        for line in os.pread(_log, os.fstat(_log).st_size, 0).split(b"\n")[:-1]:
-            _first.setdefault(*json.loads(line))
+        content = os.pread(_log, os.fstat(_log).st_size, 0)
+        for entry, stamp in parse_lines(content).entries:
+            _first.setdefault(entry, stamp)
         os.ftruncate(_log, 0)
     return dict(_first)
 
@@ -103,7 +105,7 @@ def _hook(event: str, arguments: tuple) -> None:
         entry = f"{kind}:{path}"
         if entry not in _first and not path.startswith(VOLATILE) and _is_for_user(sys._getframe(1), path):
             _first[entry] = file_stamp(path) if kind == "file" else listing_stamp(path)
-            os.write(_log, json.dumps([entry, _first[entry]]).encode() + b"\n")
+            write_line(_log, json.dumps([entry, _first[entry]]))
 
 
 def _is_for_user(frame: FrameType | None, path: str) -> bool:

@@ -3,7 +3,6 @@
 `<root>/index.jsonl` has one line per run. Any number of processes may append to it at once.
 """
 
-import fcntl
 import hashlib
 import json
 import logging
@@ -15,6 +14,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
+from harness.environment.json_lines import append_line, read_lines
 from harness.errors import UserError
 from harness.records.canonical import digest, to_json
 from harness.records.record import Record
@@ -60,12 +60,10 @@ class RunIndex:
         Raises:
             UserError: if the index cannot be written.
         """
-        line = (to_json(asdict(self._entry(key, record))) + "\n").encode()
+        line = to_json(asdict(self._entry(key, record)))
         try:
             self.root.mkdir(parents=True, exist_ok=True)
-            with self.path.open("a+b", buffering=0) as file:
-                _lock(file.fileno(), fcntl.LOCK_EX)
-                file.write(line if self._ends_whole(file.fileno()) else b"\n" + line)
+            append_line(self.path, line)
         except OSError as error:
             raise UserError(
                 f"{self.path} cannot be written ({error.strerror}): free disk space, or choose a writable folder"
@@ -94,20 +92,11 @@ class RunIndex:
 
     def entries(self) -> list[Entry]:
         """Return all runs, oldest first. Damaged lines are skipped, with one warning."""
-        lines = self._lines()
-        entries = [entry for entry in map(_parsed, lines) if entry]
-        damaged = len(lines) - len(entries)
-        if damaged and not self._said_damaged:
+        lines = read_lines(self.path, _parse_entry)
+        if lines.damaged and not self._said_damaged:
             self._said_damaged = True
-            logger.warning("%s: %d damaged line(s) left out", self.path, damaged)
-        return entries
-
-    def _lines(self) -> list[bytes]:
-        if not self.path.exists():
-            return []
-        with self.path.open("rb") as file:
-            _lock(file.fileno(), fcntl.LOCK_SH)
-            return [line for line in file.read().splitlines() if line.strip()]
+            logger.warning("%s: %d damaged line(s) left out", self.path, len(lines.damaged))
+        return lines.entries
 
     def _entry(self, key: str, record: Record) -> Entry:
         manifest = record.manifest()
@@ -117,11 +106,6 @@ class RunIndex:
 
     def _record(self, entry: Entry) -> Record:
         return Record(self.root / entry.directory)
-
-    @staticmethod
-    def _ends_whole(descriptor: int) -> bool:
-        end = os.lseek(descriptor, 0, os.SEEK_END)
-        return end == 0 or os.pread(descriptor, 1, end - 1) == b"\n"
 
 
 def key(parts: dict[str, Any]) -> str:
@@ -149,14 +133,5 @@ def code_digest(paths: Iterable[Path]) -> str:
 
 
 @lru_cache(2**16)  # each job of a sweep reads the whole index several times
-def _parsed(line: bytes) -> Entry | None:
-    try:
-        return Entry(**json.loads(line))
-    except (ValueError, TypeError):
-        return None
-
-
-def _lock(descriptor: int, operation: int) -> None:
-    # Some network file systems have no locks; there, lines may be damaged, and damaged lines are left out.
-    with suppress(OSError):
-        fcntl.flock(descriptor, operation)
+def _parse_entry(line: bytes) -> Entry:
+    return Entry(**json.loads(line))

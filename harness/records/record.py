@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from harness.environment.hidden import scrubbed
+from harness.environment.json_lines import append_line, read_lines
 from harness.environment.whole_files import ASIDE, add_files
 from harness.errors import UserError, require, unwritable
 from harness.records.canonical import to_json
@@ -91,17 +92,9 @@ class Record:
 
     def append(self, row: Row) -> None:
         """Append one row to the history. If the disk is full, no partial row is left."""
-        line = (to_json(row) + "\n").encode()
         path = self._path("history.jsonl")
-        with _explained(path), path.open("ab", buffering=0) as file:
-            end = file.seek(0, os.SEEK_END)
-            try:
-                rest = line
-                while rest:  # after a partial write, the next write raises the error
-                    rest = rest[file.write(rest) :]
-            except OSError:
-                file.truncate(end)
-                raise
+        with _explained(path):
+            append_line(path, to_json(row))
 
     def rewrite(self, rows: Sequence[Row], name: str = "history.jsonl") -> None:
         """Replace the rows in the history file, or in the file `name`."""
@@ -157,7 +150,7 @@ class Record:
         Raises:
             UserError: if the history cannot be read.
         """
-        return self._lines(self._path("history.jsonl"))
+        return self._read_rows(self._path("history.jsonl"))
 
     def probes(self) -> list[Row]:
         """Return the evaluations that located the target, with the keys of `rows`; [] if the run made none.
@@ -165,16 +158,16 @@ class Record:
         Raises:
             UserError: if the probes cannot be read.
         """
-        return self._lines(self._path(PROBES))
+        return self._read_rows(self._path(PROBES))
 
-    def _lines(self, path: Path) -> list[Row]:
-        if not path.exists():
-            return []
+    def _read_rows(self, path: Path) -> list[Row]:
         try:
-            lines = path.read_text(encoding="utf-8").splitlines(keepends=True)
-            return [json.loads(line) for line in lines if line.endswith("\n")]
-        except (OSError, ValueError) as error:
+            lines = read_lines(path)
+        except OSError as error:
             raise _unreadable(path, error) from error
+        if lines.damaged:  # a curve that lacks a row would mislead
+            raise _unreadable(path, f"line {lines.damaged[0]} is no JSON")
+        return lines.entries
 
     def _make(self) -> None:
         with _explained(self.directory):

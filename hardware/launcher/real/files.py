@@ -23,6 +23,7 @@ from hardware.real.timing import timeline
 from hardware.real.timing.breakdown import Ledger, break_down
 from hardware.real.timing.disturbance import disturbance
 from hardware.real.timing.host_clock import RunClock
+from harness.environment.json_lines import read_lines
 from harness.errors import TwinclockError, WorkerFailed
 
 Events = dict[str, list[list[Any]]]  # by kind, the host time and the details of each event of a rank
@@ -78,8 +79,7 @@ class RankFiles:
     def events(self) -> Events:
         """Return the events of the journal's whole lines."""
         found: Events = defaultdict(list)
-        for line in self.journal.read_bytes().split(b"\n")[:-1] if self.journal.exists() else ():
-            kind, *details = json.loads(line)
+        for kind, *details in read_lines(self.journal).entries:
             found[kind].append(details)
         return found
 

@@ -36,6 +36,7 @@ from hardware.real.timing.stopwatch import Stopwatch, stopwatch_of
 from hardware.real.workers import gloo_threads
 from hardware.real.workers.worker_process import keep_freed_memory
 from hardware.timeline import events_kept
+from harness.environment.json_lines import write_line
 from harness.environment.system import pin
 from harness.errors import TwinclockError
 
@@ -112,7 +113,7 @@ class Recorder:
     def write(self, event: str, *details: Any) -> None:
         """Append an event to the journal, which the launcher can read even if this process is killed."""
         if os.getpid() == self._pid:
-            os.write(self._journal, json.dumps([event, time.perf_counter(), *details]).encode() + b"\n")
+            write_line(self._journal, json.dumps([event, time.perf_counter(), *details]))
 
     def close(self) -> None:
         """Stop recording."""
@@ -141,7 +142,7 @@ class Recorder:
         self._last = time.thread_time(), self._meter.sent_bytes
         self._collectives.release()
         self._collectives.sent.cut()
-        os.write(self._journal, b'["stepped", %.9f]\n' % time.perf_counter())
+        write_line(self._journal, f'["stepped", {time.perf_counter():.9f}]')
         self.after_step()
 
     def finish(self) -> None:

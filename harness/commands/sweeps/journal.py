@@ -6,12 +6,13 @@ sweep.
 
 import json
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import Any, Literal
+from typing import Literal
 
+from harness.environment.json_lines import append_line, read_lines
 from harness.errors import UserError, unwritable
 from harness.records.canonical import to_json
 from harness.terminal.progress import duration
@@ -55,15 +56,14 @@ class Ended:
 
 
 def add(directory: Path, ended: Ended) -> None:
-    """Append a line in a single write, so that the lines of parallel jobs do not mix.
+    """Append a job's entry. Parallel jobs may do so at the same time.
 
     Raises:
         UserError: if the folder cannot be written.
     """
     path = directory / FILE
     try:
-        with path.open("ab", buffering=0) as file:
-            file.write((to_json(asdict(ended)) + "\n").encode())
+        append_line(path, to_json(asdict(ended)))
     except OSError as error:
         raise UserError(unwritable(path, error)) from error
 
@@ -80,13 +80,10 @@ def followed(directory: Path, tell: Callable[[Ended], None]) -> Iterator[None]:
         is_last = False
         while not is_last:
             is_last = over.wait(EVERY_S)  # at the end the file is read once more
-            if path.exists():
-                with path.open("rb") as file:
-                    file.seek(seen)
-                    whole = file.read().rpartition(b"\n")[0]
-                seen += len(whole) + bool(whole)
-                for each in filter(None, map(_parsed, whole.decode("utf-8").splitlines())):
-                    tell(Ended(**each))
+            lines = read_lines(path, _parse_entry, start_bytes=seen)
+            seen += lines.length_bytes
+            for ended in lines.entries:
+                tell(ended)
 
     thread = threading.Thread(target=follow, daemon=True)
     thread.start()
@@ -99,14 +96,9 @@ def followed(directory: Path, tell: Callable[[Ended], None]) -> Iterator[None]:
 
 def read(directory: Path) -> dict[int, Ended]:
     """Return the latest entry of each job by its number, except for jobs that never ended or whose folder is gone."""
-    path = directory / FILE
-    lines = path.read_text(encoding="utf-8").splitlines() if path.exists() else []
-    ended = [Ended(**each) for each in map(_parsed, lines) if each]
+    ended = read_lines(directory / FILE, _parse_entry).entries
     return {each.number: each for each in ended if (directory / each.folder).is_dir()}
 
 
-def _parsed(line: str) -> Mapping[str, Any]:
-    try:
-        return json.loads(line)
-    except ValueError:  # a truncated line: the disk was full, or the machine went down
-        return {}
+def _parse_entry(line: bytes) -> Ended:
+    return Ended(**json.loads(line))

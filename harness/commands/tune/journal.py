@@ -6,12 +6,12 @@ here.
 
 import json
 import math
-import os
 from collections.abc import Sequence
 from dataclasses import asdict
 from datetime import datetime
 from pathlib import Path
 
+from harness.environment.json_lines import append_line, read_lines
 from harness.errors import UserError, require, unwritable
 from harness.records.canonical import digest, to_json
 from harness.records.places import places_entry
@@ -24,18 +24,11 @@ _MAY_CHANGE = ("runs_dir=", "hydra/", "hydra.")
 
 
 class Journal:
-    """The results of all trials of a tuning, in a file."""
+    """The results of all trials of a tuning, in a file. A trial whose line is damaged runs again."""
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / TRIALS
-        self._results = dict[str, Result]()
-        for line in self._path.read_text(encoding="utf-8").splitlines() if self._path.exists() else ():
-            try:
-                entry = json.loads(line)
-                infinite = {key: math.inf for key, value in entry["result"].items() if value == "inf"}
-                self._results[entry["key"]] = Result(**entry["result"] | infinite)
-            except (ValueError, KeyError, TypeError):  # a line that a kill has cut short: that trial runs again
-                continue
+        self._results: dict[str, Result] = dict(read_lines(self._path, _parse_result).entries)
 
     def __len__(self) -> int:
         return len(self._results)
@@ -53,12 +46,15 @@ class Journal:
         key = digest(asdict(trial))
         self._results[key] = result
         try:
-            with self._path.open("a+b") as file:
-                is_whole = not file.tell() or os.pread(file.fileno(), 1, file.tell() - 1) == b"\n"
-                line = to_json({"key": key, **asdict(trial), "result": asdict(result)})
-                file.write((("" if is_whole else "\n") + line + "\n").encode())
+            append_line(self._path, to_json({"key": key, **asdict(trial), "result": asdict(result)}))
         except OSError as error:
             raise UserError(unwritable(self._path, error)) from error
+
+
+def _parse_result(line: bytes) -> tuple[str, Result]:
+    entry = json.loads(line)
+    infinite = {key: math.inf for key, value in entry["result"].items() if value == "inf"}
+    return entry["key"], Result(**entry["result"] | infinite)
 
 
 def begin(runs_dir: Path, arguments: Sequence[str]) -> Path:
