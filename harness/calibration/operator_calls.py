@@ -17,9 +17,10 @@ from typing_extensions import override
 
 from algorithms.base import Algorithm, Baseline
 from hardware.simulated.costs.compute import Roofline
-from hardware.simulated.torch_backend.operators import ALIAS, ALLOCATE, Operators
+from hardware.simulated.torch_backend.operators import ALIAS, ALLOCATE
 from harness.calibration import twins
 from harness.core.worker import Worker
+from harness.environment.dispatch_mode import DispatchMode
 from harness.problems.base import Problem
 
 DENSE = ((8, 24), (24, 96), (24, 384), (384, 48), (256, 256))  # (samples, features)
@@ -60,7 +61,7 @@ class Call:
 Pass = dict[str, Call]  # the calls of a pass in order, each under a unique name
 
 
-class _Recorder(Operators):
+class _Recorder(DispatchMode):
     """Records the operators that run in this context, except ones that neither move data nor compute."""
 
     def __init__(self) -> None:

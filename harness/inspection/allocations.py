@@ -3,12 +3,12 @@
 from typing import Any
 
 import torch
-from typing_extensions import override
 
-from harness.environment.torch_private import TorchDispatchMode, tree_leaves
+from harness.environment.dispatch_mode import DispatchMode
+from harness.environment.torch_private import tree_leaves
 
 
-class Allocations(TorchDispatchMode):
+class Allocations(DispatchMode):
     """Watches the results of operators. Views and results of in-place operators allocate nothing.
 
     Attributes:
@@ -25,11 +25,6 @@ class Allocations(TorchDispatchMode):
         """Count the tensors in a nested value. A sparse tensor counts as a dense one of its shape."""
         tensors = (each for each in tree_leaves(values) if isinstance(each, torch.Tensor))
         self.num_bytes += sum(each.numel() * each.element_size() for each in tensors)
-
-    @classmethod
-    @override
-    def _should_skip_dynamo(cls) -> bool:
-        return False  # the default would import dynamo, which takes a second
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         results = func(*args, **kwargs or {})

@@ -5,12 +5,12 @@ from typing import Any
 
 import torch
 from torch import nn
-from typing_extensions import override
 
-from harness.environment.torch_private import TorchDispatchMode, tree_leaves
+from harness.environment.dispatch_mode import DispatchMode
+from harness.environment.torch_private import tree_leaves
 
 
-class ParameterWrites(TorchDispatchMode):
+class ParameterWrites(DispatchMode):
     """Detects writes to parameters by watching operators, since a write through `.data` skips the version counter.
 
     Attributes:
@@ -29,11 +29,6 @@ class ParameterWrites(TorchDispatchMode):
         """Return the names of the parameters that are new, or whose storage was replaced."""
         now = {name: each.untyped_storage() for name, each in parameters.items()}
         return tuple(name for name, storage in now.items() if storage is not self._storages.get(name))
-
-    @classmethod
-    @override
-    def _should_skip_dynamo(cls) -> bool:
-        return False  # the default would import dynamo, which takes a second
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         for position, argument in enumerate(func._schema.arguments if hasattr(func, "_schema") else ()):

@@ -12,6 +12,7 @@ from typing import Any
 
 import torch
 
+from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import (
     FakeTensor,
     FakeTensorMode,
@@ -50,7 +51,7 @@ def _has_no_value(tensor: Any) -> bool:
     return type(tensor) is FakeTensor and tensor.constant is None
 
 
-class FakeTensors(FakeTensorMode):
+class FakeTensors(DispatchMode, FakeTensorMode):
     """A `FakeTensorMode` that several threads may enter at the same time. Each thread has its own stack."""
 
     def __init__(self) -> None:
@@ -71,10 +72,6 @@ class FakeTensors(FakeTensorMode):
     def __deepcopy__(self, memo: dict) -> "FakeTensors":
         """Return the mode itself, so that copies of its tensors belong to the same mode."""
         return self
-
-    @classmethod
-    def _should_skip_dynamo(cls) -> bool:
-        return False  # nothing is compiled under this mode, and torch's guard against that is slow
 
     def __torch_dispatch__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         return self.dispatch(func, types, args, kwargs)

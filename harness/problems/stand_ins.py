@@ -15,12 +15,11 @@ from weakref import WeakValueDictionary
 
 import torch
 from torch import nn
-from typing_extensions import override
 
+from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import (
     FakeTensor,
     FakeTensorMode,
-    TorchDispatchMode,
     tree_leaves,
 )
 from harness.state.deferred.model import OnMeta, replace_parameters_, swap_
@@ -77,15 +76,10 @@ def with_fake_tensors(built: OnMeta, device: torch.device) -> Iterator[nn.Module
         log.disabled = was_disabled
 
 
-class _BesideRealTensors(TorchDispatchMode):
+class _BesideRealTensors(DispatchMode):
     """Refuses to write fake values to a real tensor, and lets a fake random draw advance the CPU's generator."""
 
     supports_higher_order_operators = True
-
-    @classmethod
-    @override
-    def _should_skip_dynamo(cls) -> bool:
-        return False  # torch's default would import its compiler, which takes a second
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if FakeTensor in types and hasattr(func, "_schema"):

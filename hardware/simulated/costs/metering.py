@@ -13,8 +13,9 @@ from hardware.simulated.costs.counts.flops import allows_tf32, counted
 from hardware.simulated.costs.phases import BEGIN_PHASE
 from hardware.simulated.costs.priced import has_price
 from hardware.simulated.costs.synchronization import waits
-from hardware.simulated.torch_backend.operators import ALIAS, Operators, wraps_others
+from hardware.simulated.torch_backend.operators import ALIAS, wraps_others
 from hardware.simulated.torch_backend.optimizers import StepCounters
+from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import FakeTensor
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ class Price:
     holds: Callable[[], bool] | None = None
 
 
-class Meter(Operators):
+class Meter(DispatchMode):
     """Charges operators, and reports those for which the host waits.
 
     Attributes:
@@ -150,7 +151,7 @@ class Meter(Operators):
         return launch_s + own_s.get(operator.overloadpacket.__name__, 0.0) if own_s else launch_s
 
 
-class Reader(Operators):
+class Reader(DispatchMode):
     """Reports operators for which the host waits."""
 
     def __init__(self, read: Callable[[], None]) -> None:

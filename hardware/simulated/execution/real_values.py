@@ -11,7 +11,7 @@ from typing import Any
 import torch
 
 from hardware.simulated.costs.compute import Compute, Measured
-from hardware.simulated.torch_backend.operators import Operators
+from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import tree_map_only
 from harness.errors import require
 
@@ -73,7 +73,7 @@ def release_threads() -> None:
         _pause_openmp(OMP_PAUSE_SOFT)
 
 
-class _Offload(Operators):
+class _Offload(DispatchMode):
     """Runs large matmuls and convolutions on the GPU, and returns the results with the strides of CPU results."""
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:

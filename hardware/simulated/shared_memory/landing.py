@@ -16,13 +16,14 @@ import torch
 
 from hardware.simulated.engine.engine import Engine
 from hardware.simulated.shared_memory.shared_models import SharedModels
-from hardware.simulated.torch_backend.operators import LIKE, NEW, Operators, effects
+from hardware.simulated.torch_backend.operators import LIKE, NEW, effects
+from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import _disable_current_modes, tree_leaves
 
 _CAST = torch.ops.aten._to_copy.default
 
 
-class Landing(Operators):
+class Landing(DispatchMode):
     """Charges a rank for the cache lines of shared models, and applies an update when its compute time is over.
 
     Args:

@@ -1,11 +1,11 @@
-"""A base class for modes that see the torch operators of a thread, and groups of operators by what they do."""
+"""Groups torch's operators by what they do."""
 
 from functools import cache
 from typing import Any
 
 import torch
 
-from harness.environment.torch_private import TorchDispatchMode, is_traceable_wrapper_subclass_type
+from harness.environment.torch_private import is_traceable_wrapper_subclass_type
 
 # operators that use only the shape of their first argument
 LIKE = ("empty_like", "full_like", "ones_like", "rand_like", "randn_like", "zeros_like")
@@ -43,11 +43,3 @@ def effects(operator: Any) -> tuple[frozenset[int | str], frozenset[int | str]]:
 def wraps_others(kind: type) -> bool:
     """Return whether tensors of this kind, such as DTensor, wrap other tensors and compute with these."""
     return is_traceable_wrapper_subclass_type(kind)
-
-
-class Operators(TorchDispatchMode):
-    """A context in which the thread's operators go to `__torch_dispatch__`, those of backward passes included."""
-
-    @classmethod
-    def _should_skip_dynamo(cls) -> bool:
-        return False  # these are never compiled; torch's default answer would load its compiler, which takes a second

@@ -6,7 +6,7 @@ from typing import Any
 import torch
 from torch import nn
 
-from harness.environment.torch_private import TorchDispatchMode
+from harness.environment.dispatch_mode import DispatchMode
 from harness.inspection.eager import eager
 from harness.inspection.gradients import backward_without_memory
 from harness.problems.base import Problem
@@ -14,7 +14,7 @@ from harness.problems.on_meta import on_meta
 from harness.problems.stand_ins import sharing_activations, with_one_layer
 
 
-class _Seen(TorchDispatchMode):
+class _Seen(DispatchMode):
     """A dispatch mode that does nothing, entered once as a warm-up.
 
     The first use of a mode takes milliseconds, which would otherwise count in an algorithm's first step.
@@ -22,10 +22,6 @@ class _Seen(TorchDispatchMode):
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         return func(*args, **(kwargs or {}))
-
-    @classmethod
-    def _should_skip_dynamo(cls) -> bool:
-        return False  # this mode is never compiled, and the default would import dynamo, which takes a second
 
 
 def load_data(problem: Problem, batch: torch.Tensor) -> None:

@@ -11,7 +11,8 @@ from typing import Any, NamedTuple, Protocol
 import torch
 from torch import Tensor, nn
 
-from harness.environment.torch_private import TorchDispatchMode, _BatchNorm, tree_leaves
+from harness.environment.dispatch_mode import DispatchMode
+from harness.environment.torch_private import _BatchNorm, tree_leaves
 from harness.inspection.gradients import COMPARED, backward_without_memory
 from harness.inspection.losses.reductions import Reduction, Reductions
 from harness.inspection.losses.sites import Site
@@ -38,7 +39,7 @@ class Inspected(Protocol):
     loss: Callable[[nn.Module, Any], Tensor]
 
 
-class _WithoutNoise(TorchDispatchMode):
+class _WithoutNoise(DispatchMode):
     """Gives all elements of a random tensor one value, which is the same in every pass. Dropout drops nothing.
 
     Args:
@@ -52,10 +53,6 @@ class _WithoutNoise(TorchDispatchMode):
         super().__init__()
         self._level = level
         self._draws = 0
-
-    @classmethod
-    def _should_skip_dynamo(cls) -> bool:
-        return False  # the default would import dynamo, which takes a second
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         result = func(*args, **(kwargs or {}))

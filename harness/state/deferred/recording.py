@@ -17,9 +17,9 @@ import torch
 from torch import Tensor
 from torch.nn.parameter import is_lazy
 from torch.overrides import TorchFunctionMode
-from typing_extensions import override
 
-from harness.environment.torch_private import TorchDispatchMode, _disable_current_modes, tree_leaves, tree_map_only
+from harness.environment.dispatch_mode import DispatchMode
+from harness.environment.torch_private import _disable_current_modes, tree_leaves, tree_map_only
 from harness.state.deferred.draws import can_skip, draw_part_, skip_
 from harness.state.deferred.mapped import MappedFiles
 from harness.state.deferred.memory import Call, Fill, Memory, Recent, View, copy_part_, generator_in
@@ -40,7 +40,7 @@ class NotRecorded(Exception):
     """Something that no dispatch mode sees, such as another thread, has written to a hollow tensor."""
 
 
-class Recording(TorchDispatchMode):
+class Recording(DispatchMode):
     """Records the writes to the hollow tensors of one constructor.
 
     Args:
@@ -94,11 +94,6 @@ class Recording(TorchDispatchMode):
         """Materialize all hollow tensors that are still in use."""
         for storage in [*self._memories]:
             self._settle(storage)
-
-    @classmethod
-    @override
-    def _should_skip_dynamo(cls) -> bool:
-        return False  # the default would import dynamo, which takes a second
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if any(each.__torch_dispatch__ is not Tensor.__torch_dispatch__ for each in types):

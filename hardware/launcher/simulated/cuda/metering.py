@@ -17,7 +17,8 @@ from hardware.simulated.costs.compute import Roofline
 from hardware.simulated.costs.gpu.fusion import is_fusible
 from hardware.simulated.costs.gpu.meter import GpuMeter
 from hardware.simulated.devices.gpu import Gpu
-from hardware.simulated.torch_backend.operators import Operators, wraps_others
+from hardware.simulated.torch_backend.operators import wraps_others
+from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import HigherOrderOperator
 
 _aten = torch.ops.aten
@@ -43,7 +44,7 @@ class Use(Protocol):
     value: bool
 
 
-class Costs(Operators):
+class Costs(DispatchMode):
     """Charges every operator to the GPU, to its host, or to the link between them.
 
     Until a rank uses a GPU, tensors of the CPU are timed as if they were on the accelerator, for CPU-only scripts.

@@ -10,7 +10,8 @@ from hardware.launcher.simulated.fake import routing, values
 from hardware.launcher.simulated.fake.reads import Reads
 from hardware.launcher.simulated.fake.shapes import Effect, Given, Shape, describe, effect_of
 from hardware.launcher.simulated.fake.values import STAND_IN, TRUE, UNWRITTEN
-from hardware.simulated.torch_backend.operators import LIKE, NEW, Operators, effects
+from hardware.simulated.torch_backend.operators import LIKE, NEW, effects
+from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import tree_leaves
 
 _aten = torch.ops.aten
@@ -22,7 +23,7 @@ _FILLS = {"zeros": 0, "zeros_like": 0, "new_zeros": 0, "ones": 1, "ones_like": 1
 _SHAPED = {getattr(_aten, name) for name in (*LIKE, *NEW)}  # these read no values
 
 
-class SkipsLargeOperators(Operators):
+class SkipsLargeOperators(DispatchMode):
     """The mode of a rank under `--fake`. It lies below the mode that charges operators, which sees no difference.
 
     Args:

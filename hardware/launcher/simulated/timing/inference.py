@@ -11,14 +11,14 @@ from typing import Any
 import torch
 
 from hardware.launcher.simulated.ranks.engine import in_main_thread
-from hardware.simulated.torch_backend.operators import Operators
+from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.torch_private import require
 
 _COMPOSITE = torch.DispatchKey.CompositeImplicitAutograd
 _OWN_KERNELS = torch.DispatchKey.CPU, torch.DispatchKey.CUDA, torch.DispatchKey.CompositeExplicitAutograd
 
 
-class Decomposes(Operators):
+class Decomposes(DispatchMode):
     """A mode that passes the parts of composite operators to the modes below it."""
 
     supports_higher_order_operators = True

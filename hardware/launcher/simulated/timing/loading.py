@@ -17,8 +17,8 @@ from weakref import WeakKeyDictionary
 
 from hardware.launcher.simulated.ranks.engine import RankEngine, in_main_thread
 from hardware.launcher.simulated.timing.notes import note
-from hardware.simulated.torch_backend.operators import Operators
 from harness.environment import torch_private
+from harness.environment.dispatch_mode import DispatchMode
 
 _SAMPLED = range(1, 5)  # the batches of each loop over which work outside operators is measured; the first is cold
 _DISPATCH_S = 2e-5  # what a mode takes for an operator before and after it is called, at most
@@ -55,7 +55,7 @@ class WorkerClock:
 worker_clock: WorkerClock | None = None  # in the process of a worker
 
 
-class _Stopwatch(Operators):
+class _Stopwatch(DispatchMode):
     """Measures the processor time of a block, without that of its operators."""
 
     def __init__(self) -> None:

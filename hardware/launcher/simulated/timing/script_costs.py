@@ -10,7 +10,7 @@ from hardware.launcher.simulated.timing import inference, notes
 from hardware.launcher.simulated.timing.loading import Loading
 from hardware.launcher.simulated.timing.profiler import Profiler
 from hardware.simulated.costs.compute import Compute
-from hardware.simulated.torch_backend.operators import Operators
+from harness.environment.dispatch_mode import DispatchMode
 from harness.errors import UserError
 
 
@@ -35,7 +35,7 @@ class ScriptCosts:
         """Charge what the script does in this block."""
         flex.install()
         self._loading.install()
-        if isinstance(self._meter, Operators):  # else time is measured on this machine, as torch's profiler does
+        if isinstance(self._meter, DispatchMode):  # else time is measured on this machine, as torch's profiler does
             Profiler(self._device, self._meter).install()
             inference.install()
         if self._gpus is not None:

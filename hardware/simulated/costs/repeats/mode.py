@@ -17,7 +17,8 @@ from hardware.simulated.costs.compute import Compute, Roofline
 from hardware.simulated.costs.metering import DETACH, Meter, Price
 from hardware.simulated.costs.repeats.native import UNNUMBERED, Native, native
 from hardware.simulated.costs.synchronization import may_wait
-from hardware.simulated.torch_backend.operators import ALIAS, Operators
+from hardware.simulated.torch_backend.operators import ALIAS
+from harness.environment.dispatch_mode import DispatchMode
 
 KEPT_PRICES = 100_000  # for each kind of device; when there are more, all are forgotten
 
@@ -49,7 +50,7 @@ def _prices_by_signature(compute: Compute) -> bool:
     return type(compute) is Roofline and not compute.fused
 
 
-class _Repeating(Operators):
+class _Repeating(DispatchMode):
     """Charges the calls that the library reports by their numbers, and passes all others to the meter.
 
     Args:
