@@ -25,16 +25,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
-from algorithms.earlier import EarlierHooks
 from harness.core.contract.preflight import Axis, Preflight
 from harness.errors import UserError
-from harness.rules import Count, Positive, shared_settings
+from harness.rules import Component, Count, Positive, shared_settings
 from twinclock_imports.users_modules import is_ours
 
 if TYPE_CHECKING:
     from algorithms.parts.optimizers.built_in import Optimizer
     from algorithms.parts.optimizers.schedules import Schedule
     from algorithms.parts.replica.inner import Inner
+    from harness.core.contract.memory_use import MemoryUse, Saving
     from harness.core.worker import Worker
     from harness.problems.base import Problem
     from harness.sampling.splits import Split
@@ -79,7 +79,7 @@ class KnownSettings:
 
 
 @dataclass(frozen=True)
-class Algorithm(EarlierHooks, ABC):
+class Algorithm(Component, ABC):
     """A parallel or distributed training algorithm.
 
     Args:
@@ -129,6 +129,11 @@ class Algorithm(EarlierHooks, ABC):
         return shared_settings(self, KnownSettings)
 
     @property
+    def least_batch(self) -> int:
+        """The smallest `batch_size` that the other settings allow: a sample for each micro-batch."""
+        return self.known_settings.micro_batches
+
+    @property
     def loses_writes_to(self) -> tuple[Kind, ...]:
         """The kinds of parameters that a forward pass must not modify, since their other copies would not change."""
         if self.splits_model:
@@ -151,7 +156,8 @@ class Algorithm(EarlierHooks, ABC):
         from algorithms.parts.split_models.retrial import as_after_run  # noqa: PLC0415 - few runs need it
 
         try:
-            if (later := as_after_run(problem, buffers, counters)) is not None:
+            later = as_after_run(problem, buffers, counters)
+            if later is not None:
                 self.preflight(later, num_workers, epochs)
         except UserError as error:
             raise UserError(f"the model has changed since its trial pass, and now {error}") from error
@@ -191,3 +197,13 @@ class Algorithm(EarlierHooks, ABC):
     def releases_gil(self, problem: Problem) -> bool:
         """Return whether the inner loop is a native kernel, so that threads can be workers."""
         return False
+
+    def suggest_steadier_settings(self) -> list[str]:
+        """Return overrides that may keep the loss from rising, the most promising first."""
+        return [f"algorithm.learning_rate={self.learning_rate / 4:.3g}"]
+
+    def suggest_savings(self, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
+        """Return settings that save memory: first the algorithm's own, then the ones that most algorithms have."""
+        from algorithms.parts.advice.memory import savings_of  # noqa: PLC0415 - few runs need it
+
+        return savings_of(self, problem, num_workers, use)

@@ -29,11 +29,11 @@ from typing_extensions import override
 from algorithms.base import Baseline, Preflight, Takes
 from algorithms.flat import flat_parameters
 from algorithms.parts.optimizers.built_in import Optimizer
+from algorithms.parts.replica.buffers import SentBuffers
 from algorithms.parts.search.server import WEIGHTS, SearchServer
 from algorithms.parts.search.space import Range
 from algorithms.parts.search.strategies import ROUNDING, Asha, Jobs, Rungs
 from algorithms.parts.search.trainer import Trainer
-from algorithms.parts.servers.buffers import SentBuffers
 from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.core.worker import Worker
 from harness.environment.sizes import MODELS
@@ -165,6 +165,13 @@ class HyperparameterSearch(GradientAlgorithm):
         buffers = SentBuffers(model)
         server = SearchServer(worker, jobs, buffers.attach(weights), partial(buffers.load, dtype=weights.dtype))
         server.run(partial(self.settings, worker.seed))
+
+    @override
+    def suggest_steadier_settings(self) -> list[str]:
+        searched = self.space.get("learning_rate")
+        if not searched:
+            return super().suggest_steadier_settings()
+        return [f"smaller learning rates in algorithm.space.learning_rate='{searched}'"]
 
     def jobs(self, budget: int, num_samples: int) -> Jobs:
         """Return the jobs of a search.

@@ -19,6 +19,7 @@ from math import inf
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
+from harness.deprecated.subclasses import adapt_subclass
 from harness.errors import require
 
 
@@ -69,6 +70,10 @@ UpToOne = Annotated[float, Within(0, 1)]
 
 class Component:
     """Base of dataclasses whose fields are settings with rules. Subclasses with a `__post_init__` call this one."""
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        adapt_subclass(cls)
 
     def __post_init__(self) -> None:
         for name, hint in ruled(type(self)):  # type: ignore[arg-type]  # classes are hashable

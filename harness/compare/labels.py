@@ -14,33 +14,6 @@ COLUMNS = {  # maps a table column to the config groups whose settings it shows
 SCHEDULE = ("checkpoint.every_epochs", "checkpoint.every_s", "faults.times_s", "faults.mtbf_s")
 SHORT = 24  # the most characters of a label that a figure shows in full
 HOST = ("cpu", "cores_usable")  # keys of the manifest that distinguish real machines
-# Settings that runs of earlier versions lack, with their defaults: by section of conf/config.yaml, and by class.
-ADDED: dict[str, dict[str, Any]] = {
-    "budget": {"seconds": None, "steps": None, "tokens": None, "until_target": False},
-    "target": {"metric": LOSS, "value": None, "mode": "auto", "resolution": 0.02},
-}
-_INNER = {"inner": {"_target_": "algorithms.parts.replica.inner.SingleWorker"}}
-_CONSTANT = {"_target_": "algorithms.parts.optimizers.schedules.Constant", "warmup_epochs": 0.0, "warmup_start": 0.1}
-_FLOAT8: dict[str, Any] = {"float8": False, "float8_skip": []}
-_EXPERTS = {"expert_dispatch": "per_token", "expert_skew": 1.0}
-_IN_A_MESH = {"context_attention": "ring", "float8_cache": False} | _EXPERTS | _FLOAT8
-ADDED_TO_ALGORITHM: dict[str, dict[str, Any]] = {
-    "algorithms.ddp.DDP": _FLOAT8,
-    "algorithms.fsdp.FSDP": _FLOAT8,
-    "algorithms.inner.InnerFSDP": _FLOAT8,
-    "algorithms.inner.InnerParallel3D": _IN_A_MESH,
-    "algorithms.ad_psgd.ADPSGD": {"schedule": _CONSTANT},
-    "algorithms.elastic_averaging.ElasticAveraging": _INNER,
-    "algorithms.gossip.Gossip": _INNER,
-    "algorithms.local_sgd.LocalSGD": _INNER | {"evaluate": "mean"},
-    "algorithms.parallel_3d.Parallel3D": {"attention_kernel": None} | _IN_A_MESH,
-    "algorithms.parameter_server.ParameterServer": _INNER | {"schedule": _CONSTANT},
-    "algorithms.parts.optimizers.torch_optimizers.TorchOptimizer": {"per_tensor": False},
-    "algorithms.parts.split_models.mesh.Mesh": {"context": 1, "expert": 1},
-}
-ADDED_TO_HARDWARE: dict[str, Any] = {"hardware.tf32": None, "loader.seed_by": "position"}
-ADDED_TO_REAL = {"hardware.cudnn_benchmark": False, "loader.num_workers": 0, "loader.prefetch_factor": 2}
-ADDED_TO_REAL |= {"loader.pin_memory": True}
 UNSET = ""  # the value of a setting that labels do not show
 
 
@@ -48,10 +21,10 @@ def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
     """Return the settings that a column shows, by dotted name. The number of workers has a column of its own.
 
     >>> settings({"kind": "simulated", "config": {"hardware": {"num_workers": 2, "network": {"ports": 4}}}}, "hardware")
-    {'hardware.network.ports': 4, 'hardware.tf32': None, 'loader.seed_by': 'position'}
+    {'hardware.network.ports': 4}
     """
     config = manifest["config"]
-    groups = (group for group in COLUMNS[column] if group not in ADDED)
+    groups = (group for group in COLUMNS[column] if group not in ("budget", "target"))
     found = {name: value for group in groups for name, value in _dotted(group, config.get(group))}
     if column == "problem":
         found.pop("problem.target_loss", None)  # this setting is only the default of the target
@@ -64,9 +37,9 @@ def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
             costs = (pair for group in ("checkpoint", "faults") for pair in _dotted(group, config.get(group)))
             found |= {name: value for name, value in costs if name not in SCHEDULE}
     if column == "hardware":
-        given = found | dict(_dotted("loader", config.get("loader")))
-        usual = ADDED_TO_HARDWARE | (ADDED_TO_REAL if manifest["kind"] == "real" else {})
-        found |= {name: given.get(name, default) for name, default in usual.items()}
+        loader = config.get("loader") or {}
+        used = [key for key in loader if manifest["kind"] == "real" or key == "seed_by"]  # a simulation has no loaders
+        found |= {f"loader.{key}": loader[key] for key in used}
     if column == "hardware" and "calibration" in manifest:  # its id stands for the dozens of settings that it gives
         measured = manifest["calibration"]["settings"]
         found = {name: value for name, value in found.items() if name.rpartition(".")[0] not in measured}
@@ -78,26 +51,6 @@ def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
     return found
 
 
-def completed(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Add defaults to a configuration for the settings that its version of Twinclock did not have."""
-    return {**config, **{group: usual | config.get(group, {}) for group, usual in ADDED.items()}}
-
-
-def with_added_settings(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Add to a configuration the algorithm settings that its version, or its copied YAML file, lacked.
-
-    >>> with_added_settings({"algorithm": {"_target_": "algorithms.local_sgd.LocalSGD"}})["algorithm"]["evaluate"]
-    'mean'
-    """
-    return {**config, "algorithm": _with_added(config["algorithm"])} if "algorithm" in config else {**config}
-
-
-def _with_added(node: Any) -> Any:
-    if not isinstance(node, Mapping):
-        return node
-    return ADDED_TO_ALGORITHM.get(str(node.get("_target_")), {}) | {key: _with_added(node[key]) for key in node}
-
-
 def goal(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return a run's target in a canonical form, independent of which settings specified it.
 
@@ -106,8 +59,8 @@ def goal(config: Mapping[str, Any]) -> dict[str, Any]:
     >>> goal({"target": {"loss": 0.4, "metric": "eval/accuracy", "value": 0.9}})
     {'target.loss': '', 'target': 'eval/accuracy>=0.9'}
     """
-    given = completed(config)["target"]
-    target = Target(given.get("loss"), given["metric"], given["value"], given["mode"])
+    given = config.get("target", {})
+    target = Target(given.get("loss"), given.get("metric", LOSS), given.get("value"), given.get("mode", "auto"))
     if target.level is None or (target.metric == LOSS and not target.rises):
         return {"target.loss": target.level, "target": UNSET}
     return {"target.loss": UNSET, "target": f"{target.metric}{'>=' if target.rises else '<='}{target.level}"}
@@ -115,13 +68,10 @@ def goal(config: Mapping[str, Any]) -> dict[str, Any]:
 
 def extent(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return how long a run trains and how often it is evaluated. Limits that are off, and defaults, are `UNSET`."""
-    whole = completed(config)
-    found = {("budget", key): value for key, value in whole["budget"].items()}
-    found["target", "resolution"] = whole["target"]["resolution"]
-    return {
-        f"{group}.{key}": UNSET if (key, value) in [*ADDED[group].items(), ("epochs", None)] else value
-        for (group, key), value in found.items()
-    }
+    budget = config.get("budget", {})
+    found = {f"budget.{key}": UNSET if value is None or value is False else value for key, value in budget.items()}
+    resolution = config.get("target", {}).get("resolution", Target.resolution)
+    return found | {"target.resolution": UNSET if resolution == Target.resolution else resolution}
 
 
 def depends_on_length(config: Mapping[str, Any]) -> bool:

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from harness.compare.cells import Cell, Twins, unlike
-from harness.compare.labels import completed, schedule
+from harness.compare.labels import schedule
 from harness.compare.runs import Run
 from harness.records.canonical import differences
 
@@ -67,7 +67,7 @@ def _reason(cell: Cell, simulated: Sequence[Cell]) -> str:
 
 
 def _settings(cell: Cell) -> Mapping[str, Any]:
-    config = completed(cell.runs[0].manifest["config"])
+    config = cell.runs[0].manifest["config"]
     return (
         {"num_workers": cell.num_workers} | {key: config[key] for key in COMPARED if key in config} | schedule(config)
     )

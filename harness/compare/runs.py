@@ -15,8 +15,9 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from harness.compare.labels import COLUMNS, differing, in_brackets, labelled, settings, with_added_settings
+from harness.compare.labels import COLUMNS, differing, in_brackets, labelled, settings
 from harness.errors import UserError
+from harness.records.canonical import normalize_manifest
 from harness.records.record import Record
 from harness.target import Target, in_order
 from harness.terminal.commands import typed
@@ -249,8 +250,7 @@ def read_run(directory: Path) -> Run | Skipped:
     reason = _refusal(run)
     if reason:
         return Skipped(directory, reason)
-    config = run.manifest["config"]  # a baseline has its budget, target and so on in the section `settings`
-    return replace(run, manifest={**run.manifest, "config": with_added_settings(config.get("settings", {}) | config)})
+    return replace(run, manifest=normalize_manifest(run.manifest))
 
 
 def _refusal(run: Run) -> str:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from decimal import ROUND_CEILING, Context
 
 from harness.compare.baselines import is_its_own_measure
-from harness.compare.labels import completed, depends_on_length, training
+from harness.compare.labels import depends_on_length, training
 from harness.compare.ranking import EPOCH, TARGET, Line
 from harness.compare.repeating import command
 from harness.compare.runs import Run
@@ -81,7 +81,7 @@ def _training(run: Run) -> tuple:
 
 def _can_end_early(run: Run) -> bool:
     """Return False for the runs that are known to refuse an open budget (harness/runner/budget_check.py)."""
-    config = completed(run.manifest["config"])
+    config = run.manifest["config"]
     return EPOCH not in run.summary or not (
         depends_on_length(config)
         or is_its_own_measure(run)

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from harness.deprecated.old_names import current_name
+from harness.deprecated.manifests import current_name, upgrade
 
 
 def plain(value: Any) -> Any:
@@ -41,6 +41,17 @@ def to_json(value: Any, indent: int | None = None) -> str:
     return json.dumps(plain(value), indent=indent, ensure_ascii=False, allow_nan=False)
 
 
+def normalize_manifest(manifest: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a stored manifest in the form in which runs are compared: with all of today's settings."""
+    config = manifest["config"]  # a baseline has its budget, target and so on in the section `settings`
+    return upgrade({**manifest, "config": config.get("settings", {}) | config})
+
+
+def is_same_class(first: str, second: str) -> bool:
+    """Return whether two `_target_`s name one class, which may have moved. Nothing is imported."""
+    return current_name(first) == current_name(second)
+
+
 def first_difference(then: Mapping[str, Any], now: Mapping[str, Any]) -> str:
     """Return the first setting in which two plain configurations differ; "" if there is none.
 
@@ -61,7 +72,7 @@ def differences(then: Mapping[str, Any], now: Mapping[str, Any], path: str = "")
         new = now.get(key)
         if isinstance(old, Mapping) and isinstance(new, Mapping):
             yield from differences(old, new, f"{path}{key}.")
-        elif old != new and (key != "_target_" or (old and new and current_name(old) != current_name(new))):
+        elif old != new and (key != "_target_" or (old and new and not is_same_class(old, new))):
             yield f"{path}{key}", old, new
 
 

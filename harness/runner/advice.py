@@ -11,7 +11,6 @@ from decimal import ROUND_CEILING, Context
 from statistics import correlation, linear_regression
 
 from algorithms.base import Algorithm
-from algorithms.parts.advice.loss import smallest_batch, steadier
 from harness.records.metrics import Row, Summary
 from harness.target import LOSS, Target
 
@@ -59,7 +58,7 @@ def advice(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_wo
         return ""
     needed = epochs_to(half, target_loss)
     if needed is None:
-        ways = ", or ".join(steadier(algorithm))
+        ways = ", or ".join(algorithm.suggest_steadier_settings())
         return f"train/loss did not fall steadily in the second half of the run: try {ways}"
     batch = rows[-2]["progress/sample"] / rows[-2]["progress/update"]  # the last update may have fewer samples
     updates = f"{rows[-1]['progress/update']:,} updates of {batch:.0f} samples"
@@ -138,7 +137,7 @@ def batch_size_for(times: float, batch: float, algorithm: Algorithm, num_workers
     batches = min(batch / own, num_workers) if own else 1.0  # the number of batches that one update averages
     size = math.floor(own / min(times, batches))
     enough = times <= batches or times == math.inf
-    return size if enough and smallest_batch(algorithm) <= size < own and algorithm.takes != "own" else None
+    return size if enough and algorithm.least_batch <= size < own and algorithm.takes != "own" else None
 
 
 def rounded_up(epochs: float) -> str:

@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 from algorithms.base import Algorithm
-from algorithms.earlier import ask
 from algorithms.parts.optimizers.built_in import Adam
 from hardware.real.world.world import TORCHRUN, find_world
 from harness.core.contract.interleaving import FILE, read
@@ -108,7 +107,7 @@ def _fits(setup: Setup, problem: Problem) -> bool:
     """Return whether the algorithm can train a problem here, perhaps with other settings."""
     for num_workers in (setup.num_workers, 1):
         try:
-            ask(setup.algorithm, problem, num_workers, setup.settings.budget.epochs or 1.0)
+            setup.algorithm.preflight(problem, num_workers, setup.settings.budget.epochs or 1.0)
             break
         except UserError as error:
             if error.field.startswith(("algorithm.", "hardware.")) and not isinstance(error, Unfit):

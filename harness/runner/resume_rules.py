@@ -9,9 +9,8 @@ from typing import Any
 
 from algorithms.parts.compression.compressor import Uncompressed
 from harness.core.checkpoints.folder import Checkpoint, CheckpointFolder
-from harness.deprecated.old_names import current_name
 from harness.errors import UserError, require
-from harness.records.canonical import differences, plain
+from harness.records.canonical import differences, is_same_class, plain
 from harness.records.manifest import RunInfo
 from harness.runner.setup import Setup
 from harness.runner.stored_settings import KEPT, LAYOUT, Typed, has_other_rate
@@ -248,7 +247,7 @@ def _has(config: Any, key: str) -> bool:
 def _is_off(value: Any) -> bool:
     """Return whether a setting is turned off, so that it equals an algorithm without that setting."""
     if value and isinstance(value, Mapping):
-        return current_name(value.get("_target_", "")) == f"{Uncompressed.__module__}.{Uncompressed.__name__}"
+        return is_same_class(value.get("_target_", ""), f"{Uncompressed.__module__}.{Uncompressed.__name__}")
     return not value
 
 

@@ -11,7 +11,6 @@ from typing import Any, cast
 from omegaconf import DictConfig, OmegaConf
 
 from algorithms.base import Algorithm, Preflight
-from algorithms.earlier import ask
 from algorithms.parts.step.gradient import GradientAlgorithm
 from hardware.base import Hardware
 from harness.calibration.parts import STEPS, find_needed_parts
@@ -106,9 +105,9 @@ class Setup:
         Raises:
             UserError: if the algorithm refuses the problem, the number of workers or the budget.
         """
-        answer = ask(self.algorithm, self.problem, self.num_workers, epochs := self._epochs(Preflight()))
+        answer = self.algorithm.preflight(self.problem, self.num_workers, epochs := self._epochs(Preflight()))
         if self._epochs(answer) != epochs:  # the answer has fewer batches per step than workers
-            answer = ask(self.algorithm, self.problem, self.num_workers, self._epochs(answer))
+            answer = self.algorithm.preflight(self.problem, self.num_workers, self._epochs(answer))
         autocast = self.algorithm.autocast if isinstance(self.algorithm, GradientAlgorithm) else None
         return answer if autocast is None else replace(answer, compute_dtype=autocast)
 
@@ -209,11 +208,8 @@ class Setup:
         program = Program(
             *parts, self.settings.seed, budget, milestones, replay, self.preflight, loader=self.settings.loader
         )
-        # The import is late, or real workers would import every algorithm that the advice knows.
         if self.problem.is_fake:
-            from algorithms.parts.advice.memory import savings  # noqa: PLC0415 - and that takes a second
-
-            return replace(program, savings=partial(savings, self.algorithm, self.problem), most_samples=most)
+            return replace(program, savings=partial(self.algorithm.suggest_savings, self.problem), most_samples=most)
         program = replace(program, evaluates_on_workers=self.evaluates_on_workers)
         if self.timed_as is not None:
             program = replace(program, timed_as=self.large().program())

@@ -6,7 +6,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from algorithms.parts.advice.loss import steadier
 from hardware.base import Execution
 from hardware.real.signals import deferred
 from harness.core.checkpoints.folder import CheckpointFolder
@@ -225,4 +224,5 @@ def _fruitless(setup: Setup, summary: Summary) -> Diverged | None:
     trials = summary.get("search/trials", 0)
     if not trials or trials > summary["search/diverged"]:
         return None
-    return Diverged(f"all {trials} trials of the search diverged: try {', or '.join(steadier(setup.algorithm))}")
+    ways = ", or ".join(setup.algorithm.suggest_steadier_settings())
+    return Diverged(f"all {trials} trials of the search diverged: try {ways}")

@@ -3,7 +3,6 @@
 import math
 from collections.abc import Sequence
 
-from algorithms.parts.advice.loss import steadier
 from harness.core.contract.measures import UNEQUAL
 from harness.records.metrics import Row, Summary
 from harness.runner.setup import Setup
@@ -35,7 +34,7 @@ def _describe_drift(summary: Summary) -> str:
 
 def _describe_result(setup: Setup, summary: Summary, rows: Sequence[Row], budget_samples: int | None) -> str:
     if rose := _rise(rows) or _touch(summary, rows):
-        return f"{rose}: try {', or '.join(steadier(setup.algorithm))}"
+        return f"{rose}: try {', or '.join(setup.algorithm.suggest_steadier_settings())}"
     found = "" if budget_samples is None else _solitude(setup, summary) or _miscount(setup, summary, budget_samples)
     return found or repeats(setup, summary)
 

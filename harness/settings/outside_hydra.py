@@ -12,9 +12,8 @@ from hydra.core.utils import setup_globals
 from hydra.types import RunMode
 from omegaconf import DictConfig, OmegaConf, open_dict, read_write
 
-from harness.deprecated.old_names import current_name
 from harness.errors import UserError
-from harness.records.canonical import differences
+from harness.records.canonical import differences, is_same_class
 from harness.settings import composing  # noqa: F401 - prepares Hydra for the caller's `hydra.compose`
 from harness.settings.arguments import is_override
 from harness.settings.folders import CONF
@@ -76,8 +75,8 @@ def _nearest_option(node: DictConfig, group: str) -> str:
     files = sorted(option_files(Invocation.current().sources, group))
     options = {file.stem: _plain(with_parts(file, group)) for file in files}
     given = _plain(node)
-    target = current_name(str(given.get("_target_")))
-    if kin := [name for name, option in options.items() if option.get("_target_") == target]:
+    target = str(given.get("_target_"))
+    if kin := [name for name, option in options.items() if is_same_class(option.get("_target_", ""), target)]:
         return min(kin, key=lambda name: len([*differences(options[name], given)]))
     fix = "use twinclock.run(..., config_dir=FOLDER)"
     raise UserError(f"{group}._target_={given.get('_target_')} is not that of an option in conf/: {fix}")

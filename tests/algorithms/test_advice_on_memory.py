@@ -3,7 +3,6 @@
 import pytest
 from composed import setup
 
-from algorithms.parts.advice.memory import savings
 from harness.core.contract.memory_use import GIB, MemoryUse, Saving
 
 TOO_MUCH = MemoryUse(peak_bytes=100, kept_bytes=20, limit_bytes=60)
@@ -28,7 +27,7 @@ def test_advised_settings_are_valid_overrides(case):
     composed = setup(*chosen)
     typed = set()
     for use in (TOO_MUCH, STAYS):
-        found = savings(composed.algorithm, composed.problem, composed.num_workers, use)
+        found = composed.algorithm.suggest_savings(composed.problem, composed.num_workers, use)
         assert found and all(0 <= each.least_bytes <= each.most_bytes <= use.peak_bytes for each in found)
         typed |= {each.typed for each in found}
     for each in sorted(typed):
@@ -37,13 +36,13 @@ def test_advised_settings_are_valid_overrides(case):
 
 def test_settings_already_in_use_are_not_advised():
     composed = setup("algorithm=fsdp", *FAKE, "algorithm.checkpointing=true", "hardware.num_workers=8")
-    ways = savings(composed.algorithm, composed.problem, 8, TOO_MUCH)
+    ways = composed.algorithm.suggest_savings(composed.problem, 8, TOO_MUCH)
     assert not any(word in way.typed for way in ways for word in ("checkpointing", "reshard", "shard_size"))
 
 
 def test_settings_that_save_nothing_are_not_advised():
     composed = setup(*MESH, *FAKE, "algorithm.batch_size=4", "algorithm/pipeline_schedule=gpipe")
-    ways = savings(composed.algorithm, composed.problem, 4, TOO_MUCH)
+    ways = composed.algorithm.suggest_savings(composed.problem, 4, TOO_MUCH)
     assert not any(word in way.typed for way in ways for word in ("pipeline_schedule", "batch_size"))
 
 

@@ -1,1 +1,1 @@
-"""Suggests settings for a run whose loss rises, or whose workers have too little memory."""
+"""Suggests settings for a run whose workers have too little memory."""

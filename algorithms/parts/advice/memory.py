@@ -3,17 +3,14 @@
 from dataclasses import replace
 from functools import singledispatch
 from math import ceil
-from typing import Any, cast
 
 import torch
 
 from algorithms.base import Algorithm
-from algorithms.earlier import EarlierHooks, overrides
 from algorithms.fsdp import FSDP
 from algorithms.inner import InnerFSDP, InnerParallel3D
 from algorithms.model_parallel import ModelParallel
 from algorithms.parallel_3d import Parallel3D
-from algorithms.parts.advice.loss import smallest_batch
 from algorithms.parts.context.checks import is_worth_doubling
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.pipeline.micro_batch_counts import fewer_held
@@ -28,19 +25,11 @@ from harness.problems.base import Problem
 from harness.problems.outline import shapes_of
 
 
-def savings(algorithm: Algorithm, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
-    """Return settings that save memory: first the algorithm's own, then the ones that most algorithms have."""
-    if overrides(algorithm, "frees_memory"):
-        return cast(Any, algorithm).frees_memory(problem, num_workers, use)
-    return savings_of(algorithm, problem, num_workers, use)
-
-
 @singledispatch
-def savings_of(algorithm: EarlierHooks, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
+def savings_of(algorithm: Algorithm, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
     """Return the savings that apply to any algorithm: a smaller batch, bfloat16, a stateless optimizer, or FSDP."""
-    assert isinstance(algorithm, Algorithm)
     found = []
-    least = smallest_batch(algorithm)
+    least = algorithm.least_batch
     size = algorithm.batch_size
     if size > least:
         fits = max(least, min(use.samples(size), size - 1))

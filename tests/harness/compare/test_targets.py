@@ -10,10 +10,10 @@ from trained_runs import curve, files, write_baseline, write_sweep, write_traine
 
 import twinclock
 from harness.commands.compare import compare, parser
-from harness.compare.labels import ADDED
 from harness.compare.plots.catalogue import drawn
 from harness.compare.ranking import tables
 from harness.compare.runs import read_runs
+from harness.deprecated.manifests import ADDED
 from harness.errors import UserError
 from harness.records.record import PROBES, Record
 from harness.settings.folders import CONF

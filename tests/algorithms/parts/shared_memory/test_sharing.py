@@ -13,7 +13,6 @@ from oracle import oracle_weights
 from patience import impatient
 from simulated_ranks import KERNELS_ALONE, NUMA_WITH_LOCKS, results
 
-from algorithms.parts.advice.loss import steadier
 from algorithms.parts.shared_memory.precision import PRECISIONS, decode, encode
 from algorithms.parts.shared_memory.replicas import MERGES, SHARING, Merged
 from harness.environment.system import allowed_cpus
@@ -243,7 +242,7 @@ def test_a_regularised_step_matches_the_formula():
 )
 def test_advice_for_diverging_replicas_suggests_another_merge(settings, ways):
     chosen = setup("algorithm=hogwild", "hardware=sim_numa4", *(f"algorithm.{each}" for each in settings))
-    *first, last = steadier(chosen.algorithm)
+    *first, last = chosen.algorithm.suggest_steadier_settings()
     assert first == ways and "algorithm.learning_rate=" in last
 
 
