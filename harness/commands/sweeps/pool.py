@@ -1,20 +1,20 @@
 """Runs many simulated jobs in parallel, for commands that need no folder or log per job."""
 
-import multiprocessing
 from collections.abc import Callable, Sequence
-from concurrent.futures import ProcessPoolExecutor
 from typing import TypeVar
 
 from rich.console import Console
 from rich.progress import track
 
+from harness.environment.process_pool import ProcessPool
 from harness.environment.system import allowed_cpus
 
 Job = TypeVar("Job")
 Result = TypeVar("Result")
+_DIED = "a process of the sweep has died: give it fewer cores, as with `taskset -c 0`, if memory has run out"
 
 
 def in_parallel(function: Callable[[Job], Result], jobs: Sequence[Job]) -> list[Result]:
     """Return a function's result for each job, computed by one new process per core, with a progress bar."""
-    with ProcessPoolExecutor(len(allowed_cpus()), multiprocessing.get_context("spawn")) as pool:
-        return list(track(pool.map(function, jobs), "runs", len(jobs), console=Console(stderr=True)))
+    with ProcessPool(function, cores=sorted(allowed_cpus()), death_message=_DIED) as pool:
+        return list(track(pool.run_in_order(jobs), "runs", len(jobs), console=Console(stderr=True)))
