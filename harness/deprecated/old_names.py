@@ -12,9 +12,10 @@ from types import CodeType, ModuleType
 from typing import Any
 
 from harness.deprecated.moved import MOVED
+from harness.deprecated.subclasses import ADAPTERS, needs_adapter
 from twinclock_imports import ROOT
 from twinclock_imports.shared_names import OurLoader, claimed
-from twinclock_imports.users_modules import has_ours, users_module
+from twinclock_imports.users_modules import has_ours, is_ours, users_module
 
 
 def install() -> None:
@@ -53,7 +54,8 @@ class Table:
 
     def current_attribute(self, module: str, name: str) -> str:
         """Return today's dotted name of a module's attribute."""
-        rows = self.names.get(module := self.current(module), {})
+        module = self.current(module)
+        rows = self.names.get(module, {})
         new = rows[name][1] if name in rows else f"{rows['*'][1]}:{name}" if "*" in rows else ""
         return self.current_attribute(*new.split(":")) if ":" in new and " " not in new else f"{module}.{name}"
 
@@ -76,7 +78,10 @@ class OldNameFinder:
         if name.partition(".")[0] not in self._packages:
             return None
         current = self._table.current(name)
-        if (current == name and name not in self._table.names) or not (new := self._ours(current)):
+        if current == name and name not in self._table.names:
+            return None
+        new = self._ours(current)
+        if new is None:
             return None
         if current == name:
             new.loader = _WithOldNames(name, str(new.origin), self._table.names[name])
@@ -139,10 +144,18 @@ class _WithOldNames(OurLoader):
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
         vars(module)["__getattr__"] = partial(self._old_name, vars(module).get("__getattr__"))
+        members: dict[type, list[OldMember]] = {}
         for name, row in self._rows.items():
             owner, _, attribute = name.partition(".")
-            if attribute:
-                setattr(vars(module)[owner], attribute, _OldAttribute(*row))
+            if name.endswith("()"):
+                _accept_old_calls(module, name.removesuffix("()"), row[1])
+            elif attribute:
+                cls = vars(module)[owner]
+                member = OldMember(cls, *row)
+                setattr(cls, attribute, member)
+                members.setdefault(cls, []).append(member)
+        for cls, own in members.items():
+            _watch_subclasses(cls, own)
 
     def _old_name(self, own_getattr: Any, name: str) -> Any:
         if name in self._rows:
@@ -155,21 +168,92 @@ class _WithOldNames(OurLoader):
         raise AttributeError(f"module {self.name!r} has no attribute {name!r}")
 
 
-class _OldAttribute:
-    """An old method or attribute of a class."""
+class OldMember:
+    """An old method or attribute of a class, which a row leads from `old` to `new`."""
 
-    def __init__(self, old: str, new: str) -> None:
+    def __init__(self, owner: type, old: str, new: str) -> None:
+        self.new = new
         self._old = old
-        self._new = new
+        self._owner = owner
+        self._name = old.rpartition(".")[2]
 
     def __get__(self, instance: Any, owner: type) -> Any:
-        if all(name.isidentifier() for name in self._new.split(".")):
-            if instance is None and "." in self._new:  # the attribute has moved to a member of the instance
-                return self
-            _warn(self._old, self._new)
-            return attrgetter(self._new)(owner if instance is None else instance)
-        found = _successor(self._old, self._new)
-        return found.__get__(instance, owner) if hasattr(found, "__get__") else found
+        if " " in self.new:
+            raise AttributeError(f"{self._old.replace(':', '.')} was removed: {self.new}")
+        if ":" in self.new:
+            found = _successor(self._old, self.new)
+            return found.__get__(instance, owner) if hasattr(found, "__get__") else found
+        if instance is None and "." in self.new:  # the attribute has moved to a member of the instance
+            return self
+        _warn(self._old, self.new)
+        subject = owner if instance is None else instance
+        overrides = self._list_overrides(owner)
+        if overrides and "." not in self.new:  # an override calls `super()`, and must not reach itself by the new name
+            last = max(index for index, each in enumerate(owner.__mro__) if self._is_replaced_in(each, overrides))
+            subject = super(owner.__mro__[last], subject)
+        return attrgetter(self.new)(subject)
+
+    def adopt_override(self, cls: type) -> None:
+        """Let today's code call a subclass's override of this method, or else warn that nothing calls it."""
+        overrides = self._list_overrides(cls)
+        inherited = [each for base in cls.__bases__ for each in self._list_overrides(base)]
+        if not overrides or overrides[0] in inherited or self.new in vars(cls):
+            return
+        if self.new.isidentifier() and hasattr(self._owner, self.new):
+            _warn(self._old, self.new)
+            setattr(cls, self.new, overrides[0])
+        elif not self._has_subclass_adapter(cls):
+            _show_warning(
+                f"{cls.__qualname__}.{self._name} overrides a method that Twinclock no longer calls, so it has no "
+                f"effect on a run unless your own code calls it: see {self.new.replace(':', '.')}",
+                UserWarning,
+            )
+
+    def _list_overrides(self, cls: type) -> list[Any]:
+        """Return the methods and properties by which users' classes hide this member in `cls`, the nearest first."""
+        if self._owner not in cls.__mro__:
+            return []
+        before = cls.__mro__[: cls.__mro__.index(self._owner)]
+        found = [vars(each)[self._name] for each in before if self._name in vars(each) and not is_ours(each.__module__)]
+        return [each for each in found if hasattr(each, "__get__") and not isinstance(each, OldMember)]
+
+    def _is_replaced_in(self, cls: type, overrides: list[Any]) -> bool:
+        return any(vars(cls).get(name) is each for name in (self._name, self.new) for each in overrides)
+
+    def _has_subclass_adapter(self, cls: type) -> bool:
+        return any(self._name in each.members and needs_adapter(cls, each) for each in ADAPTERS)
+
+
+def _watch_subclasses(owner: Any, members: list[OldMember]) -> None:
+    """Show each new subclass of a class to the class's old members."""
+    own_hook = vars(owner).get("__init_subclass__")
+
+    def init_subclass(cls: Any, **options: Any) -> None:
+        hook = own_hook.__get__(None, cls) if own_hook else super(owner, cls).__init_subclass__
+        hook(**options)
+        for member in members:
+            member.adopt_override(cls)
+
+    owner.__init_subclass__ = classmethod(init_subclass)
+
+
+def _accept_old_calls(module: ModuleType, path: str, adapters_path: str) -> None:
+    """Replace a function, a method or the constructor of a class by one that takes its old arguments too."""
+    from harness.deprecated.old_calls import accept_old_calls  # noqa: PLC0415 - it imports inspect, which is slow
+
+    def warn(parameters: str) -> None:
+        _warn(f"{module.__name__}.{path} with these arguments", f"{path}({parameters})")
+
+    *owners, name = path.split(".")
+    owner: Any = reduce(getattr, owners, module)
+    if isinstance(getattr(owner, name), type):
+        owner = getattr(owner, name)
+        name = "__new__" if issubclass(owner, tuple) else "__init__"
+    stored = vars(owner).get(name) or getattr(owner, name)
+    if isinstance(stored, staticmethod | classmethod):
+        setattr(owner, name, type(stored)(accept_old_calls(stored.__func__, adapters_path, warn)))
+    else:
+        setattr(owner, name, accept_old_calls(stored, adapters_path, warn))
 
 
 def _successor(old: str, new: str) -> Any:
@@ -181,14 +265,18 @@ def _successor(old: str, new: str) -> Any:
 
 
 def _warn(old: str, new: str) -> None:
+    _show_warning(f"{old} is deprecated, use {new}".replace(":", "."), DeprecationWarning)
+
+
+def _show_warning(message: str, category: type[Warning]) -> None:
     """Warn at the line that used the old name. Python shows the warning by default if that is in the main script."""
     frame = sys._getframe()
-    while frame.f_back and frame.f_globals.get("__name__", "").startswith((__name__, "importlib", "_frozen_importlib")):
+    while frame.f_back and f"{frame.f_globals.get('__name__')}.".startswith(_PASS_ON):
         frame = frame.f_back
     module = frame.f_globals.get("__name__", "")
     warnings.warn_explicit(
-        f"{old} is deprecated, use {new}".replace(":", "."),
-        DeprecationWarning,
+        message,
+        category,
         frame.f_code.co_filename,
         frame.f_lineno,
         "__main__" if module in _READ_USER_INPUT else module,
@@ -196,6 +284,8 @@ def _warn(old: str, new: str) -> None:
     )
 
 
+# Modules that lie between the use of an old name and its warning.
+_PASS_ON = (__name__, "harness.deprecated.old_calls.", "importlib.", "_frozen_importlib", "abc.")
 # Modules that import names which users type.
 _READ_USER_INPUT = ("runpy", "harness.settings.build", "hydra._internal.utils")
 _TABLE = Table(MOVED)
