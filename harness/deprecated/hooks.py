@@ -14,7 +14,6 @@ from harness.deprecated.subclasses import defines_member
 from harness.problems.base import Problem
 from harness.rules import Component, Natural
 
-CALLS_OVERRIDES = True
 ATTRIBUTES: dict[str, tuple[bool, str, str]] = {  # old attribute: (its value, the new attribute, the new value)
     "has_kernel": (True, "takes", "samples"),
     "visits_rows": (True, "takes", "rows"),
