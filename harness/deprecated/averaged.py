@@ -17,8 +17,6 @@ from harness.deprecated.subclasses import AVERAGED, defines_member, find_bases, 
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 
-CALLS_OVERRIDES = True
-
 
 def adapt_train(cls: type) -> None:
     """Make the built-in `train` that a class inherits run the old loop for it, also when `super()` leads there."""
