@@ -12,7 +12,6 @@ periods that depend on a replica's speed are not implemented.
 """
 
 from dataclasses import dataclass
-from functools import partial
 from itertools import islice
 from typing import ClassVar
 
@@ -20,20 +19,24 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
-from algorithms.base import Preflight
 from algorithms.flat import flat_parameters
 from algorithms.parts.compression.bits import joined
-from algorithms.parts.compression.compressor import Compression, messages
-from algorithms.parts.optimizers.built_in import Optimizer
-from algorithms.parts.optimizers.schedules import Schedule
-from algorithms.parts.replica.outer import OuterAlgorithm
-from algorithms.parts.servers.buffers import SentBuffers
-from algorithms.parts.servers.correspondence import Correspondence
+from algorithms.parts.compression.compressor import messages
 from algorithms.parts.sums import round_into_, widened
-from harness.core.contract.headers import announce
-from harness.core.worker import Worker
-from harness.problems.base import Problem
-from harness.rules import BelowOne, Count, Positive
+from harness.rules import BelowOne
+from twinclock import (
+    Compression,
+    Correspondence,
+    Count,
+    Optimizer,
+    OuterAlgorithm,
+    Positive,
+    Preflight,
+    Problem,
+    Schedule,
+    Worker,
+    announce,
+)
 
 HEADER_BYTES = 16  # two int64: a pseudogradient's number of samples, and whether it is the replica's last
 
@@ -71,32 +74,41 @@ class AsyncDiLoCo(OuterAlgorithm):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         replica = self.replica(worker, problem)
-        server = worker.num_workers
         compressor = messages(self.compression, "async_diloco")
-        buffers = SentBuffers(replica.module)
+        buffers = replica.sent_buffers()
         common = replica.gather(replica.weights.read()).clone()
         sender = compressor.sender(worker.generator)
         worker.state.track(sender=sender)
+
+        def exchange_with_server(weights: torch.Tensor, samples: int, leaves: bool) -> None:
+            """Send x - w, and receive the new x into `common`. Without samples, only tell the server of leaving."""
+            server = worker.num_workers
+            if samples:
+                payload = sender.encode(common - weights)
+            else:
+                payload = common.new_zeros(compressor.num_bytes(common), dtype=torch.uint8)
+            header = torch.tensor([samples, leaves], device=worker.device)
+            # Gloo sends only after the receiver has posted its receive.
+            answer = dist.irecv(common, server) if samples else None
+            message = buffers.attach(joined(header, payload))
+            dist.send(announce(message, samples, leaves), server)
+            if answer is not None:
+                answer.wait()
+
         for _ in worker.state.intervals():
             batches = replica.batches()
             leaves = False
             while not leaves:
-                steps = samples = 0
+                steps = 0
+                samples = 0
                 for batch in islice(batches, self.period):
                     replica.train(batch)
-                    steps = steps + 1
-                    samples = samples + replica.samples(batch)
+                    steps += 1
+                    samples += replica.samples(batch)
                 weights = replica.gather(replica.weights.read())
                 leaves = steps < self.period
                 if replica.is_leader:
-                    nothing = partial(common.new_zeros, compressor.num_bytes(common), dtype=torch.uint8)
-                    payload = sender.encode(common - weights) if samples else nothing()
-                    header = torch.tensor([samples, leaves], device=worker.device)
-                    # Gloo sends only after the receiver has posted its receive.
-                    answer = dist.irecv(common, server) if samples else None
-                    dist.send(announce(buffers.attach(joined(header, payload)), samples, leaves), server)
-                    if answer is not None:
-                        answer.wait()
+                    exchange_with_server(weights, samples, leaves)
                 if samples:
                     replica.weights.write(replica.scatter(common))
 
@@ -112,10 +124,21 @@ class AsyncDiLoCo(OuterAlgorithm):
         size = self.buffer_size or len(leaders)
         compressor = messages(self.compression, "async_diloco")
         done = {"updates": 0}
-        pulled = dict.fromkeys(leaders, 0)
+        pulled = dict.fromkeys(leaders, 0)  # the number of updates in the x that each replica has
         num_bytes = HEADER_BYTES + compressor.num_bytes(common) + buffers.nbytes
         replicas = Correspondence(worker, common.new_empty(num_bytes, dtype=torch.uint8))
         worker.state.track(common=total, momentum=momentum, mean=mean, buffers=buffers, done=done, pulled=pulled)
+
+        def apply_pseudogradient(pseudogradient: torch.Tensor) -> None:
+            total.sub_(pseudogradient, alpha=self.outer_learning_rate / size)  # x <- x - eta d / N
+            mean.add_(pseudogradient, alpha=1 / size)
+            done["updates"] += 1
+            if done["updates"] % size == 0:
+                momentum.mul_(self.outer_momentum).add_(mean)  # u <- beta u + the mean of the last N
+                total.sub_(momentum, alpha=self.outer_learning_rate * self.outer_momentum)
+                mean.zero_()
+            round_into_(common, total)
+
         for _ in worker.state.intervals():
             for _ in leaders:
                 replicas.expect()
@@ -123,16 +146,10 @@ class AsyncDiLoCo(OuterAlgorithm):
                 source, message = replicas.receive()
                 samples, leaves = replicas.read(message[:HEADER_BYTES].view(torch.int64))
                 if samples:
-                    pseudogradient = compressor.decode(buffers.blend(message, 1 / len(leaders))[HEADER_BYTES:], common)
-                    total.sub_(pseudogradient, alpha=self.outer_learning_rate / size)
-                    mean.add_(pseudogradient, alpha=1 / size)
                     worker.measure("async/staleness", done["updates"] - pulled[source])
-                    pulled[source] = done["updates"] = done["updates"] + 1
-                    if done["updates"] % size == 0:
-                        momentum.mul_(self.outer_momentum).add_(mean)
-                        total.sub_(momentum, alpha=self.outer_learning_rate * self.outer_momentum)
-                        mean.zero_()
-                    round_into_(common, total)
+                    message = buffers.blend(message, 1 / len(leaders))
+                    apply_pseudogradient(compressor.decode(message[HEADER_BYTES:], common))
+                    pulled[source] = done["updates"]
                     replicas.send(source, common.clone())
                     buffers.commit()
                     worker.observe(common, int(samples))

@@ -21,15 +21,12 @@ import numpy as np
 import torch
 from typing_extensions import override
 
-from algorithms.base import Preflight
 from algorithms.flat import flat_parameters
+from algorithms.parts.shared_memory.full_gradient import linear_kernel
 from algorithms.parts.shared_memory.kernel_loop import run_kernel
-from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
-from harness.core.worker import Worker
-from harness.errors import UserError, require
 from harness.kernels.coordinate_descent import CURVATURE, DualKernel, PrimalKernel
 from harness.kernels.sparse_linear import SparseLinearKernel
-from harness.problems.base import Problem
+from twinclock import Preflight, Problem, SharedModelAlgorithm, UserError, Worker, require
 
 
 @dataclass(frozen=True)
@@ -48,23 +45,28 @@ class DualCoordinateDescent(SharedModelAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        linear = _linear(problem)
+        linear = linear_kernel(problem)
         start = torch.zeros_like(flat_parameters(problem.build_model(worker.device, worker.seed)))
         replica = self.replica(worker, problem, start)
         dual = worker.memory.shared("dual", torch.zeros_like(linear.labels))
         kernel = DualKernel(linear, dual)
-        worker.state.track(replica=replica, **({"dual": dual} if worker.rank == 0 else {}))
+        worker.state.track(replica=replica)
+        if worker.rank == 0:
+            worker.state.track(dual=dual)
         run_kernel(kernel, worker, replica, partial(self.step, worker))
 
     @override
     def warm_up(self, problem: Problem) -> None:
-        DualKernel(_linear(problem), torch.zeros_like(_linear(problem).labels)).warm_up(*self.example(problem))
+        linear = linear_kernel(problem)
+        weights, access = self.example(problem)
+        DualKernel(linear, torch.zeros_like(linear.labels)).warm_up(weights, access)
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        _check(self, problem)
+        _check_settings(self, problem)
         rule = f"must be > 0 (such as 1e-4) with algorithm={DualKernel.name}, the dual of a regularised problem"
-        require(_linear(problem).l2 > 0, "problem.l2", rule, _linear(problem).l2)
+        l2 = linear_kernel(problem).l2
+        require(l2 > 0, "problem.l2", rule, l2)
         return super().preflight(problem, num_workers, epochs)
 
 
@@ -83,7 +85,7 @@ class CoordinateDescent(SharedModelAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        linear = _linear(problem)
+        linear = linear_kernel(problem)
         start = torch.zeros_like(flat_parameters(problem.build_model(worker.device, worker.seed)))
         weights = worker.memory.shared("weights", start)
         margins = worker.memory.shared("margins", torch.zeros_like(linear.labels))
@@ -99,15 +101,15 @@ class CoordinateDescent(SharedModelAlgorithm):
 
     @override
     def warm_up(self, problem: Problem) -> None:
-        linear = _linear(problem)
+        linear = linear_kernel(problem)
         weights, access = self.example(problem)
         assert isinstance(weights, torch.Tensor)
         PrimalKernel(linear, weights).warm_up(torch.zeros_like(linear.labels), access)
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        _check(self, problem, svm="`problem=svm problem.squared=true`")
-        if _linear(problem).loss_code not in CURVATURE:
+        _check_settings(self, problem, svm="`problem=svm problem.squared=true`")
+        if linear_kernel(problem).loss_code not in CURVATURE:
             raise UserError(
                 f"algorithm={PrimalKernel.name} needs a smooth loss, unlike the hinge loss: set problem.squared=true, "
                 f"or use algorithm={DualKernel.name}"
@@ -131,12 +133,7 @@ def features_of(samples: torch.Tensor, num_samples: int, num_features: int) -> t
     return torch.from_numpy(features.astype(np.int32))
 
 
-def _linear(problem: Problem) -> SparseLinearKernel:
-    assert isinstance(problem.kernel, SparseLinearKernel)
-    return problem.kernel
-
-
-def _check(algorithm: SharedModelAlgorithm, problem: Problem, svm: str = "problem=svm") -> None:
+def _check_settings(algorithm: SharedModelAlgorithm, problem: Problem, svm: str = "problem=svm") -> None:
     """Refuse problems and settings that neither dual nor primal coordinate descent supports."""
     if not isinstance(problem.kernel, SparseLinearKernel):
         raise UserError(

@@ -25,21 +25,23 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
-from algorithms.base import Preflight
 from algorithms.flat import flat_parameters
 from algorithms.parts.compression.bits import joined
-from algorithms.parts.compression.compressor import Compression
-from algorithms.parts.compression.differences import known, of_differences
-from algorithms.parts.optimizers.built_in import Optimizer
-from algorithms.parts.optimizers.schedules import Schedule
-from algorithms.parts.replica.outer import OuterAlgorithm
-from algorithms.parts.servers.buffers import SentBuffers
-from algorithms.parts.servers.correspondence import Correspondence
+from algorithms.parts.compression.differences import known
 from algorithms.parts.sums import round_into_, wide, widened
-from harness.core.contract.headers import announce
-from harness.core.worker import Worker
-from harness.problems.base import Problem
-from harness.rules import Count, Fraction
+from twinclock import (
+    Compression,
+    Correspondence,
+    Count,
+    Fraction,
+    Optimizer,
+    OuterAlgorithm,
+    Preflight,
+    Problem,
+    Schedule,
+    Worker,
+    announce,
+)
 
 
 @dataclass(frozen=True)
@@ -71,7 +73,7 @@ class ElasticAveraging(OuterAlgorithm):
 
     @override
     def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        of_differences(self.compression, "elastic_averaging")
+        self.compression.require_contraction("elastic_averaging")
         steps = self.steps_of_replica(problem, num_workers, epochs)
         if steps > self.period or problem.is_fake:
             return Preflight(period=self.period)
@@ -84,16 +86,20 @@ class ElasticAveraging(OuterAlgorithm):
         replica = self.replica(worker, problem)
         centre = worker.num_workers
         weights = replica.weights
-        buffers = SentBuffers(replica.module)
+        buffers = replica.sent_buffers()
         done = {"steps": 0}
-        sent = known(of_differences(self.compression, "elastic_averaging"), replica.gather(weights.read()))
+        compressor = self.compression.require_contraction("elastic_averaging")
+        sent = known(compressor, replica.gather(weights.read()))
         pull = torch.zeros_like(sent.vector)
         worker.state.track(known=sent, done=done)
 
         def send_weights(samples: int, leaves: bool) -> None:
             whole = replica.gather(weights.read())
             if replica.is_leader:
-                dist.send(_message(sent.encode(whole, worker.generator), buffers, whole, samples, leaves), centre)
+                payload = sent.encode(whole, worker.generator)
+                header = whole.new_tensor([samples, leaves], dtype=wide(whole.dtype))  # 16 bits would round `samples`
+                message = buffers.attach(joined(header, payload))
+                dist.send(announce(message, samples, leaves), centre)
 
         for _ in worker.state.intervals():
             samples = 0
@@ -106,12 +112,12 @@ class ElasticAveraging(OuterAlgorithm):
                     replica.backward(batch)
                     if answer is not None:
                         answer.wait()
-                    weights.write(weights.read().sub_(replica.scatter(pull)))
+                    weights.write(weights.read().sub_(replica.scatter(pull)))  # x_i <- x_i - alpha (x - c)
                     sent.pulled(pull)
                     replica.step()
                     samples = 0
-                done["steps"] = done["steps"] + 1
-                samples = samples + replica.samples(batch)
+                done["steps"] += 1
+                samples += replica.samples(batch)
             send_weights(samples, leaves=True)
 
     @override
@@ -120,14 +126,12 @@ class ElasticAveraging(OuterAlgorithm):
         leaders = self.leaders(worker.num_workers)
         centre = flat_parameters(model)
         buffers = self.buffers_at_server(model, worker.num_workers)
-        compressor = of_differences(self.compression, "elastic_averaging")
+        compressor = self.compression.require_contraction("elastic_averaging")
         alpha = self.elasticity / len(leaders)
         received = {rank: known(compressor, centre) for rank in leaders}
         header_bytes = 2 * wide(centre.dtype).itemsize
-        payload_bytes = compressor.num_bytes(centre)
-        workers = Correspondence(
-            worker, centre.new_empty(header_bytes + payload_bytes + buffers.nbytes, dtype=torch.uint8)
-        )
+        message_bytes = header_bytes + compressor.num_bytes(centre) + buffers.nbytes
+        workers = Correspondence(worker, centre.new_empty(message_bytes, dtype=torch.uint8))
         total = widened(centre)  # float32 at least, since each worker's update is small
         worker.state.track(center=total, buffers=buffers, **{f"known{rank}": each for rank, each in received.items()})
         for _ in worker.state.intervals():
@@ -140,7 +144,7 @@ class ElasticAveraging(OuterAlgorithm):
                 buffers.commit()
                 received[source].decode(message[header_bytes:])
                 pull = (received[source].vector - centre) * alpha
-                total += pull
+                total += pull  # c <- c + alpha (x - c)
                 round_into_(centre, total)
                 samples, leaves = workers.read(message[:header_bytes].view(wide(centre.dtype)))
                 worker.observe(centre, int(samples))
@@ -149,12 +153,3 @@ class ElasticAveraging(OuterAlgorithm):
                     workers.send(source, pull)
                     workers.expect()
             workers.close()
-
-
-def _message(
-    payload: torch.Tensor, buffers: SentBuffers, like: torch.Tensor, samples: int, leaves: bool
-) -> torch.Tensor:
-    """Return a message for the server. Its header holds the samples since the previous message, and `leaves`."""
-    # a 16-bit float would round the number of samples
-    header = like.new_tensor([samples, leaves], dtype=wide(like.dtype))
-    return announce(buffers.attach(joined(header, payload)), samples, leaves)

@@ -17,18 +17,12 @@ import numpy as np
 import torch
 from typing_extensions import override
 
-from algorithms.base import Baseline, Preflight, Takes
+from algorithms.base import Baseline, Takes
 from algorithms.flat import flat_parameters
-from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
-from algorithms.parts.optimizers.schedules import Schedule
-from algorithms.parts.step.flat_model import FlatModel
-from algorithms.parts.step.gradient import GradientAlgorithm
-from harness.core.worker import Worker
-from harness.errors import Unfit
-from harness.problems.base import Problem
-from harness.rules import Count
+from algorithms.parts.replica.flat import FlatReplica
 from harness.state.random_streams import RandomStream
 from harness.state.stateful import Stateful
+from twinclock import Count, GradientAlgorithm, Optimizer, Preflight, Problem, Schedule, Unfit, Worker
 
 _ORDER = 5_915_587  # a salt that separates this random stream from others with the same seed
 _SEEDS = 1_000_000_007  # the distance between the seeds of two members; larger than any run's seed
@@ -79,7 +73,7 @@ class Ensemble(GradientAlgorithm):
         # Shape (this worker's members, parameters).
         weights = torch.stack([flat_parameters(each.model) for each in members])
         for each, row in zip(members, weights, strict=True):
-            each.begin(row)
+            each.bind_weights(row)
         worker.state.track(weights=weights, **{f"member{index}": each for index, each in enumerate(members)})
         has_observed = False
         for _ in worker.state.intervals():
@@ -107,17 +101,16 @@ class Member(Stateful):
         self._problem = problem
         self._member = member
         self.model = problem.build_model(worker.device, ensemble.seeds(worker.seed)[member])
-        first, end = (worker.sampler.budget * number // ensemble.members for number in (member, member + 1))
+        first = worker.sampler.budget * member // ensemble.members
+        end = worker.sampler.budget * (member + 1) // ensemble.members
         self._samples = end - first
         self._done = 0
         self._random = RandomStream(worker.seed, _ORDER, member)
 
-    def begin(self, weights: torch.Tensor) -> None:
+    def bind_weights(self, weights: torch.Tensor) -> None:
         """Make the model's parameters views of `weights`, which already holds their initial values."""
-        self._flat = FlatModel(self._ensemble, self._problem, self.model, weights)
-        self._flat_optimizer = FlatOptimizer(
-            self._ensemble.optimizer, weights, self._flat.gradient, self._ensemble.learning_rate
-        )
+        self._replica = FlatReplica(self._ensemble, self._worker, self._problem, module=self.model, weights=weights)
+        self._flat_optimizer = self._replica.optimizer
 
     def batches(self) -> Iterator[torch.Tensor]:
         """Yield this member's remaining batches, shuffled independently. All members get equally many samples."""
@@ -127,15 +120,15 @@ class Member(Stateful):
             random = np.random.default_rng([self._worker.seed, _ORDER, self._member, epoch])
             order = random.permutation(self._problem.num_samples).astype(np.int32)[start : start + left]
             yield from self._worker.sampler.batches_of(torch.from_numpy(order), self._ensemble.batch_size)
-            left = left - len(order)
-            epoch = epoch + 1
+            left -= len(order)
+            epoch += 1
             start = 0
 
     def step(self, batch: torch.Tensor) -> None:
         """Take a step along the gradient of a batch."""
         with self._problem.traits.drawing_from(self._random):
-            self._flat.backward(batch)
+            self._replica.backward(batch)
         size = self._problem.num_samples
         factor = self._ensemble.schedule.after(self._worker, self._done / size, self._samples / size)
         self._done += len(batch)
-        self._flat.step(self._flat_optimizer, self._ensemble.learning_rate * factor)
+        self._replica.step_at(self._ensemble.learning_rate * factor)

@@ -21,22 +21,16 @@ import torch
 from torch import nn
 from typing_extensions import override
 
-from algorithms.base import Preflight
 from algorithms.flat import flat_parameters
 from algorithms.parts.federation.availability import contained
 from algorithms.parts.federation.clients import Clients, ClientTrainer, WithClients
 from algorithms.parts.federation.tasks import GOODBYE, Task, message
-from algorithms.parts.optimizers.built_in import FlatOptimizer
-from algorithms.parts.servers.buffers import SentBuffers
-from algorithms.parts.servers.correspondence import Correspondence
+from algorithms.parts.replica.buffers import SentBuffers
 from algorithms.parts.sums import round_into_, widened
 from harness.core.contract.preflight import Rounds
-from harness.core.worker import Worker
-from harness.errors import require
-from harness.problems.base import Problem
-from harness.rules import Count, NonNegative
 from harness.state.parameters import layout_of
 from harness.state.stateful import Stateful
+from twinclock import Correspondence, Count, FlatOptimizer, NonNegative, Preflight, Problem, Worker, require
 
 _SAMPLING = 3_628_273  # a salt that separates this random stream from others with the same seed
 
@@ -117,10 +111,9 @@ class Server(Stateful):
         change_bytes = algorithm.compressor.num_bytes(weights) + self._model_buffers.nbytes
         change = torch.empty(change_bytes, dtype=torch.uint8, device=weights.device)
         self._workers = Correspondence(worker, change)
-        # Samples left in the budget; tasks handed out; server steps taken.
-        self._left = worker.sampler.budget
-        self._number = 0
-        self._version = 0
+        self._left = worker.sampler.budget  # the samples that are left in the budget
+        self._number = 0  # the number of tasks that were handed out
+        self._version = 0  # the number of steps that the server has taken
         # each busy rank's task, and the version of the model that it was sent
         self._training: dict[int, tuple[Task, int]] = {}
 
@@ -137,35 +130,36 @@ class Server(Stateful):
         """Serve until all workers have been told to stop."""
         waiting = list(range(self._worker.num_workers))
         while waiting or self._training:
-            waiting = [rank for rank in waiting if not self._answer(rank)]
+            waiting = [rank for rank in waiting if not self._assign_client(rank)]
             if self._training:
                 source, change = self._workers.receive()
-                self._take(change, *self._training.pop(source))
+                task, version = self._training.pop(source)
+                self._add_change(change, task, version)
                 waiting.append(source)
             elif waiting:
                 assert self._clients.timetable is not None  # without a timetable, clients are always available
                 self._clients.timetable.wait(self._worker, self._clients.owners)
         self._workers.close()
 
-    def _answer(self, rank: int) -> bool:
+    def _assign_client(self, rank: int) -> bool:
         """Send a worker a client and the model, or tell it to stop. Return False if no client is available."""
         if not self._left or self._worker.state.is_due():
             self._workers.send(rank, message(self._model_buffers.attach(self._weights), GOODBYE))
             return True
-        clients = self._free()
+        clients = self._find_free_clients()
         if not len(clients):
             return False
         random = np.random.default_rng([self._worker.seed, _SAMPLING, self._number])
         client = int(random.choice(clients))
         task = Task(self._number, client, min(self._left, self._clients.work(client)), self._left)
-        self._left = self._left - task.samples
-        self._number = self._number + 1
+        self._left -= task.samples
+        self._number += 1
         self._training[rank] = task, self._version
         self._workers.send(rank, message(self._model_buffers.attach(self._weights), task))
         self._workers.expect()
         return True
 
-    def _free(self) -> np.ndarray:
+    def _find_free_clients(self) -> np.ndarray:
         """Return the clients that are available and not being trained."""
         busy = [task.client for task, _ in self._training.values()]
         clients = self._clients.owners
@@ -173,7 +167,7 @@ class Server(Stateful):
         clients = clients[~contained(clients, busy)]
         return clients if timetable is None else timetable.among(clients, self._worker.timing.read_clock())
 
-    def _take(self, payload: torch.Tensor, task: Task, version: int) -> None:
+    def _add_change(self, payload: torch.Tensor, task: Task, version: int) -> None:
         """Add a received change to the buffer, and take a step if the buffer is full or this change is the last."""
         staleness = self._version - version
         self._worker.measure("async/staleness", staleness)
@@ -181,13 +175,14 @@ class Server(Stateful):
         change = self._algorithm.compressor.decode(payload, self._weights)
         self._buffer.add_(change, alpha=(1 + staleness) ** -self._algorithm.staleness_exponent)
         self._buffered += 1
-        steps = self._buffered == self._algorithm.buffer_size or not (self._left or self._training)
-        if steps:
+        is_last = not (self._left or self._training)
+        takes_step = self._buffered == self._algorithm.buffer_size or is_last
+        if takes_step:
             self._buffer /= self._buffered
             round_into_(self._mean, self._buffer)
             self._flat_optimizer.step()
             self._model_buffers.commit()
             self._buffer.zero_()
             self._buffered = 0
-            self._version = self._version + 1
-        self._worker.observe(self._weights, task.samples, updates=int(steps))
+            self._version += 1
+        self._worker.observe(self._weights, task.samples, updates=int(takes_step))

@@ -27,22 +27,18 @@ import numpy as np
 import torch
 from typing_extensions import override
 
-from algorithms.base import Preflight
 from algorithms.flat import flat_parameters
 from algorithms.parts.compression.bits import joined, split
 from algorithms.parts.federation.client_states import ClientStates
 from algorithms.parts.federation.clients import Clients, ClientTrainer, WithClients
 from algorithms.parts.federation.tasks import Task, answers, assign_tasks, dismiss
-from algorithms.parts.optimizers.built_in import FlatOptimizer
-from algorithms.parts.servers.buffers import SentBuffers
+from algorithms.parts.replica.buffers import SentBuffers
 from algorithms.parts.sums import round_into_, widened
 from harness.core.contract.preflight import Rounds
-from harness.core.worker import Worker
-from harness.errors import require
-from harness.problems.base import Problem
-from harness.rules import BelowOne, Fraction, optional
+from harness.rules import BelowOne
 from harness.state.parameters import layout_of
 from harness.state.stateful import Stateful
+from twinclock import FlatOptimizer, Fraction, Preflight, Problem, Worker, optional, require
 
 _SAMPLING = 4_230_119  # a salt that separates this random stream from others with the same seed
 
@@ -81,7 +77,9 @@ class Federated(WithClients):
         random = np.random.default_rng([seed, _SAMPLING, number])
         clients = random.choice(available, min(len(available), self.sampled), replace=False)
         stay = random.random(len(clients)) >= self.dropout
-        return sorted(clients[stay if stay.any() else slice(1)].tolist())
+        if not stay.any():
+            stay[0] = True
+        return sorted(clients[stay].tolist())
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
@@ -103,7 +101,8 @@ class Federated(WithClients):
 
         def train_client(sent: torch.Tensor, task: Task) -> torch.Tensor:
             if not self.control_variates:
-                return trainer.train(sent, task)[0]
+                change, _ = trainer.train(sent, task)
+                return change
             common, control = sent.chunk(2)
             own = controls.get(task.client)
             if own is None:
@@ -123,10 +122,11 @@ class Federated(WithClients):
         done = {"rounds": 0, "samples": 0}
         worker.state.track(server=server, done=done)
         for _ in worker.state.intervals():
-            while (left := worker.sampler.budget - done["samples"]) and not worker.state.is_due():
-                tasks = server.tasks(done["rounds"], left)
-                server.take(tasks)
-                done.update(rounds=done["rounds"] + 1, samples=done["samples"] + sum(task.samples for task in tasks))
+            while done["samples"] < worker.sampler.budget and not worker.state.is_due():
+                tasks = server.create_tasks(done["rounds"], left=worker.sampler.budget - done["samples"])
+                server.run_round(tasks)
+                done["rounds"] += 1
+                done["samples"] += sum(task.samples for task in tasks)
             dismiss(worker, server.message())
 
 
@@ -158,7 +158,10 @@ class Server(Stateful):
 
     @override
     def state_dict(self) -> dict[str, Any]:
-        return super().state_dict() | ({} if self._control.dtype == self.model.dtype else {"control": self._control})
+        state = super().state_dict()
+        if self._control.dtype != self.model.dtype:  # `model` has only the rounded control variate
+            state["control"] = self._control
+        return state
 
     @override
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
@@ -169,7 +172,7 @@ class Server(Stateful):
         """Return the message that every client of a round receives: `model` and the buffers."""
         return self._buffers.attach(self.model.view(-1))
 
-    def tasks(self, number: int, left: int) -> list[Task]:
+    def create_tasks(self, number: int, left: int) -> list[Task]:
         """Sample the clients of a round, and return a task for each. Waits until a client is available.
 
         Args:
@@ -179,19 +182,21 @@ class Server(Stateful):
         tasks = list[Task]()
         unspent = left
         available = self._clients.owners
-        if (timetable := self._clients.timetable) is not None:
+        timetable = self._clients.timetable
+        if timetable is not None:
             available = timetable.among(available, timetable.wait(self._worker, available))
         for client in self._algorithm.sample(available, number, self._worker.seed):
-            tasks.append(Task(number, client, min(unspent, self._clients.work(client)), left))
-            unspent -= tasks[-1].samples
+            samples = min(unspent, self._clients.work(client))
+            tasks.append(Task(number, client, samples, left))
+            unspent -= samples
         return [task for task in tasks if task.samples]
 
-    def take(self, tasks: Sequence[Task]) -> None:
+    def run_round(self, tasks: Sequence[Task]) -> None:
         """Run one round: send the tasks to the workers, and take a step on the mean of the clients' updates."""
         sizes = [int(self._clients.sizes[task.client]) for task in tasks]
         all_samples = int(self._clients.sizes.sum())
         self._sums.zero_()
-        for size, (change, correction) in zip(sizes, self._answers(tasks), strict=True):
+        for size, (change, correction) in zip(sizes, self._collect_changes(tasks), strict=True):
             self._sums[0].add_(change, alpha=size / sum(sizes))
             self._sums[1:].add_(correction, alpha=size / all_samples)
         round_into_(self._means, self._sums)
@@ -201,19 +206,20 @@ class Server(Stateful):
         round_into_(self.model[1:], self._control)
         self._worker.observe(self.model[0], sum(task.samples for task in tasks))
 
-    def _answers(self, tasks: Sequence[Task]) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+    def _collect_changes(self, tasks: Sequence[Task]) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         """Yield the change and the correction of each client, in the order of tasks, and average their buffers."""
         compressor = self._algorithm.compressor
         like = self.model[0]
         corrections = self.model[1:]
         change_bytes = compressor.num_bytes(like)
         sizes = self._clients.sizes[[task.client for task in tasks]]
-        received = self._exchange(tasks, change_bytes + corrections.nbytes + self._buffers.nbytes)
-        for answer, weight in zip(received, (sizes / sizes.cumsum()).tolist(), strict=True):
+        received = self._send_tasks(tasks, change_bytes + corrections.nbytes + self._buffers.nbytes)
+        running_mean_weights = (sizes / sizes.cumsum()).tolist()
+        for answer, weight in zip(received, running_mean_weights, strict=True):
             change, correction = split(self._buffers.blend(answer, weight), change_bytes)
             yield compressor.decode(change, like), correction.view(like.dtype).view_as(corrections)
 
-    def _exchange(self, tasks: Sequence[Task], answer_bytes: int) -> list[torch.Tensor]:
+    def _send_tasks(self, tasks: Sequence[Task], answer_bytes: int) -> list[torch.Tensor]:
         """Send the tasks to workers, wait for all answers, and return them in the order of tasks."""
         costs = [task.samples * self._algorithm.devices.slowdown(task.client, self._worker.seed) for task in tasks]
         num_workers = min(self._worker.num_workers, self._algorithm.sampled)

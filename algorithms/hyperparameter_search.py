@@ -26,20 +26,16 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
-from algorithms.base import Baseline, Preflight, Takes
+from algorithms.base import Baseline, Takes
 from algorithms.flat import flat_parameters
-from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.replica.buffers import SentBuffers
 from algorithms.parts.search.server import WEIGHTS, SearchServer
 from algorithms.parts.search.space import Range
 from algorithms.parts.search.strategies import ROUNDING, Asha, Jobs, Rungs
 from algorithms.parts.search.trainer import Trainer
-from algorithms.parts.step.gradient import GradientAlgorithm
-from harness.core.worker import Worker
 from harness.environment.sizes import MODELS
-from harness.errors import UserError, require
-from harness.problems.base import Problem
-from harness.rules import Count, Positive, ProperFraction, Several
+from harness.rules import ProperFraction, Several
+from twinclock import Count, GradientAlgorithm, Optimizer, Positive, Preflight, Problem, UserError, Worker, require
 
 Strategy = Literal["grid", "random", "successive_halving", "asha"]
 OWN = ("learning_rate", "batch_size")  # settings of a trial that are not part of its optimizer
@@ -94,7 +90,8 @@ class HyperparameterSearch(GradientAlgorithm):
         require(self.max_epochs >= self.min_epochs, "algorithm.max_epochs", rule, self.max_epochs)
         self._check_space()
         if self.strategy == "grid":
-            sides = (len(each.numbers) if each.kind == "one_of" else self.grid_points for _, each in self._ranges())
+            ranges = self._parse_ranges()
+            sides = (len(each.numbers) if each.kind == "one_of" else self.grid_points for _, each in ranges)
             MODELS.check(math.prod(sides), "algorithm.grid_points")
         strategy = f"algorithm.strategy={self.strategy}"
         unused = {name: strategy for name, strategies in USED_BY.items() if self.strategy not in strategies}
@@ -112,9 +109,9 @@ class HyperparameterSearch(GradientAlgorithm):
 
     def _check_space(self) -> None:
         """Refuse a search space with settings or values that a trial cannot have."""
-        require(bool(self._ranges()), "algorithm.space", "must name a setting to search", self.space)
+        require(bool(self._parse_ranges()), "algorithm.space", "must name a setting to search", self.space)
         numbers = [name for name, value in vars(self.optimizer).items() if isinstance(value, float)]
-        for name, values in self._ranges():
+        for name, values in self._parse_ranges():
             field = f"algorithm.space.{name}"
             text = self.space[name]
             if name not in (*OWN, *numbers):
@@ -144,16 +141,19 @@ class HyperparameterSearch(GradientAlgorithm):
         result = torch.tensor([0.0, 0.0], dtype=torch.float64)
         job = torch.zeros(3, dtype=torch.int64)
         for _ in worker.state.intervals():
-            dist.send(result, server)
+            dist.send(result, server)  # this asks for the first job
             while True:
                 dist.recv(job, server)
                 trial, begin, end = job.tolist()
-                if trial < 0:
+                if trial < 0:  # the server has no more jobs
                     break
-                if begin:
-                    dist.recv(state := trainer.state(), server)
+                if begin:  # the trial continues from the model of its last job
+                    state = trainer.state()
+                    dist.recv(state, server)
                     trainer.load(state)
-                result[0], result[1] = trainer.run(trial, begin, end)
+                loss, steps = trainer.run(trial, begin, end)
+                result[0] = loss
+                result[1] = steps
                 dist.send(result, server)
                 dist.send(trainer.state(), server, tag=WEIGHTS)
 
@@ -180,7 +180,8 @@ class HyperparameterSearch(GradientAlgorithm):
             UserError: if a trial of the first rung would get no samples.
         """
         if self.strategy == "asha":
-            least, most = (max(1.0, epochs * num_samples) for epochs in (self.min_epochs, self.max_epochs))
+            least = max(1.0, self.min_epochs * num_samples)
+            most = max(1.0, self.max_epochs * num_samples)
             return Asha(least, most, self.reduction, budget)
         trials = len(self.grid()) if self.strategy == "grid" else self.trials
         rungs = Rungs(trials, self.reduction if self.strategy == "successive_halving" else None, budget)
@@ -195,19 +196,20 @@ class HyperparameterSearch(GradientAlgorithm):
         if self.strategy == "grid":
             return self.grid()[trial]
         random = np.random.default_rng([seed, _DRAW, trial])
-        return {name: values.draw(random) for name, values in self._ranges()}
+        return {name: values.draw(random) for name, values in self._parse_ranges()}
 
     def grid(self) -> list[dict[str, float]]:
         """Return every combination of the values in a grid."""
-        names, values = zip(*((name, values.grid(self.grid_points)) for name, values in self._ranges()), strict=True)
-        return [dict(zip(names, combination, strict=True)) for combination in product(*values)]
+        sides = {name: values.grid(self.grid_points) for name, values in self._parse_ranges()}
+        return [dict(zip(sides, combination, strict=True)) for combination in product(*sides.values())]
 
     def of(self, settings: dict[str, Any]) -> tuple[Optimizer, float, int]:
         """Return the optimizer, learning rate and batch size of a trial."""
         own = {name: settings[name] for name in settings if name not in OWN}
-        step, size = (settings.get(name, getattr(self, name)) for name in OWN)
-        return replace(self.optimizer, **own), step, size
+        learning_rate = settings.get("learning_rate", self.learning_rate)
+        batch_size = settings.get("batch_size", self.batch_size)
+        return replace(self.optimizer, **own), learning_rate, batch_size
 
-    def _ranges(self) -> list[tuple[str, Range]]:
+    def _parse_ranges(self) -> list[tuple[str, Range]]:
         asked = [(name, text) for name, text in sorted(self.space.items()) if text is not None]
         return [(name, Range.read(f"algorithm.space.{name}", text)) for name, text in asked]

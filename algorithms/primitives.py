@@ -24,11 +24,8 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
-from algorithms.base import Algorithm, Baseline, Preflight
-from harness.core.worker import Worker
-from harness.errors import require
-from harness.problems.base import Problem
-from harness.rules import Count
+from algorithms.base import Baseline
+from twinclock import Algorithm, Count, Preflight, Problem, Worker, require
 
 UNTIMED = 2  # warm-up repetitions, because the first ones open connections
 
@@ -46,10 +43,11 @@ class Buffers:
         length = size_bytes // 4
         self.others = range(1, worker.num_workers)
         part = -(-length // worker.num_workers)
-        self.message, self.part, self.whole, self.all, self.questions = (
-            torch.zeros(n, device=worker.device)
-            for n in (length, part, part * worker.num_workers, length * worker.num_workers, worker.num_workers)
-        )
+        self.message = torch.zeros(length, device=worker.device)
+        self.part = torch.zeros(part, device=worker.device)
+        self.whole = torch.zeros(part * worker.num_workers, device=worker.device)
+        self.all = torch.zeros(length * worker.num_workers, device=worker.device)
+        self.questions = torch.zeros(worker.num_workers, device=worker.device)
 
     def of(self, rank: int) -> torch.Tensor:
         """Return the buffer for the message of worker `rank`."""
@@ -65,11 +63,20 @@ Primitive = Callable[[int, Buffers, bool], Works]  # (rank, messages, whether th
 
 def push(rank: int, buffers: Buffers, blocks: bool) -> Works:
     """Send the message of every other worker to worker 0."""
-    if rank > 0:
-        return _done(dist.send(buffers.message, 0)) if blocks else [dist.isend(buffers.message, 0)]
     if blocks:
-        return _done(*[dist.recv(buffers.of(other), other) for other in buffers.others])
+        _push_in_turn(rank, buffers)
+        return []
+    if rank > 0:
+        return [dist.isend(buffers.message, 0)]
     return [dist.irecv(buffers.of(other), other) for other in buffers.others]
+
+
+def _push_in_turn(rank: int, buffers: Buffers) -> None:
+    if rank > 0:
+        dist.send(buffers.message, 0)
+        return
+    for other in buffers.others:
+        dist.recv(buffers.of(other), other)
 
 
 def pull(rank: int, buffers: Buffers, blocks: bool) -> Works:
@@ -79,7 +86,7 @@ def pull(rank: int, buffers: Buffers, blocks: bool) -> Works:
         return []
     if rank > 0:
         return [dist.isend(buffers.question(rank), 0), dist.irecv(buffers.message, 0)]
-    _wait([dist.irecv(buffers.question(other), other) for other in buffers.others])
+    _wait_for_all([dist.irecv(buffers.question(other), other) for other in buffers.others])
     return [dist.isend(buffers.message, other) for other in buffers.others]
 
 
@@ -155,15 +162,17 @@ class Primitives(Algorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        for size, primitive in self._chosen(worker.num_workers):
+        for size, primitive in self._list_measurements(worker.num_workers):
             buffers = Buffers(worker, size)
             key = f"primitives/{primitive.__name__}/{size}_bytes"
-            times = [timed(worker, primitive, buffers) for _ in range(UNTIMED + self.repetitions)][UNTIMED:]
+            for _ in range(UNTIMED):
+                timed(worker, primitive, buffers)
+            times = [timed(worker, primitive, buffers) for _ in range(self.repetitions)]
             for name in times[0]:
                 worker.measure(f"{key}/{name}", median(each[name] for each in times))
             worker.progress.publish()
 
-    def _chosen(self, num_workers: int) -> Iterator[tuple[int, Primitive]]:
+    def _list_measurements(self, num_workers: int) -> Iterator[tuple[int, Primitive]]:
         yield 0, barrier
         for primitive in MESSAGES:
             if num_workers > 1 or primitive not in (push, pull):  # a single worker has no receiver
@@ -172,30 +181,26 @@ class Primitives(Algorithm):
 
 def timed(worker: Worker, primitive: Primitive, buffers: Buffers) -> dict[str, float]:
     """Return the seconds of one blocking call, and of the start and the wait of one asynchronous call."""
-    begin_s = _after_barrier(worker)
+    begin_s = _read_clock_after_barrier(worker)
     primitive(worker.rank, buffers, True)
     worker.timing.synchronize()
     sync_s = worker.clock.now() - begin_s
-    begin_s = _after_barrier(worker)
+    begin_s = _read_clock_after_barrier(worker)
     works = primitive(worker.rank, buffers, False)
     issued_s = worker.clock.now()
-    _wait(works)
+    _wait_for_all(works)
     worker.timing.synchronize()
     return {"sync_s": sync_s, "issue_s": issued_s - begin_s, "wait_s": worker.clock.now() - issued_s}
 
 
-def _after_barrier(worker: Worker) -> float:
+def _read_clock_after_barrier(worker: Worker) -> float:
     worker.barrier()  # a worker that comes to a barrier early also leaves it early, by up to two latencies
     dist.barrier()
     worker.timing.synchronize()
     return worker.clock.now()
 
 
-def _wait(works: Works) -> None:
+def _wait_for_all(works: Works) -> None:
     for work in works:
         assert work is not None
         work.wait()
-
-
-def _done(*_: object) -> Works:
-    return []

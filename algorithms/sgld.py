@@ -14,25 +14,25 @@ follows `schedule`.
 
 import math
 from dataclasses import dataclass
-from functools import partial
 from typing import ClassVar
 
 import torch
 from typing_extensions import override
 
-from algorithms.base import Preflight, Takes
-from algorithms.flat import flat_parameters
-from algorithms.parts.shared_memory.kernel_loop import run_kernel
-from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
-from algorithms.parts.step.flat_model import FlatModel
-from algorithms.parts.step.gradient import GradientAlgorithm
-from harness.core.worker import Worker
-from harness.errors import UserError
-from harness.kernels.base import Kernel
+from algorithms.base import Takes
 from harness.kernels.langevin import LangevinKernel
 from harness.kernels.sparse_linear import SparseLinearKernel
-from harness.problems.base import Problem
-from harness.rules import Positive
+from twinclock import (
+    GradientAlgorithm,
+    Kernel,
+    Positive,
+    Preflight,
+    Problem,
+    SharedModelAlgorithm,
+    SharedReplica,
+    UserError,
+    Worker,
+)
 
 
 @dataclass(frozen=True)
@@ -53,43 +53,39 @@ class SGLD(SharedModelAlgorithm, GradientAlgorithm):
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        if not problem.is_fake and (stream := problem.training_stream) is not None and stream.length is None:
+        stream = None if problem.is_fake else problem.training_stream
+        if stream is not None and stream.length is None:
             needs = "algorithm=sgld scales its noise by the size of the training set"
             raise UserError(f"{needs}, and {stream.field} is a stream without one: set problem.epoch_samples")
         return super().preflight(problem, num_workers, epochs)
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        layout = self.laid_out(worker, problem)
-        start = flat_parameters(problem.build_model(worker.device, worker.seed))
-        replica = self.replica(worker, problem, start, layout)
-        worker.state.track(replica=replica)
-        if layout is not None:  # the same loop in native code, which touches only the nonzeros of each sample
-            return run_kernel(self._kernel(layout.kernel), worker, replica, partial(self.step, worker))
-        shared = replica.vector(worker)
-        model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed), shared.local)
-        for batch in worker.batches(problem, self.batch_size):
+        if self.releases_gil(problem):  # the same loop in native code, which touches only the nonzeros of each sample
+            return self.train_by_kernel(worker, problem)
+        replica = SharedReplica(self, worker, problem)
+        gradient, _ = replica.gradient()  # every backward pass fills this vector
+        for batch in replica.batches():
             learning_rate = self.step(worker)
-            noise = torch.randn(start.shape, dtype=start.dtype, generator=worker.generator).to(worker.device)
+            noise = torch.randn(gradient.shape, dtype=gradient.dtype, generator=worker.generator).to(worker.device)
             noise *= math.sqrt(2 * learning_rate * self.temperature / problem.num_samples)
-            with replica.locked(worker):  # takes no lock, unless algorithm.locking asks for one
-                shared.pull()
-                model.backward(batch)
-                model.clip()
-                shared.add_(noise.sub_(model.gradient, alpha=learning_rate))
-            model.gradient.zero_()
-            replica.processed(len(batch))
-        replica.finish()
+            with replica.locked():  # takes no lock, unless algorithm.locking asks for one
+                replica.pull()
+                replica.backward(batch)
+                self.clip_(gradient)
+                replica.add_(noise.sub_(gradient, alpha=learning_rate))
+            gradient.zero_()
+            replica.observe(batch)
 
     @override
     def warm_up(self, problem: Problem) -> None:
-        if self.releases_gil(problem):
-            self._kernel(problem.kernel).warm_up(*self.example(problem))
+        self.warm_up_kernel(problem)
 
     @override
     def releases_gil(self, problem: Problem) -> bool:
         return self.batch_size == 1 and not self.needs_autograd and isinstance(problem.kernel, SparseLinearKernel)
 
-    def _kernel(self, linear: Kernel | None) -> LangevinKernel:
-        assert isinstance(linear, SparseLinearKernel)
-        return LangevinKernel(linear, self.temperature)
+    @override
+    def adapt_kernel(self, kernel: Kernel) -> LangevinKernel:
+        assert isinstance(kernel, SparseLinearKernel)
+        return LangevinKernel(kernel, self.temperature)

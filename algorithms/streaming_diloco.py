@@ -19,20 +19,27 @@ from typing import ClassVar, Literal
 import torch
 from typing_extensions import override
 
-from algorithms.base import Axis, Preflight
-from algorithms.parts.compression.compressor import Compression
-from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
-from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.replica.fragments import fragments_of
-from algorithms.parts.replica.outer import OuterAlgorithm
-from algorithms.parts.replica.replica import Replica
 from algorithms.parts.replica.weights import Weights
-from harness.core.worker import Worker
-from harness.errors import require
-from harness.problems.base import Problem
 from harness.problems.outline import whole_layout
-from harness.rules import BelowOne, Count, Natural, Positive
+from harness.rules import BelowOne
 from harness.state.stateful import Stateful
+from twinclock import (
+    Axis,
+    Compression,
+    Count,
+    FlatOptimizer,
+    Natural,
+    Optimizer,
+    OuterAlgorithm,
+    Positive,
+    Preflight,
+    Problem,
+    Replica,
+    Schedule,
+    Worker,
+    require,
+)
 
 
 @dataclass(frozen=True)
@@ -84,7 +91,7 @@ class StreamingDiLoCo(OuterAlgorithm):
         names = fragments_of([slot.name for slot in replica.whole_layout], self.fragments, self.strided)
         fragments = [_Fragment(self, replica, replica.weights.select(each), worker) for each in names]
         worker.state.track(done=done, **{f"fragment{number}": each for number, each in enumerate(fragments)})
-        evaluated = partial(_outer_weights, fragments, replica.weights) if self.evaluate == "outer" else None
+        evaluated = partial(_join_outer_weights, fragments, replica.weights) if self.evaluate == "outer" else None
         for _ in worker.state.intervals():
             for batch in replica.batches():
                 replica.train(batch)
@@ -94,24 +101,26 @@ class StreamingDiLoCo(OuterAlgorithm):
                     if (since_due + self.delay) % self.period == 0:
                         fragment.begin_average()
                     if since_due % self.period == 0 and fragment.has_begun:
-                        fragment.outer_step()
+                        fragment.take_outer_step()
                 replica.observe(batch, evaluated)
             for fragment in fragments:
-                fragment.wait()  # nothing may be in flight at a checkpoint, or at the end
+                fragment.wait_for_average()  # nothing may be in flight at a checkpoint, or at the end
 
     @override
     def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         notes = []
-        count = len(fragments_of([slot.name for slot in whole_layout(problem)], self.fragments, True))
+        names = [slot.name for slot in whole_layout(problem)]
+        count = len(fragments_of(names, self.fragments, strided=True))
         if count < self.fragments:
             notes.append(f"algorithm.fragments={self.fragments}: the model has only {count} blocks, each a fragment")
-        if (steps := self.steps_of_replica(problem, num_workers, epochs)) < self.period and not problem.is_fake:
+        steps = self.steps_of_replica(problem, num_workers, epochs)
+        if steps < self.period and not problem.is_fake:
             late = f"budget.epochs={epochs:g} ends after {steps} steps, before the last fragment is synchronized"
             late += ", whose outer weights stay the initial ones" if self.evaluate == "outer" else ""
             notes.append(f"algorithm.period={self.period}: {late}")
         axes = [Axis(self.num_replicas(num_workers), alike=True)]
         queues = self.delay >= self.period // count  # overlapping averages need one period to reach a steady state
-        startup_steps = 1 + self.period * queues
+        startup_steps = 1 + self.period if queues else 1
         return Preflight(axes, notes=notes, period=self.period, startup_steps=startup_steps, parts={"fragments": count})
 
 
@@ -137,18 +146,19 @@ class _Fragment(Stateful):
         self._finish = self._averaging.begin(self._pseudogradient)
         self.has_begun = True
 
-    def wait(self) -> None:
+    def wait_for_average(self) -> None:
         if self._finish is not None:
             self._finish()
         self._finish = None
 
-    def outer_step(self) -> None:
-        self.wait()
+    def take_outer_step(self) -> None:
+        self.wait_for_average()
         self._outer.step()
-        self.weights.write(self.common.lerp(self.weights.read(), self._alpha) if self._alpha else self.common)
+        mixed = self.common.lerp(self.weights.read(), self._alpha) if self._alpha else self.common
+        self.weights.write(mixed)  # w <- alpha w + (1 - alpha) x
 
 
-def _outer_weights(fragments: list[_Fragment], weights: Weights) -> torch.Tensor:
+def _join_outer_weights(fragments: list[_Fragment], weights: Weights) -> torch.Tensor:
     """Return the outer weights of all fragments, in the layout of `weights`."""
     found = {slot.name: each.common[slot.start : slot.stop] for each in fragments for slot in each.weights.layout}
     return torch.cat([found[slot.name] for slot in weights.layout]) if found else weights.read()

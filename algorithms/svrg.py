@@ -20,21 +20,15 @@ from typing import ClassVar
 import torch
 from typing_extensions import override
 
-from algorithms.base import Preflight
 from algorithms.flat import flat_parameters
+from algorithms.parts.replica.flat import FlatReplica
 from algorithms.parts.shared_memory.full_gradient import ByKernel, Gradients, linear_kernel
 from algorithms.parts.shared_memory.kernel_loop import chunk_of
-from algorithms.parts.shared_memory.replicas import Replica
-from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
-from algorithms.parts.step.flat_model import FlatModel
-from algorithms.parts.step.gradient import GradientAlgorithm
-from harness.core.worker import Worker
-from harness.errors import UserError
+from algorithms.parts.shared_memory.replicas import SharedModelCopy
 from harness.kernels.sparse_linear import HINGE, SparseLinearKernel
 from harness.kernels.variance_reduced import FullGradientKernel, VarianceReducedKernel
-from harness.problems.base import Problem
-from harness.rules import Count
 from harness.state.random_streams import forked_generators
+from twinclock import Count, GradientAlgorithm, Preflight, Problem, SharedModelAlgorithm, UserError, Worker
 
 
 @dataclass(frozen=True)
@@ -99,47 +93,55 @@ class SVRG(SharedModelAlgorithm, GradientAlgorithm):
                 "algorithm=svrg needs a smooth loss, unlike the hinge loss: set problem.squared=true, or use "
                 "algorithm=hogwild"
             )
+        if epochs > 1:
+            return answer
         few = f"budget.epochs={epochs:g} is spent on the first full gradient, and no step is made: a round takes"
         steps = f"1 + algorithm.inner_epochs = {1 + self.inner_epochs} epochs"
-        return replace(answer, notes=[*answer.notes, *([f"{few} {steps}"] if epochs <= 1 else [])])
+        return replace(answer, notes=[*answer.notes, f"{few} {steps}"])
 
 
 class _ByTorch(Gradients):
     """Computes SVRG's gradients with autograd. The two gradients of an update share dropout masks and augmentation."""
 
-    def __init__(self, svrg: SVRG, worker: Worker, problem: Problem, replica: Replica, start: torch.Tensor) -> None:
+    def __init__(
+        self, svrg: SVRG, worker: Worker, problem: Problem, replica: SharedModelCopy, start: torch.Tensor
+    ) -> None:
         super().__init__(worker, problem, replica, start)
         self.weights = replica.vector(worker)
-        self.model = FlatModel(svrg, problem, problem.build_model(worker.device, worker.seed), self.weights.local)
-        self.snapshot = FlatModel(svrg, problem, problem.build_model(worker.device, worker.seed))
-        self._snapshot_weights = self.snapshot.weights
+        self._svrg = svrg
+        self.model = FlatReplica(svrg, worker, problem, weights=self.weights.local)
+        self.snapshot = FlatReplica(svrg, worker, problem)
+        self._gradient, _ = self.model.gradient()
+        self._snapshot_gradient, _ = self.snapshot.gradient()
+        self._snapshot_weights = self.snapshot.weights.read()
         self._local_mean = self.mean.local
         self.stateful = ("common", "_snapshot_weights", "_local_mean")
 
     @override
     def take_snapshot(self) -> None:
         super().take_snapshot()
-        read = torch.Tensor.copy_ if self.worker.memory.host is None else self.worker.memory.host.read
-        read(self.snapshot.weights, self.replica.whole())
+        host = self.worker.memory.host
+        if host is None:
+            self._snapshot_weights.copy_(self.replica.whole())
+        else:
+            host.read(self._snapshot_weights, self.replica.whole())
 
     @override
     def gather(self, samples: torch.Tensor) -> None:
         self.snapshot.backward(samples.to(self.worker.device))
-        self.own.add_(self.snapshot.gradient, alpha=len(samples) / self.problem.num_samples)
-        self.snapshot.gradient.zero_()
+        self.own.add_(self._snapshot_gradient, alpha=len(samples) / self.problem.num_samples)
+        self._snapshot_gradient.zero_()
 
     @override
     def descend(self, samples: torch.Tensor, step: float) -> int:
-        model = self.model
-        snapshot = self.snapshot
         with self.replica.locked(self.worker):
             self.weights.pull()
             with forked_generators() if self.problem.traits.is_random else nullcontext():
-                model.backward(samples)
-            snapshot.backward(samples)
-            model.gradient.sub_(snapshot.gradient).add_(self.mean.local)  # grad f_i(w) - grad f_i(w~) + mu
-            model.clip()
-            self.weights.add_(model.gradient, -step)
-        model.gradient.zero_()
-        snapshot.gradient.zero_()
+                self.model.backward(samples)
+            self.snapshot.backward(samples)
+            self._gradient.sub_(self._snapshot_gradient).add_(self.mean.local)  # grad f_i(w) - grad f_i(w~) + mu
+            self._svrg.clip_(self._gradient)
+            self.weights.add_(self._gradient, -step)
+        self._gradient.zero_()
+        self._snapshot_gradient.zero_()
         return 1

@@ -16,14 +16,11 @@ from typing import ClassVar
 import torch.distributed as dist
 from typing_extensions import override
 
-from algorithms.base import Axis, Preflight
 from algorithms.parts.optimizers.coupling import takes_whole_model
-from algorithms.parts.step.data_parallel import ShardedOptimizerState
-from algorithms.parts.step.flat_model import FlatModel
-from algorithms.parts.step.optimizer_shard import OptimizerShard, padded
-from harness.core.worker import Worker
-from harness.problems.base import Problem
+from algorithms.parts.replica.data_parallel import ShardedOptimizerState
+from algorithms.parts.replica.optimizer_shard import OptimizerShard, padded
 from harness.state.watched_parameters import Kind
+from twinclock import Axis, FlatModel, Preflight, Problem, Worker
 
 
 @dataclass(frozen=True)
@@ -41,16 +38,16 @@ class PlainZero1(ShardedOptimizerState):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         problem.traits.refuse_constraints("algorithm=zero1_plain")
-        return Preflight(
-            [Axis(num_workers, alike=self.optimizer.is_elementwise)], notes=self.notes_of_optimizer(num_workers)
-        )
+        axis = Axis(num_workers, alike=self.optimizer.is_elementwise)
+        return Preflight([axis], notes=self.notes_of_optimizer(num_workers))
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         if takes_whole_model(self.optimizer, worker):
             return self.train_unsharded(worker, problem)
         module = problem.build_model(worker.device, worker.seed)
-        model = FlatModel(self, problem, module, *padded(module, self.optimizer, worker.num_workers), worker=worker)
+        weights, layout = padded(module, self.optimizer, worker.num_workers)
+        model = FlatModel(self, problem, module, weights, layout, worker=worker, guard=False)
         own = OptimizerShard(self, model, worker)
         learning_rate = self.scaled_learning_rate(worker)
         without_padding = model.weights[: model.layout[-1].stop] if self.optimizer.is_elementwise else module
