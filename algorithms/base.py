@@ -104,6 +104,12 @@ class Algorithm(Component, ABC):
     observes_optimizer: ClassVar[bool] = False  # whether only `optimizer` changes the weights that are evaluated
     starts_from_zeros: ClassVar[bool] = False  # whether the initial model is ignored; `weights.load` is then refused
     instead_on_gpus: ClassVar[str] = ""  # the algorithm to suggest on GPUs, if this one is only a native kernel
+    uses_standard_step: ClassVar[bool] = False
+    """Whether `train` leaves the passes and the parameters to a `Replica` or a `FlatModel`, and observes all weights.
+
+    The harness then checks the model during the run, and synchronous workers may evaluate it. A subclass that overrides
+    `train` must set it again.
+    """
     takes: ClassVar[Takes] = "batches"
     """How workers get their samples.
 
@@ -122,6 +128,9 @@ class Algorithm(Component, ABC):
         super().__init_subclass__(**options)
         cls.tracks_state = vars(cls).get("tracks_state", False)  # a subclass may have more state
         cls.reshards = vars(cls).get("reshards", False)  # a subclass may take its steps differently
+        nearest = next(each for each in cls.__mro__ if vars(each).keys() & {"train", "uses_standard_step"})
+        if "uses_standard_step" not in vars(nearest):
+            cls.uses_standard_step = is_ours(cls.train.__module__)
 
     @property
     def known_settings(self) -> KnownSettings:
@@ -147,7 +156,15 @@ class Algorithm(Component, ABC):
         The workers can then evaluate a large model themselves. Each must observe all trainable parameters of its model,
         or its shard with `observed_part` as `part`.
         """
-        return self.synchronous and not self.servers() and is_ours(type(self).train.__module__)
+        return self.synchronous and not self.servers() and self.uses_standard_step
+
+    @property
+    def is_built_in(self) -> bool:
+        """Whether the algorithm is part of Twinclock, so that the harness can skip precautions for unknown code.
+
+        Weights, refusals and virtual times must not depend on this, since a user's copy behaves like the original.
+        """
+        return is_ours(type(self).__module__)
 
     def check_again(
         self, problem: Problem, num_workers: int, epochs: float, buffers: Sequence[str], counters: Counters

@@ -30,7 +30,8 @@ def advised(summary: Summary, rows: Sequence[Row], algorithm: Algorithm) -> Summ
     """
     if summary.get("target/reached", True) or "run/warning" in summary:
         return {}
-    if (target := Target.of(summary)).metric != LOSS:
+    target = Target.of(summary)
+    if target.metric != LOSS:
         return {"target/advice": f"{_best(rows, target)}: set budget.until_target=true, or another {target.setting}"}
     if "search/trials" in summary:
         found = search_advice(rows, summary["target/value"], summary["search/trials"])
@@ -80,7 +81,8 @@ def _best(rows: Sequence[Row], target: Target) -> str:
 
 def baseline_advice(rows: Sequence[Row], target_loss: Target | float) -> str:
     """Return a sentence that says that the baseline missed the target, and which settings would fix that."""
-    if isinstance(target := target_loss, Target):
+    target = target_loss
+    if isinstance(target, Target):
         if target.metric != LOSS:
             return f"the baseline missed the target: its {_best(rows, target)}: raise the budget, or set baseline=tuned"
         assert target.level is not None
@@ -91,7 +93,8 @@ def baseline_advice(rows: Sequence[Row], target_loss: Target | float) -> str:
     half = [point for point in curve if point[0] >= curve[-1][0] / 2]
     needed = epochs_to(half, target_loss) if len(half) >= FEWEST and target_loss > 0 else None
     fixes = [f"set budget.epochs={rounded_up(needed)}" if needed and needed < math.inf else "raise budget.epochs"]
-    if (reached := float(Context(3, ROUND_CEILING).create_decimal(str(lowest)))) < curve[0][1]:
+    reached = float(Context(3, ROUND_CEILING).create_decimal(str(lowest)))
+    if reached < curve[0][1]:
         fixes.append(f"set target.loss={reached:g}")
     fixes.append("or set baseline=tuned for a better learning rate")
     return f"the baseline missed the target, with a train/loss of {lowest:.4g} at best: {', '.join(fixes)}"

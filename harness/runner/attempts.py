@@ -58,10 +58,12 @@ class Attempts:
                 before = self.attempt.before(live.began_host_s)
                 load_s = execution.metrics.pop(LOAD_S, None)
                 save_s = execution.metrics.pop(SAVE_S, 0.0)
-                if not isinstance(killed := execution.failure, Killed):
+                killed = execution.failure
+                if not isinstance(killed, Killed):
                     break
                 self._lose(before, load_s, 0.0 if killed.host_s is None else ended_host_s - killed.host_s)
-                if (failure := self._restart(execution, live, say)) is not None:
+                failure = self._restart(execution, live, say)
+                if failure is not None:
                     return Execution(failure=failure)
         add_counts_(execution, self.attempt.counted)
         self.spent = before.plus(restart_s=load_s or 0.0, save_s=save_s)
@@ -94,7 +96,8 @@ class Attempts:
         assert fault is not None
         # No step follows the final checkpoint, so go back one.
         if self._folder and latest and latest.is_last and latest != self.attempt.start:
-            self._folder.go_back(latest := [None, *self._folder.kept()][-2])
+            latest = [None, *self._folder.kept()][-2]
+            self._folder.go_back(latest)
         if latest is not None and latest != self.attempt.start:
             spent = latest.spent
         elif load_s is None and latest is not None:
@@ -112,7 +115,8 @@ class Attempts:
         fault = self.attempt.fault
         is_real = self._setup.hardware.clock_kind == "wall"
         assert fault is not None
-        if (failure := live.rewind(execution.observations, start.samples if start else 0)) is not None:
+        failure = live.rewind(execution.observations, start.samples if start else 0)
+        if failure is not None:
             return failure
         waited_from_s = self.spent.total_s
         self._wait_for_restart()
@@ -150,7 +154,8 @@ class Attempts:
     @contextmanager
     def _saving_on_sigterm(self, live: Live) -> Iterator[None]:
         """Within this block, SIGTERM requests a last checkpoint. Slurm and torchrun may each send one."""
-        if (folder := self._folder) is None:
+        folder = self._folder
+        if folder is None:
             yield
             return
 

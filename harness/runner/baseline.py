@@ -136,8 +136,10 @@ class _Search:
         return References(self._once("baseline", best), self._once("alone", alone(setup)))
 
     def _once(self, role: str, wanted: Setup) -> Reference | None:
-        if (found := self.kept.get(role)) is None:
-            if (found := self._new(role, wanted)) is None:
+        found = self.kept.get(role)
+        if found is None:
+            found = self._new(role, wanted)
+            if found is None:
                 return None
             self.kept.keep(role, found)
             if found.limit:

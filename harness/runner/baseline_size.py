@@ -51,7 +51,9 @@ def why_no_room(wanted: Setup) -> str:
     if devices and trains > (size := devices[0].memory_bytes):
         needs = f"weights, gradients and optimizer state take {trains / 1e9:.3g} GB"
         return f"does not fit: {needs}, and one GPU has {size / 1e9:.3g} GB"
-    if (on_host := facts.total_bytes if devices else trains) > (free := free_bytes()):
+    on_host = facts.total_bytes if devices else trains
+    free = free_bytes()
+    if on_host > free:
         return f"does not fit: it takes {on_host / 1e9:.3g} GB of the host's memory, and {free / 1e9:.3g} GB are free"
     return ""
 
@@ -62,7 +64,8 @@ def _states(optimizer: Optimizer) -> int:
         matrix = nn.Parameter(torch.randn(4, 4))
         matrix.grad = torch.randn(4, 4)
         try:
-            (bound := replace(optimizer, groups=[]).bind({"weight": matrix}, 1e-3)).step(1e-3)
+            bound = replace(optimizer, groups=[]).bind({"weight": matrix}, 1e-3)
+            bound.step(1e-3)
         except Exception:  # the optimizer needs the real model; a baseline that does not fit is dropped later
             return 0
     kept = [each for state in bound.state.values() for each in state.values() if isinstance(each, torch.Tensor)]
@@ -83,7 +86,8 @@ def may_be_shortened(setup: Setup) -> bool:
 def shortened(wanted: Setup, samples: float = 0.0) -> Setup | None:
     """Return the setup cut to about `samples` samples, but at least `FEW_STEPS` steps; None if that is no shorter."""
     steps = max(FEW_STEPS, math.ceil(samples / wanted.stride))
-    if (epochs := steps * wanted.stride / wanted.problem.num_samples) >= wanted.epochs:
+    epochs = steps * wanted.stride / wanted.problem.num_samples
+    if epochs >= wanted.epochs:
         return None
     settings = replace(wanted.settings, budget=Budget(epochs, 1), target=Target(None))
     return replace(wanted, settings=settings, stop_epochs=math.inf)
@@ -99,7 +103,8 @@ def for_throughput(alone: Setup) -> Setup | None:
     if is_whole or alone.settings.baseline == "full" or why_length_matters(alone):
         return None
     samples = max(TIMED_STEPS * alone.stride, TIMED_FRACTION * alone.epochs * alone.problem.num_samples)
-    if (short := shortened(alone, samples)) is None:
+    short = shortened(alone, samples)
+    if short is None:
         return None
     return replace(short, settings=replace(short.settings, budget=Budget(short.epochs, 2)))
 

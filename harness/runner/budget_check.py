@@ -37,13 +37,12 @@ def why_no_early_end(setup: Setup) -> str:
     """Return why the ranks of a run cannot agree to end before their samples are spent; "" if they can."""
     own = setup.algorithm
     name = f"algorithm={setup.choices['algorithm']}"
-    chooses = own.servers() or own.takes == "own"
     reasons = {
         f"problem={setup.choices['problem']} has fake tensors, and takes a few steps only": setup.problem.is_fake,
         f"{name} trains no model": own.compared_with == "nothing",
         f"{name} divides its budget among its models in advance": own.compared_with == "itself",
-        f"{name} does not loop over worker.state.intervals() (docs/guides/algorithms.md)": (
-            chooses and not own.tracks_state
+        f"{name} chooses its own samples, and does not set tracks_state (docs/guides/algorithms.md)": (
+            own.takes == "own" and not own.tracks_state
         ),
         "replay= repeats a whole run": setup.settings.replay is not None,
         "a rank that hardware.deaths kills cannot agree on the last step": setup.hardware.known_settings.deaths,

@@ -64,7 +64,8 @@ def prepare_calibration(needed: Set[str], progress: Progress) -> bool:
             names = parts.list_parts(lacking)
             raise UserError(f"the calibration {file} lacks parts that this run needs ({names}): {fix}")
         return False
-    if (gathered := _gathered.get()) is not None:
+    gathered = _gathered.get()
+    if gathered is not None:
         gathered.update(needed)
         return False
     checked = {*filter(None, os.environ.get(CHECKED, "").split(","))}
@@ -123,7 +124,8 @@ def restore_calibration_(config: DictConfig) -> bool:
         return False
     with open_dict(config):
         for key in _find_references(config.hardware):
-            if (value := _look_up(then, key)) is not None:
+            value = _look_up(then, key)
+            if value is not None:
                 OmegaConf.update(config.hardware, key, value, merge=False)
     return True
 

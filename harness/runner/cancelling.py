@@ -31,7 +31,8 @@ class Cancelling:
         if not after_s:
             self._wake()
         elif after_s < math.inf:
-            (timer := threading.Timer(after_s, self._wake)).daemon = True
+            timer = threading.Timer(after_s, self._wake)
+            timer.daemon = True
             timer.start()
 
     def check(self, *_: object) -> None:

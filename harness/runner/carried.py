@@ -18,7 +18,7 @@ def with_counts(attempt: Attempt, program: Program, num_ranks: int) -> Attempt:
     if attempt.folder is None or attempt.start is None:
         return attempt
     counted = Counts.read(attempt.folder.of(attempt.start.number))
-    if counted is not None and not (attempt.start.layout or "").startswith(f"{program.layout(num_ranks)} on "):
+    if counted is not None and not attempt.start.has_layout(program.layout(num_ranks)):
         counted = counted.in_another_layout()
     return replace(attempt, counted=counted)
 

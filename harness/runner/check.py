@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 from algorithms.base import Algorithm
-from algorithms.parts.optimizers.built_in import Adam
 from hardware.real.world.world import TORCHRUN, find_world
 from harness.core.contract.interleaving import FILE, read
 from harness.environment import torch_private, torch_versions
@@ -24,18 +23,24 @@ from harness.runner.model_check import check_model, with_embeddings_named
 from harness.runner.resuming import check_lasting
 from harness.runner.room_check import check_room, notices_of_building
 from harness.runner.schedule_check import with_scheduler_tried
-from harness.runner.setup import Setup, changed, run_info
+from harness.runner.setting_notes import (
+    KERNELS,
+    warn_about_kernels,
+    warn_about_learning_rate,
+    warn_about_memory,
+    warn_about_network,
+    warn_about_settings,
+    warn_about_tasks,
+    warn_about_workers,
+)
+from harness.runner.setup import Setup, run_info
 from harness.runner.size_check import check_ranks, check_steps
 from harness.runner.stream_check import check_stream
 from harness.runner.timed_as import checked_large
 from harness.sampling.local_policies import LocalData
 from harness.settings.build import class_path
-from harness.settings.folders import CONF
 from harness.settings.options import names_of
 from harness.terminal.commands import typed
-
-KERNELS = ("rows", "samples")  # the values of `Algorithm.takes` for algorithms with native kernels
-LONG_FOR_ADAM = 0.02  # at least ten times the usual learning rate of Adam
 
 
 def check(setup: Setup) -> tuple[Setup, list[str]]:
@@ -49,45 +54,67 @@ def check(setup: Setup) -> tuple[Setup, list[str]]:
     """
     torch_private.require("training")
     check_ranks(setup)
-    setup, of_large = checked_large(setup, check)
-    for refuse in (_check_launcher, _check_values, _check_gpus, _check_memory, _check_kernel, _check_rows):
-        refuse(setup)
-    _check_dealer(setup)
-    _check_streams(setup)
-    setup.hardware.check_there()
+    setup, large_model_notes = checked_large(setup, check)
+    _check_options(setup)
+
     setup = replace(setup, problem=setup.problem.for_workers_on(setup.hardware.device_for_trials()))
     assert setup.problem.num_samples > 0  # loads the data, so that missing files are reported before anything starts
     _check_weights(setup)
-    notices = [*filter(None, setup.suited.values()), *of_large, *torch_versions.notes()]
-    notices += [*_notices_of_kernels(setup), *_notices_of_workers(setup)]
-    notices += [*_notices_of_room(setup), *notices_of_building(setup), *check_stream(setup)]
+    notes = [*filter(None, setup.suited.values()), *large_model_notes, *torch_versions.notes()]
+    notes += warn_about_kernels(setup)
+    notes += warn_about_workers(setup)
+    notes += check_room(setup, free_bytes())
+    notes += notices_of_building(setup)
+    notes += check_stream(setup)
+
     setup = replace(setup, algorithm=with_embeddings_named(setup.algorithm, setup.problem))
-    setup, of_layers = with_workers_for_layers(setup)
+    setup, worker_notes = with_workers_for_layers(setup)
     _ask_algorithm(setup)
     check_budget(setup)
     check_steps(setup)
-    setup, of_scheduler = with_scheduler_tried(setup)
+    setup, scheduler_notes = with_scheduler_tried(setup)
     if _needs_autograd(setup):
         setup = replace(setup, problem=setup.problem.without_kernel())
         _ask_algorithm(setup)  # ask again, since some settings need the kernel
+    return setup, [*notes, *worker_notes, *scheduler_notes, *_check_final_setup(setup)]
+
+
+def _check_options(setup: Setup) -> None:
+    """Refuse an algorithm, a problem, a data policy and hardware that do not work together."""
+    _check_launcher(setup)
+    _check_values(setup)
+    _check_gpus(setup)
+    _check_memory(setup)
+    _check_kernel(setup)
+    _check_rows(setup)
+    _check_dealer(setup)
+    _check_streams(setup)
+    setup.hardware.check_there()
+
+
+def _check_final_setup(setup: Setup) -> list[str]:
+    """Run the checks that need the workers and the problem as they will run, and return their warnings."""
     _check_compute(setup)
     setup.evaluates_on_workers  # noqa: B018 - this refuses `evaluate_on=workers` where it cannot be
-    notices += [*of_layers, *of_scheduler, *check_lasting(setup)]
+    notes = [*check_lasting(setup)]
     _check_replay(setup)
     setup.data.parts(setup.problem, setup.num_workers, setup.settings.seed)
-    notices += [*setup.problem.notices(), *check_model(setup), *check_float8(setup)]
+    notes += setup.problem.notices()
+    notes += check_model(setup)
+    notes += check_float8(setup)
     if setup.problem.is_fake:
         # With replicas or servers, ranks need not be symmetric: those that differ are all simulated.
         if not (setup.program().has_replicas or setup.num_servers):
             setup.machine.check_alike(setup.preflight.axes)
-        notices += _notices_of_memory(setup)
-    notices += [*_notices_of_settings(setup), *_notices_of_steps(setup), *check_loader(setup), *setup.preflight.notes]
-    return setup, [
-        *notices,
-        *_notices_of_tasks(setup),
-        *_notices_of_network(setup),
-        *setup.machine.check(setup.num_servers),
-    ]
+        notes += warn_about_memory(setup)
+    notes += warn_about_settings(setup)
+    notes += warn_about_learning_rate(setup)
+    notes += check_loader(setup)
+    notes += setup.preflight.notes
+    notes += warn_about_tasks(setup)
+    notes += warn_about_network(setup)
+    notes += setup.machine.check(setup.num_servers)
+    return notes
 
 
 def _ask_algorithm(setup: Setup) -> None:
@@ -131,51 +158,14 @@ def _check_launcher(setup: Setup) -> None:
 
 def _check_weights(setup: Setup) -> None:
     """Refuse initial weights that do not fit the model, or that would be ignored."""
-    if (path := setup.settings.weights.load) is None:
+    path = setup.settings.weights.load
+    if path is None:
         return
     rule = f"must be null with problem={setup.choices['problem']}, which has fake tensors"
     require(not setup.problem.is_fake, "weights.load", rule, path)
     rule = f"must be null with algorithm={setup.choices['algorithm']}, which starts from zeros"
     require(not setup.algorithm.starts_from_zeros, "weights.load", rule, path)
     assert setup.problem.model_facts  # this loads the weights
-
-
-def _notices_of_room(setup: Setup) -> list[str]:
-    """Refuse a model that does not fit into memory, and return a warning if it is large."""
-    return check_room(setup, free_bytes())
-
-
-def _notices_of_workers(setup: Setup) -> list[str]:
-    """Return a warning if some of the workers that the user asks for are not used."""
-    offered = setup.hardware.workers_offered
-    used = setup.num_workers
-    if used == offered or setup.hardware.num_workers is None:
-        return _notices_of_servers(setup)
-    return [f"algorithm={setup.choices['algorithm']} uses {used} of the {offered} workers offered"]
-
-
-def _notices_of_servers(setup: Setup) -> list[str]:
-    """Return a warning if servers take the place of workers, and the user has not set the number of workers."""
-    offered = setup.hardware.workers_offered
-    used = setup.num_workers
-    if setup.hardware.num_workers is not None or not setup.num_servers or used == offered:
-        return []
-    try:
-        replace(setup.hardware, num_workers=offered + setup.num_servers).check_size()
-        remedy = f"set hardware.num_workers={offered}"
-    except UserError:  # the hardware has no room for that many workers plus the servers
-        remedy = f"give those hardware.num_workers={used}"
-    return [
-        f"hardware.num_workers=null: beside its servers this run has {used} of the {offered} workers that runs without "
-        f"servers have: {remedy} to compare them"
-    ]
-
-
-def _notices_of_tasks(setup: Setup) -> list[str]:
-    world = find_world(os.environ)
-    if world is None or setup.hardware.joins_world or world.size == 1:
-        return []
-    return [f"each of Slurm's {world.size} tasks is a run of its own: hardware=torchrun makes them ranks of one"]
 
 
 def _check_values(setup: Setup) -> None:
@@ -353,56 +343,3 @@ def _why_rows_stay(setup: Setup) -> str:
         return f"{name} keeps a value for each sample, which cannot be moved with its row"
     kernel = problem.kernel
     return f"the kernel of {on} reads no rows that could be moved" if kernel is None or kernel.row_data is None else ""
-
-
-def _notices_of_settings(setup: Setup) -> list[str]:
-    reasons = setup.preflight.unused
-    given = changed(setup)
-    notices = [f"algorithm.{key}={given[key]} has no effect with {reasons[key]}" for key in given if key in reasons]
-    size = setup.algorithm.batch_size
-    num_samples = setup.problem.num_samples
-    if setup.algorithm.compared_with != "nothing" and size > num_samples and setup.problem.training_stream is None:
-        notices.append(f"algorithm.batch_size={size}: a batch has some of the {num_samples:,} samples more than once")
-    return notices
-
-
-def _notices_of_network(setup: Setup) -> list[str]:
-    """Return a warning for each network setting whose meaning the user may have misunderstood."""
-    meanings = getattr(setup.hardware.known_settings.network, "unusual_meanings", {})
-    is_preset = meanings and (CONF / "hardware" / f"{setup.choices['hardware']}.yaml").exists()
-    typed_keys = {each.partition("=")[0].lstrip("+") for each in setup.invocation.overrides} if meanings else ()
-    named = {f"hardware.network.{key}": meaning for key, meaning in meanings.items()}
-    return [f"{key} {meaning}" for key, meaning in named.items() if key in typed_keys or not is_preset]
-
-
-def _notices_of_memory(setup: Setup) -> list[str]:
-    if getattr(setup.hardware.known_settings.compute, "memory_bytes", None) is not None:
-        return []
-    return ["hardware.compute.memory_bytes=null: predictions are not checked for running out of memory"]
-
-
-def _notices_of_steps(setup: Setup) -> list[str]:
-    """Return a warning if Adam has a learning rate meant for SGD: Adam moves every element by about that much."""
-    optimizer = setup.algorithm.known_settings.optimizer
-    rate = setup.algorithm.learning_rate
-    unused = "learning_rate" in setup.preflight.unused
-    if unused or not isinstance(optimizer, Adam) or rate < LONG_FOR_ADAM:
-        return []
-    return [
-        f"algorithm.learning_rate={rate:g} suits SGD, but is high for algorithm/optimizer=adam or adamw: try "
-        "algorithm.learning_rate=0.001"
-    ]
-
-
-def _notices_of_kernels(setup: Setup) -> list[str]:
-    algorithm = setup.algorithm
-    problem = setup.problem
-    if setup.hardware.has_gpus and algorithm.takes in KERNELS and algorithm.batch_size == 1:
-        faster = (
-            f"algorithm.batch_size={problem.minibatch_size} algorithm.learning_rate={problem.minibatch_learning_rate:g}"
-        )
-        return [f"algorithm.batch_size=1 is slow on GPUs, where autograd takes a step for each sample: try {faster}"]
-    if algorithm.takes not in KERNELS or algorithm.batch_size != 1 or algorithm.releases_gil(problem):
-        return []
-    lacks = f"algorithm={setup.choices['algorithm']} has no native kernel {name_kernel_obstacle(setup)}"
-    return [f"{lacks}: it uses torch's autograd, hundreds of times slower"]

@@ -34,7 +34,8 @@ def copied_weights(path: Path, problem: Problem, runs_dir: Path) -> Path | None:
     copies = runs_dir.absolute() / COPIES / digest(str(path))
     if not path.exists():  # a resumed run may have started from a checkpoint that is deleted by now
         return max(copies.glob(f"*/{FILE}"), key=lambda each: each.stat().st_mtime, default=None)
-    if (checkpoint := checkpoint_at(path)) is None:
+    checkpoint = checkpoint_at(path)
+    if checkpoint is None:
         return None
     file = copies / digest([checkpoint.name, [*map(stamp, checkpoint.glob("rank0.pt"))]]) / FILE
     if file.exists():
@@ -49,7 +50,8 @@ def export_format_1(checkpoint: Path, file: Path, problem: Problem | None = None
     state = model_of_format_1(problem, checkpoint).state_dict()
     with writable(file):
         file.parent.mkdir(parents=True, exist_ok=True)
-        write(state, aside := file.with_suffix(".unfinished"))
+        aside = file.with_suffix(".unfinished")
+        write(state, aside)
         aside.replace(file)
 
 
@@ -59,7 +61,8 @@ def model_of_format_1(problem: Problem, checkpoint: Path) -> nn.Module:
     if first := config.get("weights", {}).get("load"):
         path = Path(first).expanduser()
         problem = problem.starting_from(file_in(path) if path.is_dir() else path)
-    load_format_1_(model := problem.build_model(torch.device("cpu"), config["seed"]), checkpoint)
+    model = problem.build_model(torch.device("cpu"), config["seed"])
+    load_format_1_(model, checkpoint)
     return model
 
 

@@ -243,7 +243,8 @@ def _of_all(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]
         return torch.cat([seen.parameters for seen in own]), {}
     average = torch.empty_like(own[0].parameters)
     distances = torch.zeros(len(own), dtype=torch.float64)
-    for start in range(0, len(average), step := max(1, CHUNK // len(own))):
+    step = max(1, CHUNK // len(own))
+    for start in range(0, len(average), step):
         models = torch.stack([_read(seen.parameters[start : start + step]) for seen in own])
         mean = average[start : start + step] = models.mean(dim=0)
         distances += (models - mean).double().square().sum(dim=1)

@@ -34,7 +34,8 @@ def is_on_workers(
     gains = algorithm.splits_model or problem.evaluates_on_device  # otherwise one CPU evaluates the whole model anyway
     if wanted == "auto" and not ((gains and problem.is_large) or problem.trial_device.type != "cpu"):
         return False
-    if (reason := _why_not(algorithm, problem, data, choices)) and wanted == "workers":
+    reason = _why_not(algorithm, problem, data, choices)
+    if reason and wanted == "workers":
         raise UserError(f"evaluate_on=workers is not possible, as {reason}: set evaluate_on=main")
     return not reason
 

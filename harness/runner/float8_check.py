@@ -7,7 +7,8 @@ from harness.runner.setup import Setup
 
 def check_float8(setup: Setup) -> list[str]:
     """Refuse simulated GPUs that lack kernels for the run's float8 recipe, and warn if float8 is emulated."""
-    if (name := setup.preflight.float8) is None:
+    name = setup.preflight.float8
+    if name is None:
         return []
     given = setup.hardware.known_settings
     devices = [each for each in (given.compute, *given.compute_from_rank.values()) if each and each.streams]

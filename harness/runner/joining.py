@@ -39,7 +39,8 @@ def as_recorded(config: DictConfig, setup: Setup, job: Job) -> Setup:
     Rank 0 has written these settings into the run's manifest. A manifest names code, so it is read only from a folder
     that the rank's own command line names, by `resume=`, `hydra.run.dir` or `runs_dir`.
     """
-    if (run := job.run_folder) is None or not (run / "manifest.json").is_file():
+    run = job.run_folder
+    if run is None or not (run / "manifest.json").is_file():
         return setup
     named = (Path(each).expanduser().resolve() for each in (setup.settings.runs_dir, setup.invocation.hydra.run.dir))
     if not any(map(run.resolve().is_relative_to, named)):

@@ -15,7 +15,8 @@ def name_kernel_obstacle(setup: Setup) -> str:
         given = {"max_grad_norm": algorithm.max_grad_norm, "autocast": algorithm.autocast}
         causes = [f"algorithm.{name}={value}" for name, value in given.items() if value is not None]
         plain: dict[str, Any] = dict.fromkeys(given)
-        if (optimizer := vars(algorithm).get("optimizer")) is not None and not optimizer.is_plain:
+        optimizer = vars(algorithm).get("optimizer")
+        if optimizer is not None and not optimizer.is_plain:
             causes.append("an algorithm/optimizer other than plain SGD")
             plain["optimizer"] = PlainSGD(weight_decay=0.0)
         if causes and replace(algorithm, **plain).releases_gil(setup.problem):

@@ -12,7 +12,8 @@ def with_workers_for_layers(setup: Setup) -> tuple[Setup, list[str]]:
     if not setup.has_default_workers or not _refuses_workers(whole):
         return whole, []
     for num_workers in reversed(range(2, offered)):
-        if not _refuses_workers(fewer := setup.with_workers(num_workers)):
+        fewer = setup.with_workers(num_workers)
+        if not _refuses_workers(fewer):
             return fewer, [f"{WORKERS}={num_workers} replaces the default, since {offered} cannot split this model"]
     return whole, []
 

@@ -4,7 +4,6 @@ from math import prod
 
 from harness.errors import UserError
 from harness.runner.setup import Setup
-from twinclock_imports.users_modules import is_ours
 
 
 def check_loss(setup: Setup) -> list[str]:
@@ -44,7 +43,7 @@ def check_loss(setup: Setup) -> list[str]:
         )
     if passes > 1 and not terms.has_rules:
         notes.append("no rule gives the loss's denominator from the labels, so an extra forward pass counts it")
-    if ranks > 1 and terms.is_weighted and not is_ours(type(algorithm).__module__):
+    if ranks > 1 and terms.is_weighted and not algorithm.uses_standard_step:
         needs = "only if it gets its gradients from `FlatModel.backward` or a `Replica`"
         notes.append(f"the loss is not a mean over samples, and {type(algorithm).__name__} weights ranks {needs}")
     return notes
@@ -53,7 +52,8 @@ def check_loss(setup: Setup) -> list[str]:
 def _averaging_ranks(setup: Setup) -> int:
     """Return the number of ranks whose gradients, from different batches, are averaged in one step."""
     has_one_model = setup.algorithm.synchronous and not setup.algorithm.decentralised
-    if not (axes := setup.preflight.axes):
+    axes = setup.preflight.axes
+    if not axes:
         return setup.num_workers if has_one_model else 1
     inside = [axis.size for axis in axes if axis.own_batches and (has_one_model or axis.name != "replica")]
     return prod(inside) if has_one_model or any(axis.name == "replica" for axis in axes) else 1

@@ -42,7 +42,7 @@ def check_model(setup: Setup) -> list[str]:
     algorithm = setup.algorithm
     problem = setup.problem
     if not isinstance(algorithm, GradientAlgorithm):
-        return [] if problem.kernel or is_ours(type(algorithm).__module__) else check_loss(setup)
+        return [] if problem.kernel or algorithm.compared_with == "nothing" else check_loss(setup)
     rule = "must be null with problem.dtype=float64, which torch.autocast leaves as it is"
     require(algorithm.autocast is None or problem.dtype != "float64", "algorithm.autocast", rule, algorithm.autocast)
     batch_size = algorithm.batch_size or problem.num_samples

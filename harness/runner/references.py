@@ -114,7 +114,8 @@ class References:
     def _limits(self) -> Summary:
         found: Summary = {}
         for role, key in (("baseline", "speedup/baseline"), ("alone", "speedup/self")):
-            if (each := getattr(self, role)) and each.limit:
+            each = getattr(self, role)
+            if each and each.limit:
                 unknown = f"; {_UNKNOWN[role, each.extent]}" if (role, each.extent) in _UNKNOWN else ""
                 found |= {f"{key}_extent": each.extent, f"{key}_limit": f"{ROLES[role]} {each.limit}{unknown}"}
         return found

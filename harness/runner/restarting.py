@@ -60,7 +60,8 @@ def command_of(config: DictConfig, setup: Setup) -> Command:
 
 def go_back(command: Command) -> bool:
     """Switch the current run to the folder of the command's earlier start. Return whether there is such a folder."""
-    if (earlier := command.earlier_folder()) is None:
+    earlier = command.earlier_folder()
+    if earlier is None:
         return False
     if Invocation.current().hydra.job.chdir:
         os.chdir(earlier)
@@ -123,7 +124,8 @@ class Earlier(Record):
         read = {dotted(each.key): each for each in self.setup.from_environment}
 
         def updated(then: Any, now: Any, key: Key) -> Any:
-            if (setting := read.get(dotted(key))) and (is_hidden(setting.recorded) or then == setting.recorded):
+            setting = read.get(dotted(key))
+            if setting and (is_hidden(setting.recorded) or then == setting.recorded):
                 if then not in (setting.recorded, now) and not stands_for(then, now):
                     others.append(dotted(key))
                 return now

@@ -16,7 +16,6 @@ from harness.runner.setup import Setup
 from harness.runner.stored_settings import KEPT, LAYOUT, Typed, has_other_rate
 from harness.sampling.policies import Partitioned
 from harness.settings.folders import shown
-from twinclock_imports.users_modules import is_ours
 
 # The algorithm's settings that a resume may change, since no saved state depends on them.
 STEERING = ("learning_rate", "schedule", "max_grad_norm")
@@ -190,7 +189,7 @@ class Resume:
     def _check_steering(self) -> None:
         algorithm = self.setup.algorithm
         first = self.steering[0]
-        if self.start is not None and self.start.format == 1 and not is_ours(type(algorithm).train.__module__):
+        if self.start is not None and self.start.format == 1 and not algorithm.uses_standard_step:
             fix = "resume it as it was until it has saved again"
             raise self._refusal(first, "the learning rates in a checkpoint that an earlier version wrote", fix)
         options = getattr(algorithm.known_settings.schedule, "options", {})

@@ -22,7 +22,6 @@ from harness.runner.evaluation import points, stamp_of
 from harness.runner.references import Reference
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
-from twinclock_imports.users_modules import is_ours
 
 SHORT_S = 2.0  # a run that trains for longer is timed once
 MOST_PAIRS = 5
@@ -72,7 +71,7 @@ class _Span:
     def needs_whole_budget(self) -> bool:
         """Whether a repetition must not end early. A user's `train` may end by writing its results to a file."""
         algorithm = self.setup.algorithm
-        return algorithm.plans_by_budget or not is_ours(type(algorithm).train.__module__)
+        return algorithm.plans_by_budget or not algorithm.is_built_in
 
     @property
     def is_short(self) -> bool:

@@ -33,7 +33,6 @@ from harness.runner.restarting import (
     command_of,
     go_back,
     has_run,
-    how_to_resume,
     resumable_entries,
     what_to_do,
 )
@@ -47,6 +46,7 @@ from harness.runner.timed_as import why_untimed
 from harness.runner.trial import execute, failed
 from harness.runner.tuned import tuned_once, tuning_entries
 from harness.runner.twin_command import twin_entries
+from harness.runner.unfinished import describe_interrupt, raise_if_unfinished
 from harness.settings.folders import shown
 from harness.settings.from_environment import recorded_config, settings_from_environment, with_types
 from harness.settings.invocation import Invocation
@@ -54,8 +54,6 @@ from harness.settings.outside_hydra import as_hydra_run
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 from harness.terminal.summary import show
-
-LATE = "after the run had ended"
 
 
 def run(config: DictConfig, screen: Console | None = None, resumes: bool = False) -> Summary:
@@ -156,56 +154,10 @@ def _run(config: DictConfig, composed: Setup, screen: Console | None, resumes: b
             curves.track(outcome.rows)
             outcome.report(tracker, record)
         except KeyboardInterrupt as interrupt:
-            raise KeyboardInterrupt(_interrupted(outcome, _when(outcome) or LATE, place)) from interrupt
-    way_on = how_to_resume(setup, directory, outcome.failure) if outcome.status in ("failed", "interrupted") else ""
-    if isinstance(outcome.failure, KeyboardInterrupt) or (outcome.was_told_to_stop and outcome.failure is None):
-        when = _when(outcome, has_checkpoint=bool(way_on)) or LATE
-        raise KeyboardInterrupt(f"{_interrupted(outcome, when, place)}\n{way_on}".strip())
-    if outcome.failure is not None:
-        if place is not None and not isinstance(outcome.failure, UserError) and len(outcome.rows) > 1:
-            console.say(_kept(outcome, place))
-        if way_on:
-            console.say(way_on)
-        raise outcome.failure
+            raise KeyboardInterrupt(describe_interrupt(outcome, place)) from interrupt
+    raise_if_unfinished(outcome, setup, console)
     show(console, info.name, outcome.summary, shown(directory) if setup.tracking.writes_files else "", tracker.hint)
     return outcome.summary
-
-
-def _when(outcome: Outcome, has_checkpoint: bool = False) -> str:
-    """Return a phrase that says when an interrupt ended the run; "" if none did."""
-    if not isinstance(outcome.failure, KeyboardInterrupt):
-        return ""
-    begun = has_checkpoint or len(outcome.rows) > 1 or outcome.summary.get("search/trials")
-    return str(outcome.failure) or ("in mid-run" if begun else "before any progress was recorded")
-
-
-def _interrupted(outcome: Outcome, when: str, directory: Path | None) -> str:
-    """Return the message after an interrupt: when it came, what is kept, and what could not be cleaned up."""
-    where = "nothing is kept with tracking=none" if directory is None else _kept(outcome, directory)
-    return "; ".join([f"{when}: {where}", *getattr(outcome.failure, "__notes__", [])])
-
-
-def _kept(outcome: Outcome, directory: Path) -> str:
-    """Return a phrase that says which results of an unfinished run are kept, and where."""
-    # the first row is the initial model
-    times = len(outcome.rows) - 1
-    lacks = ""
-    trials = outcome.summary.get("search/trials", 0)
-    found = f"{trials:,} finished trial{'s' if trials > 1 else ''}"
-    if times > 0:
-        epochs = outcome.rows[-1]["progress/epoch"]
-        kept = f"the results up to epoch {epochs:.3g} ({times} evaluation point{'s' if times > 1 else ''}) "
-        kept += f"and {found} are" if trials else "are"
-        lacks = f"; the last {outcome.unevaluated} have no losses yet" if outcome.unevaluated else ""
-    elif trials:
-        kept = f"{found} {'are' if trials > 1 else 'is'}"
-    elif outcome.rows and "train/loss" in outcome.rows[0]:
-        kept = "the settings and the loss of the initial model are"
-    elif any(key.startswith("primitives/") for key in outcome.summary):
-        kept = "the measurements up to then are"
-    else:
-        kept = "only the settings are"
-    return f"{kept} in {shown(directory)}{lacks}"
 
 
 def recorded(
@@ -243,7 +195,7 @@ def recorded(
             record.finish(outcome.summary, "failed", str(error))
         raise
     if heard:
-        raise KeyboardInterrupt(_interrupted(outcome, _when(outcome) or LATE, directory))
+        raise KeyboardInterrupt(describe_interrupt(outcome, directory))
     return outcome
 
 

@@ -105,7 +105,8 @@ class Setup:
         Raises:
             UserError: if the algorithm refuses the problem, the number of workers or the budget.
         """
-        answer = self.algorithm.preflight(self.problem, self.num_workers, epochs := self._epochs(Preflight()))
+        epochs = self._epochs(Preflight())
+        answer = self.algorithm.preflight(self.problem, self.num_workers, epochs)
         if self._epochs(answer) != epochs:  # the answer has fewer batches per step than workers
             answer = self.algorithm.preflight(self.problem, self.num_workers, self._epochs(answer))
         autocast = self.algorithm.autocast if isinstance(self.algorithm, GradientAlgorithm) else None
@@ -356,7 +357,8 @@ def _composed(config: DictConfig) -> Setup:
     settings = instantiate(Settings, top, "")
     if settings.weights.load is not None and not components["problem"].is_fake:
         given = Path(settings.weights.load).expanduser().absolute(), components["problem"], Path(settings.runs_dir)
-        if (copy := copied_weights(*given)) is not None:
+        copy = copied_weights(*given)
+        if copy is not None:
             settings = replace(settings, weights=replace(settings.weights, load=str(copy)))
     if settings.weights.file is not None:
         components["problem"] = components["problem"].starting_from(settings.weights.file)

@@ -101,12 +101,14 @@ def _explain_time(setup: Setup, run: Summary, baseline: Summary, alone: Summary)
     yield from _charge_interruptions_(shares, run)
     contention = _compare_work(run, alone)
     overhead = _compare_work(alone, baseline)
-    if max(factors := _list_rank_slowdowns(setup)) > 1:
+    factors = _list_rank_slowdowns(setup)
+    if max(factors) > 1:
         excess = max(1.0, min(fmean(factors), contention))  # a slowdown may have lasted for only a part of the run
         contention /= excess
         share = _charge_slow_work_(shares, setup, factors, excess)
         yield Cause(_without(share), "stragglers", f"stragglers cost {share:.0%} of the workers' time")
-    if max(factors := _list_device_slowdowns(setup)) > 1:
+    factors = _list_device_slowdowns(setup)
+    if max(factors) > 1:
         excess = max(1.0, min(fmean(factors), contention * overhead))
         overhead *= contention / excess  # the short run with one worker has trained other clients
         contention = 1.0

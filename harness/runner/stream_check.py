@@ -14,7 +14,8 @@ def check_stream(setup: Setup) -> list[str]:
     Raises:
         UserError: naming the setting.
     """
-    if (stream := _stream_of(setup)) is None:
+    stream = _stream_of(setup)
+    if stream is None:
         return []
     algorithm = f"algorithm={setup.choices['algorithm']}"
     what = f"{stream.field} is a stream"
@@ -31,7 +32,8 @@ def check_stream(setup: Setup) -> list[str]:
         notes.append(f"{shard}: if that is a shard, let it call torch.distributed.get_world_size()")
     if stream.length is not None or setup.algorithm.compared_with == "nothing":
         return notes
-    if (epochs := setup.settings.budget.epochs) is not None and for_epochs(setup):
+    epochs = setup.settings.budget.epochs
+    if epochs is not None and for_epochs(setup):
         length = f"={stream.pass_samples}" if stream.pass_samples else " to the samples of an epoch"
         raise UserError(
             f"budget.epochs={epochs:g} needs a length, and {what} without one: set budget.steps or budget.tokens in "
@@ -50,7 +52,8 @@ def for_epochs(setup: Setup) -> list[str]:
 
 def lacks_length(setup: Setup) -> bool:
     """Return whether the training set is a stream without a length, for which the default budget is refused."""
-    return (stream := _stream_of(setup)) is not None and stream.length is None
+    stream = _stream_of(setup)
+    return stream is not None and stream.length is None
 
 
 def repeats(setup: Setup, summary: Summary) -> str:

@@ -37,7 +37,8 @@ def checked_large(setup: Setup, check: Check) -> tuple[Setup, list[str]]:
     except UserError as error:
         raise reworded(setup, error) from error
     for name, count in prediction.preflight.parts.items():
-        if (own := setup.preflight.parts.get(name)) != count:
+        own = setup.preflight.parts.get(name)
+        if own != count:
             cuts = f"algorithm.{name} cuts {choices['problem']} into {own} parts and {large} into {count}"
             raise UserError(f"{cuts}: lower it, or give the smaller model more blocks")
     return setup, [sentence(setup), *(note for note in notes if "memory" in note)]

@@ -9,10 +9,10 @@ from pathlib import Path
 from hardware.base import Execution
 from hardware.real.signals import deferred
 from harness.core.checkpoints.folder import CheckpointFolder
-from harness.core.contract.place import Observation
 from harness.core.evaluation.final_weights import write_models
+from harness.core.worker.program import Program
 from harness.environment.whole_files import add_files
-from harness.errors import Diverged, TwinclockError, Unexpected, WorkerFailed
+from harness.errors import Diverged, TwinclockError, Unexpected
 from harness.kernels.compiling import announced
 from harness.records.manifest import RunInfo
 from harness.records.metrics import Row, Summary, rates, retarget, summarise
@@ -22,6 +22,14 @@ from harness.runner.attempts import Attempts
 from harness.runner.carried import worker_batches
 from harness.runner.curves import Curves
 from harness.runner.evaluation import Evaluator, Point, averaged, evaluate, joined
+from harness.runner.failures import (
+    find_diverged_search,
+    find_divergence,
+    find_missing_metric,
+    find_missing_observations,
+    find_missing_weights,
+    missing,
+)
 from harness.runner.live import Live
 from harness.runner.prediction import with_predicted_rates
 from harness.runner.replicas import add_exchanges_
@@ -30,7 +38,7 @@ from harness.runner.setup import Setup
 from harness.runner.stream_check import for_epochs
 from harness.runner.timed_as import entries, why_untimed
 from harness.runner.warning import warning
-from harness.state.weights import delete_weights, file_in
+from harness.state.weights import delete_weights
 from harness.target import Target
 from harness.terminal.progress import Progress
 
@@ -61,14 +69,14 @@ def execute(
     """
     if refusal := why_untimed(setup):
         return failed(info, refusal)
-    program = setup.program(probes=setup.algorithm.compared_with != "nothing")
-    problem = setup.problem
     curves = curves or Curves()
     home = curves.folder if setup.settings.weights.save else None
+    program = setup.program(probes=setup.algorithm.compared_with != "nothing")
     if home is not None and program.evaluates_on_workers:
         program = replace(program, weights_folder=str(home.absolute()))
-    saves = setup.settings.checkpoint.is_on and curves.folder is not None
+    saves = setup.settings.checkpoint.is_on
     attempts = Attempts(setup, CheckpointFolder(curves.folder.absolute()) if saves and curves.folder else None)
+
     rate = "samples/s (host)" if setup.hardware.clock_kind == "virtual" else "samples/s"
     total = program.budget_samples if program.ending is None else None
     with announced(progress.say), progress.phase(label, total, rate=rate) as show:
@@ -76,62 +84,115 @@ def execute(
         live = Live(setup, program.budget_samples, curves, progress, update, program.probes)
         execution = attempts.execute(program, live, progress.say)
     execution.observations = live.take(execution.observations)
+
     is_trained = live.trains and execution.failure is None and not missing(execution.observations, setup.num_workers)
     has_weights = is_trained and setup.settings.weights.save and live.last and not program.evaluates_on_workers
-    weights = partial(_write, setup, live.last, home) if has_weights else None
-    unsaved = _save(weights, home) if weights and home else None
+    write_weights = partial(_write, setup, live.last, home) if has_weights else None
+    saving_failure = _save(write_weights, home) if write_weights and home else None
+
     if execution.may_hold_locks:
         live.forgo_evaluations()
-    unevaluated, cut = live.conclude(execution.observations, label)
+    unevaluated, evaluation_failure = live.conclude(execution.observations, label)
     execution.observations = [seen for seen in execution.observations if not seen.is_probe]
-    trains = live.trains
-    rows = live.rows
-    probes = live.probes.rows
-    target = setup.settings.target if trains else Target(None)
-    add_exchanges_(setup, program, execution, rows, probes)
-    summary = summarise(execution, rows, problem.num_samples, setup.num_workers, target, probes)
+    summary = _summarize_execution(setup, program, execution, live, attempts, unevaluated)
+
+    failure = execution.failure or saving_failure or evaluation_failure
+    failure = failure or _find_failure(setup, execution, live, summary, home)
+    if isinstance(failure, Diverged):
+        failure = _add_rollback_advice(failure, setup, attempts, live)
+        if is_trained and home:
+            delete_weights(home)
+    summary = _finish_summary(summary, setup, info, live.rows, failure) | info.stamp(execution.tags)
+    return Outcome(
+        live.rows,
+        summary | _summarize_batches(setup, execution, attempts),
+        execution.facts,
+        execution.tags,
+        failure,
+        timeline=execution.timeline,
+        interleavings=execution.interleavings if _can_replay(setup, execution, attempts) else [],
+        unevaluated=unevaluated,
+        weights=None if failure else write_weights,
+        was_told_to_stop=attempts.was_told_to_stop,
+        probes=live.probes.rows,
+        are_weights_saved=bool(home),
+    )
+
+
+def _summarize_execution(
+    setup: Setup, program: Program, execution: Execution, live: Live, attempts: Attempts, unevaluated: int
+) -> Summary:
+    """Return the metrics and the warning of an evaluated run. `unevaluated` counts the last rows without losses."""
+    num_samples = setup.problem.num_samples
+    target = setup.settings.target if live.trains else Target(None)
+    add_exchanges_(setup, program, execution, live.rows, live.probes.rows)
+    summary = summarise(execution, live.rows, num_samples, setup.num_workers, target, live.probes.rows)
     if execution.failure is None:
-        summary = _over_all_attempts(summary, attempts, problem.num_samples)
+        summary = _over_all_attempts(summary, attempts, num_samples)
     if unevaluated and not summary.get("target/reached"):
-        summary = retarget(summary, rows, None)  # the last losses are missing, so the target may have been reached
+        summary = retarget(summary, live.rows, None)  # the last losses are missing, so the target may have been reached
     if setup.num_servers:
         summary["run/num_servers"] = setup.num_servers
     summary |= {**setup.preflight.metrics, **entries(setup, summary)}
-    is_whole = trains and execution.failure is None
-    if found := warning(setup, summary, rows, (total or 0) if is_whole else None):
+    is_whole = live.trains and execution.failure is None
+    due_samples = program.budget_samples if program.ending is None else 0
+    if found := warning(setup, summary, live.rows, due_samples if is_whole else None):
         summary["run/warning"] = found
-    if problem.is_fake:
-        summary = with_predicted_rates(summary, problem.num_samples) | setup.presumed()
-    silence = (_silence(execution) or missing(execution.observations, setup.num_workers)) if trains else None
-    diverged = _divergence(live.diverged, problem.num_samples) or _fruitless(setup, summary)
-    failure = execution.failure or unsaved or cut or silence or diverged or _without_loss(setup, rows, target)
-    failure = failure or _unwritten(home, is_due=trains)
-    if isinstance(failure, Diverged):  # the last finite losses would mislead
+    if setup.problem.is_fake:
+        summary = with_predicted_rates(summary, num_samples) | setup.presumed()
+    return summary
+
+
+def _find_failure(
+    setup: Setup, execution: Execution, live: Live, summary: Summary, home: Path | None
+) -> TwinclockError | None:
+    """Return the first reason why a run has no usable result, although no worker has failed."""
+    divergence = find_divergence(live.diverged, setup.problem.num_samples) or find_diverged_search(setup, summary)
+    if not live.trains:
+        return divergence
+    return (
+        find_missing_observations(execution)
+        or missing(execution.observations, setup.num_workers)
+        or divergence
+        or find_missing_metric(setup, live.rows, setup.settings.target)
+        or find_missing_weights(home)
+    )
+
+
+def _add_rollback_advice(failure: Diverged, setup: Setup, attempts: Attempts, live: Live) -> Diverged:
+    """Return the error with the command that resumes from before the divergence, if there is such a checkpoint."""
+    folder = attempts.attempt.folder
+    diverged_at = live.diverged.samples if live.diverged else math.inf
+    rollback = how_to_go_back(setup, folder, diverged_at) if folder else ""
+    return Diverged(f"{failure}; {rollback}") if rollback else failure
+
+
+def _finish_summary(
+    summary: Summary, setup: Setup, info: RunInfo, rows: Sequence[Row], failure: BaseException | None
+) -> Summary:
+    """Return the summary with advice on a missed target, and without the entries that would mislead."""
+    if isinstance(failure, Diverged):  # the last finite losses are not the run's result
         summary = {key: value for key, value in summary.items() if not key.startswith(("train/", "eval/"))}
-        diverged_at = live.diverged.samples if live.diverged else math.inf
-        if attempts.attempt.folder and (way_back := how_to_go_back(setup, attempts.attempt.folder, diverged_at)):
-            failure = Diverged(f"{failure}; {way_back}")
-        if is_trained and home:
-            delete_weights(home)
     if failure is None:
-        summary |= _without_other_limits(advised(summary, rows, setup.algorithm), setup)
+        summary = summary | _without_other_limits(advised(summary, rows, setup.algorithm), setup)
     if info.mixes_clocks:  # virtual and wall seconds do not add up
         summary = {key: value for key, value in summary.items() if not key.startswith(_TIMED)}
-    summary |= info.stamp(execution.tags)
-    decided = [] if setup.algorithm.needs_shared_memory else execution.interleavings
-    asynchronous = any(each.claims or each.sources or each.times for each in decided)
-    interleavings = decided if asynchronous and not attempts.goodput() else []
-    if setup.num_workers > 1 and any(batches := worker_batches(attempts.attempt, decided)):
-        summary["async/worker_batches"] = [  # the first worker of a replica claims the batches of all its workers
-            batches[rank - rank % setup.preflight.replica_size] for rank in range(setup.num_workers)
-        ]
-    facts = execution.facts
-    tags = execution.tags
-    timeline = execution.timeline
-    rest = unevaluated, None if failure else weights, attempts.was_told_to_stop
-    return Outcome(
-        rows, summary, facts, tags, failure, timeline, interleavings, *rest, probes=probes, are_weights_saved=bool(home)
-    )
+    return summary
+
+
+def _can_replay(setup: Setup, execution: Execution, attempts: Attempts) -> bool:
+    """Return whether timing has decided something in a run, and the recorded decisions suffice to repeat it."""
+    has_decisions = any(each.claims or each.sources or each.times for each in execution.interleavings)
+    return has_decisions and not setup.algorithm.needs_shared_memory and not attempts.goodput()
+
+
+def _summarize_batches(setup: Setup, execution: Execution, attempts: Attempts) -> Summary:
+    """Return `async/worker_batches` if several workers have claimed their batches as they needed them."""
+    batches = worker_batches(attempts.attempt, [] if setup.algorithm.needs_shared_memory else execution.interleavings)
+    if setup.num_workers == 1 or not any(batches):
+        return {}
+    size = setup.preflight.replica_size  # the first worker of a replica claims the batches of all its workers
+    return {"async/worker_batches": [batches[rank - rank % size] for rank in range(setup.num_workers)]}
 
 
 def _both(first: Callable[[int], None], second: Callable[[int], None], samples: int) -> None:
@@ -176,53 +237,3 @@ def _save(weights: Callable[[Path], None], folder: Path) -> BaseException | None
     except Exception as error:
         return error if isinstance(error, TwinclockError) else Unexpected.of(error)
     return KeyboardInterrupt("after the model was saved") if heard else None
-
-
-def _silence(execution: Execution) -> WorkerFailed | None:
-    if execution.observations:
-        return None
-    return WorkerFailed("nothing was observed: `train` must call worker.observe(model, samples) after every update")
-
-
-def _without_loss(setup: Setup, rows: Sequence[Row], target: Target) -> WorkerFailed | None:
-    if target.level is None or any(target.metric in row for row in rows):
-        return None
-    lacks = f"problem={setup.choices['problem']} has no {target.metric}"
-    return WorkerFailed(f"{lacks} to compare with {target.setting}={target.level:g}: return it from `evaluate`")
-
-
-def missing(observations: Sequence[Observation], num_workers: int) -> WorkerFailed | None:
-    """Return an error if the final model of some worker is missing, as when the worker died and no other noticed."""
-    # Probes are numbered separately, and a worker that finishes early does not take the last ones.
-    snapshots = [seen for seen in observations if not seen.is_probe]
-    last = max((seen.milestone for seen in snapshots), default=0)
-    there = {seen.member for seen in snapshots if seen.milestone == last}
-    gone = sorted({*range(num_workers)} - there)
-    if None in there or not gone:
-        return None
-    cause = f"worker {gone[0]} died before the end, or never called worker.observe"
-    return WorkerFailed(f"{cause}, and the result needs every worker's final model")
-
-
-def _unwritten(home: Path | None, is_due: bool) -> WorkerFailed | None:
-    """Return an error if a trained model should be in the run's folder and is not, so that no loss of it is silent."""
-    if home is None or not is_due or file_in(home).exists():
-        return None
-    fix = "every worker must call worker.observe after each update; weights.save=false runs without saving"
-    return WorkerFailed(f"the final model was not saved in {home}, since the workers did not report it: {fix}")
-
-
-def _divergence(found: Observation | None, num_samples: int) -> Diverged | None:
-    if found is None:
-        return None
-    epoch = found.samples / num_samples
-    return Diverged(f"the loss is nan or infinite after {epoch:.3g} epochs: lower algorithm.learning_rate")
-
-
-def _fruitless(setup: Setup, summary: Summary) -> Diverged | None:
-    """Return an error if every trial of a search diverged."""
-    trials = summary.get("search/trials", 0)
-    if not trials or trials > summary["search/diverged"]:
-        return None
-    ways = ", or ".join(setup.algorithm.suggest_steadier_settings())
-    return Diverged(f"all {trials} trials of the search diverged: try {ways}")

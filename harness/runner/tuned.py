@@ -58,7 +58,9 @@ def until_target(setup: Setup, seed: int, stop_epochs: float, observations: int 
     One that cannot end early uses its budget. The default budget is ignored, unless the schedule needs a length.
     """
     budget = setup.settings.budget
-    can_end = not why_no_early_end(setup)
+    # A server that counts its messages in advance would wait for ever, so the user must ask for its early end.
+    may_count_messages = setup.algorithm.servers() and not (setup.algorithm.tracks_state or budget.until_target)
+    can_end = not (may_count_messages or why_no_early_end(setup))
     is_typed = any(each.lstrip("+").startswith("budget.epochs=") for each in setup.invocation.overrides)
     has_default_epochs = "budget.epochs" in setup.suited or (budget.epochs == USUAL_EPOCHS and not is_typed)
     is_default = has_default_epochs and budget.steps is None and budget.tokens is None
@@ -168,7 +170,8 @@ def tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Setup:
     if found.time_s == math.inf:
         raise UserError(f"baseline=tuned has no result: {why_missed(found, setup)}")
     baseline = final_baseline(setup, found.settings, setup.settings.seed, RESERVE * found.best.epochs)
-    if (record := measured(baseline, index, progress)[1]) is not None:
+    record = measured(baseline, index, progress)[1]
+    if record is not None:
         remember(setup, record)
     return baseline
 
@@ -229,7 +232,8 @@ def _tuned_here(setup: Setup, progress: Progress) -> Tuned:
 
         def run(trial: Trial) -> Result:
             nonlocal done
-            update(done := done + 1)
+            done = done + 1
+            update(done)
             try:
                 own = sequential_with(setup, trial.settings)
             except UserError as error:

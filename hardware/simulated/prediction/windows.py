@@ -18,14 +18,13 @@ from hardware.simulated.prediction.symmetry import Symmetry
 from harness.core.contract.periods import SCALARS_BYTES, are_connected, find_period, groups_in
 from harness.core.worker.program import Program
 from harness.problems.outline import whole_layout
-from twinclock_imports.users_modules import is_ours
 
 if TYPE_CHECKING:
     from hardware.simulated.prediction.steps import Steps
 
 GROWTH = 4  # a run whose steps show no period is repeated with this many times as many
 MOST_STEPS, MOST_WORK = 1200, 600  # unless a worker would take more, or the simulated ranks together would run more
-STATISTICS = 1e-4  # bytes per parameter, up to which a payload of a user's algorithm is taken for statistics
+STATISTICS = 1e-4  # bytes per parameter, up to which a payload is taken for statistics
 REPLAYED_WORK = 0.03  # the host's time for a replayed step, as a fraction of that for one that is run
 
 
@@ -42,8 +41,9 @@ class Window(NamedTuple):
 
 
 def ignore_statistics(steps: Sequence["Steps"], program: Program) -> None:
-    """Leave small payloads of a user's algorithm out of these steps, so that they cannot hide a rarer exchange."""
-    if program.problem.is_fake and not is_ours(type(program.algorithm).__module__):
+    """Leave small payloads out of these steps, so that they cannot hide a rarer exchange."""
+    exchanges_in_every_step = program.algorithm.uses_standard_step and not program.algorithm.decentralised
+    if program.problem.is_fake and not exchanges_in_every_step:
         for each in steps:
             each.sent.scalars_bytes = max(SCALARS_BYTES, STATISTICS * whole_layout(program.problem)[-1].stop)
 

@@ -15,7 +15,6 @@ from harness.state.buffers import checksum
 from harness.state.building import changed_buffers
 from harness.state.parameters import trainable
 from harness.state.watched_parameters import WatchedParameters
-from twinclock_imports.users_modules import is_ours
 
 Batch = TypeVar("Batch")
 
@@ -25,7 +24,7 @@ _HASHES = 2**20
 
 
 class ModelWatch:
-    """Checks the model of one rank. It is off for users' algorithms, which may write to parameters themselves."""
+    """Checks the model of one rank. It is off for algorithms that may write to parameters themselves."""
 
     def __init__(self, place: Place, program: Program) -> None:
         self._place = place
@@ -33,7 +32,8 @@ class ModelWatch:
         algorithm = program.algorithm
         problem = program.problem
         is_users = problem.runs_user_code and not problem.is_fake and not algorithm.releases_gil(problem)
-        self.is_on = is_users and is_ours(type(algorithm).train.__module__)
+        self._is_users_model = is_users
+        self.is_on = is_users and algorithm.uses_standard_step
         rewritten = (lambda: problem.traits.rewritten) if is_users else tuple
         self.parameters = WatchedParameters(algorithm.loses_writes_to, rewritten)
         self._modules: dict[str, nn.Module] = {}  # this rank's modules of a split model
@@ -42,6 +42,14 @@ class ModelWatch:
         self._path = 0
         self._weight: int | None = None
         self._has_finished = False
+
+    def switch_on(self) -> None:
+        """Check the model, since a replica holds its parameters. Call it before the first batch."""
+        self.is_on = self._is_users_model
+
+    def switch_off(self) -> None:
+        """Stop checking the model, since the algorithm handles its parameters itself."""
+        self.is_on = False
 
     def around(self, batches: Iterator[Batch]) -> Iterator[Batch]:
         """Return an iterator over `batches` that checks the model after each batch."""
@@ -105,7 +113,8 @@ class ModelWatch:
                     self._begin()
                 has_begun = True
             yield batch
-            self.parameters.check()
+            if self.is_on:
+                self.parameters.check()
 
     def _begin(self) -> None:
         self.parameters.begin()

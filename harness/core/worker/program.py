@@ -21,7 +21,6 @@ from harness.problems.batch import read_by
 from harness.sampling.policies import DataPolicy
 from harness.state.building import BuiltModels
 from harness.state.random_streams import RankStreams, forked_generators
-from twinclock_imports.users_modules import is_ours
 
 if TYPE_CHECKING:
     from algorithms.base import Algorithm
@@ -96,7 +95,7 @@ class Program:
     weights_folder: str | None = None
     knows_initial_metrics: bool = False
     loader: Loader = field(default_factory=Loader)
-    chunk_growth: float | None = None
+    chunk_growth: float | None = field(default=None, kw_only=True)
 
     def servers(self) -> int:
         """Return the number of ranks beyond the workers: the algorithm's servers, then the data servers."""
@@ -218,7 +217,7 @@ class Program:
 
     def rank_streams(self) -> RankStreams:
         """Return the random streams of ranks that take turns in one process."""
-        is_built_in = is_ours(type(self.algorithm).__module__) and not self.problem.runs_user_code
+        is_built_in = self.algorithm.is_built_in and not self.problem.runs_user_code
         return RankStreams(self.seed, torch_only=is_built_in)
 
     def warm_up(self) -> None:

@@ -167,11 +167,17 @@ class State:
         return is_due
 
     def _intervals_of_batches(self) -> Iterator[None]:
-        """Return `intervals()` for `worker.batches`; refuse if there are servers, whose intervals it cannot end."""
-        if self._has_intervals and not self._is_in_interval and self._program.algorithm.servers():
-            need = "checkpoints" if self._folder else "budget.seconds and budget.until_target"
-            raise UserError(f"with servers, `train` and `serve` must loop over worker.state.intervals() for {need}")
-        return self.intervals()
+        """Return the intervals of `worker.batches`.
+
+        A worker must not wait at the end of an interval while a server waits for its last message. So if an algorithm
+        with servers has no loop over `intervals()`, its only interval ends after `train` and `serve` have returned.
+        """
+        if self._is_in_interval or not self._program.algorithm.servers():
+            return self.intervals()
+        if self._folder is not None:
+            raise UserError("with servers, `train` and `serve` must loop over worker.state.intervals() for checkpoints")
+        self._start.end_setup()
+        return iter([None])
 
     def _finish(self) -> None:
         """Take part in all checkpoints if this rank has finished without ever calling `intervals`."""

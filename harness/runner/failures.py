@@ -1,0 +1,65 @@
+"""Finds the failures of a run whose workers have all returned without an error."""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from hardware.base import Execution
+from harness.core.contract.place import Observation
+from harness.errors import Diverged, WorkerFailed
+from harness.records.metrics import Row, Summary
+from harness.runner.setup import Setup
+from harness.state.weights import file_in
+from harness.target import Target
+
+
+def find_missing_observations(execution: Execution) -> WorkerFailed | None:
+    """Return an error if no worker has reported a model."""
+    if execution.observations:
+        return None
+    return WorkerFailed("nothing was observed: `train` must call worker.observe(model, samples) after every update")
+
+
+def find_missing_metric(setup: Setup, rows: Sequence[Row], target: Target) -> WorkerFailed | None:
+    """Return an error if no evaluation has the metric of the target."""
+    if target.level is None or any(target.metric in row for row in rows):
+        return None
+    lacks = f"problem={setup.choices['problem']} has no {target.metric}"
+    return WorkerFailed(f"{lacks} to compare with {target.setting}={target.level:g}: return it from `evaluate`")
+
+
+def missing(observations: Sequence[Observation], num_workers: int) -> WorkerFailed | None:
+    """Return an error if the final model of some worker is missing, as when the worker died and no other noticed."""
+    # Probes are numbered separately, and a worker that finishes early does not take the last ones.
+    snapshots = [seen for seen in observations if not seen.is_probe]
+    last = max((seen.milestone for seen in snapshots), default=0)
+    there = {seen.member for seen in snapshots if seen.milestone == last}
+    gone = sorted({*range(num_workers)} - there)
+    if None in there or not gone:
+        return None
+    cause = f"worker {gone[0]} died before the end, or never called worker.observe"
+    return WorkerFailed(f"{cause}, and the result needs every worker's final model")
+
+
+def find_missing_weights(home: Path | None) -> WorkerFailed | None:
+    """Return an error if a trained model should be in the run's folder and is not, so that no loss of it is silent."""
+    if home is None or file_in(home).exists():
+        return None
+    fix = "every worker must call worker.observe after each update; weights.save=false runs without saving"
+    return WorkerFailed(f"the final model was not saved in {home}, since the workers did not report it: {fix}")
+
+
+def find_divergence(found: Observation | None, num_samples: int) -> Diverged | None:
+    """Return an error if `found` is a snapshot, whose loss is then not finite."""
+    if found is None:
+        return None
+    epoch = found.samples / num_samples
+    return Diverged(f"the loss is nan or infinite after {epoch:.3g} epochs: lower algorithm.learning_rate")
+
+
+def find_diverged_search(setup: Setup, summary: Summary) -> Diverged | None:
+    """Return an error if every trial of a search diverged."""
+    trials = summary.get("search/trials", 0)
+    if not trials or trials > summary["search/diverged"]:
+        return None
+    ways = ", or ".join(setup.algorithm.suggest_steadier_settings())
+    return Diverged(f"all {trials} trials of the search diverged: try {ways}")
