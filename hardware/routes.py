@@ -11,6 +11,7 @@ from functools import cache, wraps
 
 import torch.distributed as dist
 
+from harness.environment.patching import patch
 from harness.errors import UserError
 
 Pairs = Collection[tuple[int, int]]  # pairs of global ranks, in either order
@@ -72,4 +73,4 @@ def hand_batches_to_groups() -> None:
 
     for module in list(sys.modules.values()):  # patch modules that have imported the name, too
         if getattr(module, "__dict__", {}).get(original.__name__) is original:
-            setattr(module, original.__name__, batch_isend_irecv)
+            patch(module, original.__name__, batch_isend_irecv)

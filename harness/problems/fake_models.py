@@ -10,6 +10,7 @@ from typing import Any
 import torch
 from torch import nn
 
+from harness.environment.patching import patch
 from harness.environment.torch_private import FakeTensor, tree_leaves, tree_map_only
 
 _OF_EVERY_MODULE = frozenset(vars(nn.Module()))
@@ -97,4 +98,4 @@ def _replace_once(masking: Any) -> None:
     def find_if_known(positions: torch.Tensor) -> Any:
         return None if isinstance(positions, FakeTensor) or positions.is_meta else find(positions)
 
-    masking.find_packed_sequence_indices = find_if_known
+    patch(masking, "find_packed_sequence_indices", find_if_known)

@@ -15,6 +15,7 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from harness.environment.patching import patch
 from harness.errors import UserError
 from harness.records.canonical import plain
 from harness.records.metrics import Row
@@ -42,17 +43,14 @@ def contained(mode: str) -> Iterator[None]:
         mode: "offline" or "online".
     """
     environment = _wandb_environment()
-    exit_function = sys.exit
-    hook = sys.excepthook
     os.environ.update(WANDB_MODE=mode, WANDB_ERROR_REPORTING="false", WANDB_SILENT="true")
     try:
-        yield
+        with patch(sys, "exit", sys.exit), patch(sys, "excepthook", sys.excepthook):
+            yield
     finally:
         for name in _wandb_environment().keys() - environment.keys():
             del os.environ[name]
         os.environ.update(environment)
-        sys.exit = exit_function
-        sys.excepthook = hook
 
 
 def _wandb_environment() -> dict[str, str]:
@@ -64,7 +62,7 @@ with contained("offline"):
 
 if hasattr(wandb.util, "working_set"):  # cached, or every run would list the installed packages again, in 0.2 s
     _packages = wandb.util.working_set
-    wandb.util.working_set = cache(lambda: list(_packages()))
+    patch(wandb.util, "working_set", cache(lambda: list(_packages())))
 
 
 def upload_comparison(

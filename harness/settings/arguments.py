@@ -6,6 +6,7 @@ from typing import Any
 from hydra._internal import defaults_list
 from hydra.core.override_parser.types import Override
 
+from harness.environment.patching import patch
 from harness.settings.varied import parsed
 
 FLAGS = ("-m", "--multirun", "hydra.mode=MULTIRUN")
@@ -57,7 +58,7 @@ def leave_presets_to_jobs() -> None:
 
     With `algorithm=ddp,diloco`, Hydra composes the sweep with the default algorithm, which has no algorithm/optimizer.
     """
-    defaults_list._create_defaults_list = _defaults_without_unused
+    patch(defaults_list, "_create_defaults_list", _defaults_without_unused)
 
 
 def _defaults_without_unused(

@@ -22,6 +22,7 @@ from hydra.plugins.config_source import ConfigResult, ConfigSource
 from omegaconf import DictConfig, OmegaConf
 from typing_extensions import override
 
+from harness.environment.patching import patch
 from harness.environment.sizes import FILES
 
 MOST_KEPT = 256  # the most entries in each cache; a merged configuration takes about 0.3 MB
@@ -49,9 +50,9 @@ _compositions: dict[tuple, _Composition] = {}
 
 def cache_compositions() -> None:
     """Make Hydra use the caches of this module."""
-    config_loader_impl.CachingConfigRepository = _Repository  # type: ignore[misc]
-    config_loader_impl.create_defaults_list = _defaults_list  # type: ignore[assignment]
-    ConfigLoaderImpl._compose_config_from_defaults_list = _merged  # type: ignore[method-assign, assignment]
+    patch(config_loader_impl, "CachingConfigRepository", _Repository)
+    patch(config_loader_impl, "create_defaults_list", _defaults_list)
+    patch(ConfigLoaderImpl, "_compose_config_from_defaults_list", _merged)
 
 
 class _Repository(CachingConfigRepository):

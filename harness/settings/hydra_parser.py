@@ -11,6 +11,8 @@ from typing import Any
 from hydra._internal import utils
 from typing_extensions import override
 
+from harness.environment.patching import patch
+
 
 class _Parser(argparse.ArgumentParser):
     """An argument parser that attaches an argument's help text only after argparse has checked the argument."""
@@ -25,4 +27,4 @@ class _Parser(argparse.ArgumentParser):
 
 def allow_lazy_help() -> None:
     """Make Hydra use a parser that accepts any object as a help. Other users of argparse are not affected."""
-    utils.argparse = SimpleNamespace(**{**vars(argparse), "ArgumentParser": _Parser})  # type: ignore[assignment]
+    patch(utils, "argparse", SimpleNamespace(**{**vars(argparse), "ArgumentParser": _Parser}))

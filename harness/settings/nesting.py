@@ -14,6 +14,7 @@ import yaml
 from hydra._internal.config_loader_impl import ConfigLoaderImpl
 from omegaconf import DictConfig, OmegaConf, _utils
 
+from harness.environment.patching import patch
 from harness.environment.sizes import LEVELS, REPEATED_VALUES
 from harness.errors import UserError
 
@@ -30,8 +31,8 @@ _load_configuration = ConfigLoaderImpl.load_configuration
 
 def limit_nesting() -> None:
     """Make OmegaConf check each YAML text before it is loaded, and Hydra each configuration before it is resolved."""
-    _utils.get_yaml_loader = _checking_loader
-    ConfigLoaderImpl.load_configuration = _checked_configuration  # type: ignore[method-assign]
+    patch(_utils, "get_yaml_loader", _checking_loader)
+    patch(ConfigLoaderImpl, "load_configuration", _checked_configuration)
 
 
 @lru_cache(256)

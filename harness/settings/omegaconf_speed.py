@@ -7,11 +7,13 @@ from typing import Any
 from omegaconf import base, grammar_parser
 from omegaconf.base import Metadata
 
+from harness.environment.patching import patch
+
 
 def speed_up() -> None:
     """Make OmegaConf parse the text of an interpolation once, and copy only the parts of a node that can change."""
-    base.parse = lru_cache(1024)(grammar_parser.parse)  # resolving does not change the parse tree
-    Metadata.__deepcopy__ = _copied  # type: ignore[attr-defined]
+    patch(base, "parse", lru_cache(1024)(grammar_parser.parse))  # resolving does not change the parse tree
+    patch(Metadata, "__deepcopy__", _copied, may_be_missing=True)  # OmegaConf defines none
 
 
 def _copied(metadata: Metadata, memo: dict[int, Any]) -> Metadata:

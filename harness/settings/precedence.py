@@ -10,6 +10,7 @@ from typing import Any
 from hydra._internal.config_repository import ConfigRepository
 from hydra.core.object_type import ObjectType
 
+from harness.environment.patching import patch
 from harness.settings.folders import CONF
 
 _first_source = ConfigRepository._find_object_source
@@ -17,7 +18,7 @@ _first_source = ConfigRepository._find_object_source
 
 def prefer_users_options() -> None:
     """Make Hydra take an option from conf/ only if no other folder has it."""
-    ConfigRepository._find_object_source = _source  # type: ignore[method-assign]
+    patch(ConfigRepository, "_find_object_source", _source)
 
 
 def is_ours(source: Any) -> bool:

@@ -16,6 +16,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 import torch
 from torch import nn
 
+from harness.environment.patching import patch
 from harness.errors import UserError
 from harness.state.buffers import checksum
 
@@ -194,4 +195,4 @@ def _wrap_data() -> None:
             watched.note_alias(parameter, alias)
         return alias
 
-    nn.Parameter.data = property(get, original.__set__)  # type: ignore[assignment]
+    patch(nn.Parameter, "data", property(get, original.__set__))

@@ -8,7 +8,7 @@ from types import ModuleType
 from typing import Any
 
 
-def after_import(name: str, change: Callable[[ModuleType], None]) -> None:
+def after_import(name: str, change: Callable[[ModuleType], object]) -> None:
     """Call `change` with a module once it has been imported, which may be now."""
     if name in sys.modules:
         change(sys.modules[name])
@@ -19,7 +19,7 @@ def after_import(name: str, change: Callable[[ModuleType], None]) -> None:
 class _Finder:
     """Lets the other finders find one module, and adds a call to its loader."""
 
-    def __init__(self, name: str, change: Callable[[ModuleType], None]) -> None:
+    def __init__(self, name: str, change: Callable[[ModuleType], object]) -> None:
         self._name = name
         self._change = change
         self._is_finding = False

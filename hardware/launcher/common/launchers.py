@@ -9,6 +9,7 @@ from functools import wraps
 from typing import Any, NamedTuple, NoReturn
 
 from hardware.launcher.common.importing import after_import
+from harness.environment.patching import patch
 from harness.errors import UserError
 
 
@@ -157,8 +158,9 @@ def refuse_in_script() -> None:
             "twinclock launch the script that it starts, or call torch.multiprocessing.spawn"
         )
 
-    subprocess.Popen.__init__, os.system = checked_popen, checked_system  # type: ignore[method-assign, assignment]
-    after_import("torch.distributed.launcher.api", lambda api: setattr(api, "launch_agent", launch_agent))
+    patch(subprocess.Popen, "__init__", checked_popen)
+    patch(os, "system", checked_system)
+    after_import("torch.distributed.launcher.api", lambda api: patch(api, "launch_agent", launch_agent))
 
 
 def _check(command: Any) -> None:

@@ -16,6 +16,7 @@ from typing import Any
 import torch.distributed as dist
 import torch.multiprocessing
 
+from harness.environment.patching import patch
 from harness.tracebacks import LIBRARIES
 
 RAN_IN_EVERY_RANK = (
@@ -129,8 +130,9 @@ def take_over(
         else:
             start(process)
 
-    module.start_processes = torch.multiprocessing.start_processes = start_all
-    BaseProcess.start = start_one  # type: ignore[method-assign, assignment]
+    patch(module, "start_processes", start_all)
+    patch(torch.multiprocessing, "start_processes", start_all)
+    patch(BaseProcess, "start", start_one)
 
 
 def has_peers() -> bool:

@@ -12,6 +12,7 @@ from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 
 from hardware.launcher.common.updates import Updates, has_optimizer
+from harness.environment.patching import patch
 
 MARK = "call twinclock.mark_step() at the end of each step"
 _PATIENCE = 64  # backward passes without a step, after which a script that is to be stopped gets a note
@@ -58,9 +59,10 @@ class Steps:
         self._infers = True
         self._passes = 0
         self._backward = torch.autograd.backward
-        self._grad = torch.autograd.grad
-        self._watching = {"backward": self._watched(self._backward), "grad": self._watched(self._grad)}
-        vars(torch.autograd).update(self._watching)
+        self._patches = [
+            patch(torch.autograd, "backward", self._watched(self._backward)),
+            patch(torch.autograd, "grad", self._watched(torch.autograd.grad)),
+        ]
         _counting.append(self)
 
     def close(self) -> None:
@@ -137,9 +139,9 @@ class Steps:
 
     def _stop_watching(self) -> None:
         """Give torch its own functions back, unless the script has replaced them."""
-        for name, own in (("backward", self._backward), ("grad", self._grad)):
-            if getattr(torch.autograd, name) is self._watching[name]:
-                setattr(torch.autograd, name, own)
+        for each in self._patches:
+            if not each.is_overwritten():
+                each.undo()
 
 
 def _say(sentence: str) -> None:

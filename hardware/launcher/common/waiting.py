@@ -12,7 +12,7 @@ import sys
 import sysconfig
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -20,6 +20,7 @@ from typing import Any
 import torch
 
 from hardware.launcher.common.guard import descendants
+from harness.environment.patching import patch
 
 STILL_S = 2.0  # host seconds without new memory, after which a script that has read its rank is taken to wait
 IDLE_S = 5.0  # host seconds without processor time, after which any script is
@@ -55,6 +56,7 @@ class Waiting:
         self.knows_node = False
         self._slept_at = set[tuple[str, int]]()
         self._get_variable = type(os.environ).__getitem__
+        self._patches = ExitStack()
         self._last_name = ""
 
     def watch_variables(self) -> None:
@@ -66,11 +68,11 @@ class Waiting:
             self._last_name = name
             return self._get_variable(environment, name)
 
-        type(os.environ).__getitem__ = get_variable  # type: ignore[method-assign]
+        self._patches.enter_context(patch(type(os.environ), "__getitem__", get_variable))
 
     def ignore_variables(self) -> None:
         """Give `os.environ` its own method back."""
-        type(os.environ).__getitem__ = self._get_variable  # type: ignore[method-assign]
+        self._patches.close()
 
     def watch_progress(self) -> None:
         """Look at the memory and the processor time of the script from now on, in a thread that it does not see."""

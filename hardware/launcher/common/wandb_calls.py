@@ -9,6 +9,7 @@ from typing import Any
 import torch
 
 from hardware.launcher.common.importing import after_import
+from harness.environment.patching import patch
 from harness.environment.torch_private import _disable_current_modes
 
 AXIS = "time/virtual_s"
@@ -49,10 +50,10 @@ def _adapt(wandb: Any, logged: Callable[[dict[str, float]], None], marks: Marks 
                 run.config.update({"twinclock": dict(marks.config)}, allow_val_change=True)
                 run.define_metric(AXIS)
         if wandb.run is run:
-            wandb.log = run.log
+            patch(wandb, "log", run.log)
         return run
 
-    wandb.init = begin
+    patch(wandb, "init", begin)
 
 
 @dataclass(frozen=True)

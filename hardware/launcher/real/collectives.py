@@ -18,6 +18,7 @@ import torch.distributed as dist
 from hardware.real.timing.meter import ANYONE, Log, Meter
 from hardware.real.timing.metered_work import record_stalls, stop_recording_stalls
 from harness.core.contract.periods import Group, SentLog
+from harness.environment.patching import patch
 
 OPERATORS = {  # torch's name -> the name in a timeline, and the position of the tensors that a rank gives
     "allreduce_": ("all_reduce", 0),
@@ -64,7 +65,6 @@ class Collectives:
         self._latest: dist.Work | None = None  # kept, so that the caller of its operator gets the same Python object
         self.sent = SentLog()
         self._ranks = dict[str, tuple[list[int], Group]]()
-        self._wait = dist.Work.wait
         self.attach()
 
     def attach(self) -> None:
@@ -78,14 +78,14 @@ class Collectives:
             for key in ("CPU", "CUDA"):
                 self._wrap_functional_wait(key)
         record_stalls(self._meter)
-        dist.Work.wait = self._timed(self._wait)
+        self._timed_wait = patch(dist.Work, "wait", self._timed(dist.Work.wait))
 
     def detach(self) -> None:
         """Give torch its own kernels back."""
         self._library._destroy()
         self._functional._destroy()
         stop_recording_stalls()
-        dist.Work.wait = self._wait
+        self._timed_wait.undo()
 
     def release(self) -> None:
         """Drop the handle of the latest operation, which keeps its tensors alive."""

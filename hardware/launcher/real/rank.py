@@ -37,6 +37,7 @@ from hardware.real.workers import gloo_threads
 from hardware.real.workers.worker_process import keep_freed_memory
 from hardware.timeline import events_kept
 from harness.environment.json_lines import write_line
+from harness.environment.patching import patch
 from harness.environment.system import pin
 from harness.errors import TwinclockError
 
@@ -106,7 +107,8 @@ class Recorder:
         self._first = self._last = self._start = time.thread_time(), 0  # CPU seconds, and bytes sent
         self._cores = _Cores(os.sched_getaffinity(0))
         self._peak_bytes = 0  # on the GPU, before the script last reset torch's counter
-        torch.cuda.reset_peak_memory_stats = torch.cuda.memory.reset_peak_memory_stats = self._keeping_the_peak()
+        patch(torch.cuda, "reset_peak_memory_stats", self._keeping_the_peak())
+        patch(torch.cuda.memory, "reset_peak_memory_stats", torch.cuda.reset_peak_memory_stats)
         wandb_calls.listen(lambda values: self.write("logged", self._steps.count, values))
         self.write("started")
 
@@ -234,11 +236,11 @@ def _take(seat: Seat, job: Job) -> None:
         _end(recorder, job.options)
 
     def begin(process: Any, *arguments: Any, **options: Any) -> int:
-        BaseProcess._bootstrap = bootstrap  # type: ignore[attr-defined]
+        once.undo()
         process.run = partial(recorded, process.run)
         return bootstrap(process, *arguments, **options)
 
-    BaseProcess._bootstrap = begin  # type: ignore[attr-defined]
+    once = patch(BaseProcess, "_bootstrap", begin)
 
 
 def _watch_first_group(seat: Seat, recorder: Recorder) -> None:

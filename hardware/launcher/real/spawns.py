@@ -15,7 +15,6 @@ from functools import partial, wraps
 from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
-from unittest.mock import patch
 
 import torch.distributed as dist
 from torch.distributed import distributed_c10d as c10d
@@ -24,6 +23,7 @@ from hardware.launcher.common import spawning
 from hardware.launcher.common.role import Role, Stage
 from hardware.launcher.common.steps import Stopped
 from hardware.launcher.real.files import RankFiles, RoleFiles
+from harness.environment.patching import patch
 from harness.environment.system import SIGRTMAX
 from twinclock_imports.shared_names import BEGIN
 
@@ -110,8 +110,8 @@ def resolve_size(size: int | None) -> int:
 
 def watch_groups(before: Callable[[int | None], None]) -> None:
     """Call a function with the size that the script asks for, whenever this process is about to make a group."""
-    c10d.rendezvous = _announcing(c10d.rendezvous, 2, before)
-    c10d._new_process_group_helper = _announcing(c10d._new_process_group_helper, 0, before)
+    patch(c10d, "rendezvous", _announcing(c10d.rendezvous, 2, before))
+    patch(c10d, "_new_process_group_helper", _announcing(c10d._new_process_group_helper, 0, before))
 
 
 def _announcing(function: Callable[..., Any], size_at: int, before: Callable[[int | None], None]) -> Callable[..., Any]:
@@ -176,9 +176,9 @@ class Parent:
         signal.signal(STOP, self._stop)
         watch_groups(self._before_group)
         if self._rank == 0:
-            dist.TCPStore.__init__ = _announcing(dist.TCPStore.__init__, 3, self._before_store)
-            dist.FileStore.__init__ = _announcing(dist.FileStore.__init__, 2, self._before_store)
-            time.sleep = self._sleeping(time.sleep)
+            patch(dist.TCPStore, "__init__", _announcing(dist.TCPStore.__init__, 3, self._before_store))
+            patch(dist.FileStore, "__init__", _announcing(dist.FileStore.__init__, 2, self._before_store))
+            patch(time, "sleep", self._sleeping(time.sleep))
             self.role.watch()
 
     def finish(self) -> None:
@@ -242,7 +242,7 @@ class Parent:
                 self._begin_spawn(nprocs, may_group, join)
         if not is_spawn:
             return of_torch(fn, args, nprocs, join, *others[1:], **options)
-        with patch.object(BaseProcess, "start", lambda process: self._seat(process, _START)):
+        with patch(BaseProcess, "start", lambda process: self._seat(process, _START)):
             context = of_torch(fn, args, nprocs, False, *others[1:], **options)
         while join and not context.join():
             pass
@@ -277,7 +277,7 @@ class Parent:
         else:
             arrival = spawning.OnArrival(f"{BEGIN}; from hardware.launcher.real.rank import arrive; arrive{(*seat,)}")
             data = multiprocessing.spawn.get_preparation_data
-            with patch.object(multiprocessing.spawn, "get_preparation_data", lambda name: data(name) | {"": arrival}):
+            with patch(multiprocessing.spawn, "get_preparation_data", lambda name: data(name) | {"": arrival}):
                 start(process)
         spawn.processes.append(process)
         self._files.name_count(spawn.number, rank + 1, is_final=False).touch()
@@ -293,7 +293,7 @@ class Parent:
         type(process).join(process, timeout)
 
     def _forked(self, process: BaseProcess, seat: Seat, *arguments: Any, **options: Any) -> int:
-        BaseProcess.start = _START
+        patch(BaseProcess, "start", _START)
         self.role.waiting.ignore_variables()
         self._seated(seat)
         return BaseProcess._bootstrap(process, *arguments, **options)

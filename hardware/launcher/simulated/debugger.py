@@ -6,6 +6,7 @@ import sys
 from typing import Any
 
 from hardware.launcher.simulated.ranks.engine import RankEngine
+from harness.environment.patching import patch
 
 
 def prepare(engine: RankEngine, terminal: int | None) -> None:
@@ -16,7 +17,7 @@ def prepare(engine: RankEngine, terminal: int | None) -> None:
     """
     if terminal is None:
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-        pdb.Pdb.set_trace = lambda debugger, *_, **__: None  # type: ignore[method-assign]
+        patch(pdb.Pdb, "set_trace", lambda debugger, *_, **__: None)
         return
     loop = pdb.Pdb.cmdloop
 
@@ -32,4 +33,4 @@ def prepare(engine: RankEngine, terminal: int | None) -> None:
             os.dup2(output, 1)
             os.close(output)
 
-    pdb.Pdb.cmdloop = at_the_terminal  # type: ignore[method-assign, assignment]
+    patch(pdb.Pdb, "cmdloop", at_the_terminal)

@@ -8,6 +8,7 @@ from types import ModuleType
 from typing import Any
 
 from hardware.launcher.common.importing import after_import
+from harness.environment.patching import patch
 
 _FLAG = "_propagate_use_strided_shard_flag"
 
@@ -33,4 +34,4 @@ def _remember(module: ModuleType) -> None:
         else:
             plain[0] = schema.args_schema
 
-    names[_FLAG] = unless_plain
+    patch(module, _FLAG, unless_plain)

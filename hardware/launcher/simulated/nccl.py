@@ -6,7 +6,6 @@ The rules are those of torch's ProcessGroupNCCL.cpp and of NCCL's init.cc.
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import SimpleNamespace
-from unittest.mock import patch
 
 import torch
 import torch.distributed as dist
@@ -14,6 +13,7 @@ import torch.distributed as dist
 from hardware.launcher.simulated.cuda.refusals import refused
 from hardware.launcher.simulated.ranks.device import RankHost
 from hardware.launcher.simulated.ranks.store import RankStore
+from harness.environment.patching import patch
 
 
 class NcclRules:
@@ -128,5 +128,6 @@ class ProcessGroupNCCL:
 @contextmanager
 def with_options() -> Iterator[None]:
     """Let `torch.distributed` have a ProcessGroupNCCL in this block."""
-    with patch.object(dist, "ProcessGroupNCCL", getattr(dist, "ProcessGroupNCCL", ProcessGroupNCCL), create=True):
+    group = getattr(dist, "ProcessGroupNCCL", ProcessGroupNCCL)
+    with patch(dist, "ProcessGroupNCCL", group, may_be_missing=True):  # only CUDA builds have it
         yield

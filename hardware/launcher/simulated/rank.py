@@ -51,9 +51,9 @@ from hardware.simulated.devices.shared_core import SharedCore
 from hardware.simulated.engine.activity import Died
 from hardware.simulated.machine import Simulation
 from hardware.simulated.torch_backend import torch_world
+from harness.environment.patching import patch
 
 _FILES = io.TextIOWrapper.__mro__[1], io.BufferedWriter.__mro__[1]  # io.TextIOBase takes 100 times as long to ask
-_left_alone = list[object]()  # objects of the launcher; to free them would copy 4 MB of its memory
 
 
 @dataclass(frozen=True)
@@ -209,9 +209,8 @@ def _forget_the_launcher() -> None:
     atexit.register(logging.shutdown)
     atexit.register(multiprocessing.util._exit_function)
     multiprocessing.process._children.clear()
-    _left_alone.append(weakref.finalize._registry)
-    weakref.finalize._registry = {}
-    weakref.finalize._registered_with_atexit = False
+    patch(weakref.finalize, "_registry", {})  # the patch keeps the old entries: freeing them would copy 4 MB
+    patch(weakref.finalize, "_registered_with_atexit", False)
     torch.set_num_threads(torch.get_num_threads())  # else the script's threads race to replace the pool, and one fails
 
 
@@ -221,7 +220,7 @@ def _fork_by_default() -> None:
     Only a forked process, such as a DataLoader's worker, inherits virtual time and the simulated GPUs.
     """
     multiprocessing.set_start_method(None, force=True)
-    multiprocessing.context._default_context._default_context = multiprocessing.get_context("fork")
+    patch(multiprocessing.context._default_context, "_default_context", multiprocessing.get_context("fork"))
 
 
 def _begin_anew(environment: Mapping[str, str], with_gpus: bool) -> None:

@@ -11,16 +11,18 @@ import sysconfig
 import time
 import timeit
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
+from types import ModuleType
 from typing import Any, Protocol
 
 import torch
 
 from hardware.launcher.simulated.ranks.engine import RankEngine, in_main_thread
 from hardware.simulated.torch_backend.replaced import replaced
+from harness.environment.patching import patch
 
 _TORCH = os.path.dirname(torch.__file__)
 _ROOT = Path(__file__).parents[3]
@@ -134,34 +136,31 @@ def virtual_time(clock_of_process: Callable[[], Clock | None]) -> Iterator[None]
     def in_rank() -> bool:
         return clock_of_process() is not None
 
-    imported = _imported({name: getattr(time, name) for name in meanings})
+    imported = _find_imported({name: getattr(time, name) for name in meanings})
     with (
         replaced(time, meanings, lambda: in_rank() and _caller_has(3)),
         replaced(timeit, {"default_timer": now_s}, in_rank),
         replaced(timeit.Timer, {"__init__": init}, in_rank),
+        ExitStack() as patches,
     ):
-        for names, here, name, _ in imported:
-            names[here] = getattr(time, name)
-        try:
-            yield
-        finally:
-            for names, here, _, before in imported:
-                names[here] = before
+        for module, here, name in imported:
+            patches.enter_context(patch(module, here, getattr(time, name)))
+        yield
 
 
-def _imported(functions: Mapping[str, Callable]) -> list[tuple[dict[str, Any], str, str, Callable]]:
+def _find_imported(functions: Mapping[str, Callable]) -> list[tuple[ModuleType, str, str]]:
     """Find modules that have imported functions by `from time import`, as tqdm does, which torch imports.
 
     Returns:
-        For each function: the names of the module, the name there, the name in `time`, and the function.
+        For each function: the module, the name there, and the name in `time`.
     """
     called = {id(function): name for name, function in functions.items()}
     loaded = [it for it in [*sys.modules.values()] if hasattr(it, "__dict__")]  # None blocks an import
-    modules = [vars(it) for it in loaded if has_virtual_time(getattr(it, "__file__", None) or "<")]
+    modules = [it for it in loaded if has_virtual_time(getattr(it, "__file__", None) or "<")]
     return [
-        (names, here, called[id(value)], value)
-        for names in modules
-        if names is not vars(time) and not called.keys().isdisjoint(map(id, names.values()))
-        for here, value in [*names.items()]
+        (module, here, called[id(value)])
+        for module in modules
+        if module is not time and not called.keys().isdisjoint(map(id, vars(module).values()))
+        for here, value in [*vars(module).items()]
         if id(value) in called
     ]

@@ -8,6 +8,7 @@ as long as one was pending.
 
 import math
 from collections.abc import Callable
+from contextlib import ExitStack
 from datetime import timedelta
 from functools import wraps
 from typing import Any
@@ -17,8 +18,9 @@ import torch.distributed as dist
 from torch import Tensor
 
 from hardware.real.timing.meter import RELEASED, Log, Meter
+from harness.environment.patching import patch
 
-_replaced: list[tuple[Any, str, Any]] = []  # the owner, the name and the original of each wrapped function
+_patches = ExitStack()  # of the functions that record stalls
 
 
 class MeteredWork(dist.Work):
@@ -95,8 +97,7 @@ def record_stalls(meter: Meter) -> None:
 
 def stop_recording_stalls() -> None:
     """Give torch its own functions back."""
-    while _replaced:
-        setattr(*_replaced.pop())
+    _patches.close()
 
 
 def _wrap_wait(meter: Meter, owner: Any, name: str, may_stall: Callable[..., bool]) -> None:
@@ -111,5 +112,4 @@ def _wrap_wait(meter: Meter, owner: Any, name: str, may_stall: Callable[..., boo
             return wait(*arguments, **options)
 
     vars(record_wait)["unmetered"] = wait
-    _replaced.append((owner, name, vars(owner).get(name, wait)))
-    setattr(owner, name, record_wait)
+    _patches.enter_context(patch(owner, name, record_wait))

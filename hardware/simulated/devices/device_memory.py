@@ -11,6 +11,7 @@ from typing import Any
 
 import torch
 
+from harness.environment.patching import patch
 from harness.environment.torch_private import FakeTensor
 
 BLOCK_BYTES = 512  # the unit to which allocations are rounded up (kMinBlockSize in CUDACachingAllocator.cpp)
@@ -91,8 +92,5 @@ def resizes_seen(memory_of_thread: Callable[[], DeviceMemory | None]) -> Iterato
         if memory is not None:
             memory.resized(storage)
 
-    torch.UntypedStorage.resize_ = resized  # type: ignore[method-assign, assignment]
-    try:
+    with patch(torch.UntypedStorage, "resize_", resized):
         yield
-    finally:
-        torch.UntypedStorage.resize_ = resize  # type: ignore[method-assign]

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from functools import cached_property
 
+from harness.environment.patching import patch
 from harness.environment.system import is_linux, pin
 
 STACK_BYTES = 4 * 2**20  # the stack of a rank's thread; only the part in use takes memory
@@ -54,21 +55,15 @@ def unlocked_cached_properties() -> Iterator[None]:
         yield
         return
     no_lock = property(lambda _: nullcontext(), lambda self, lock: vars(self).update(lock=lock))
-    cached_property.lock = no_lock  # type: ignore[attr-defined]
-    try:
+    with patch(cached_property, "lock", no_lock, may_be_missing=True):  # only its instances have one
         yield
-    finally:
-        del cached_property.lock  # type: ignore[attr-defined]
 
 
 @contextmanager
 def silent_destructors() -> Iterator[None]:
     """Hide errors of destructors in this block, such as on objects that an interrupted thread has left behind."""
-    before, sys.unraisablehook = sys.unraisablehook, lambda _: None
-    try:
+    with patch(sys, "unraisablehook", lambda _: None):
         yield
-    finally:
-        sys.unraisablehook = before
 
 
 def take_turns_on(core: set[int]) -> None:

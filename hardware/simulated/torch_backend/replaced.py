@@ -1,8 +1,10 @@
 """Replaces functions and classes of a module for some threads."""
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Any
+
+from harness.environment.patching import patch
 
 
 @contextmanager
@@ -20,18 +22,14 @@ def replaced(
         applies: called at each call, in the calling thread.
         classes: the classes of what is made instead of an instance, by name, so that `isinstance` is right.
     """
-    kept = {name: getattr(module, name) for name in meanings}
-    try:
+    with ExitStack() as patches:
         for name, inside in meanings.items():
-            outside = kept[name]
+            outside: Any = getattr(module, name, None)  # `patch` refuses a missing name
             called = _chosen(outside, inside, applies)
             if isinstance(outside, type):
                 called = _chosen_class(outside, called, (classes or {}).get(name, outside))
-            setattr(module, name, called)
+            patches.enter_context(patch(module, name, called))
         yield
-    finally:
-        for name, before in kept.items():
-            setattr(module, name, before)
 
 
 def _chosen(outside: Callable, inside: Callable, applies: Callable[[], bool]) -> Callable:

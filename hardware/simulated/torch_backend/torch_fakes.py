@@ -21,6 +21,7 @@ from torch.distributed.device_mesh import DeviceMesh
 
 from hardware.simulated.torch_backend import optimizers
 from hardware.simulated.torch_backend.values import is_fake
+from harness.environment.patching import patch
 from harness.environment.torch_private import FakeTensor, _fsdp_param, _PipelineSchedule, unset_fake_temporarily
 
 _METHODS: dict[type, tuple[str, ...]] = {
@@ -35,22 +36,17 @@ _FOREACH = vars(optimizers.MODULE)["_foreach_supported_types"]
 def adapted() -> Iterator[None]:
     """Apply these changes until the context ends."""
     with ExitStack() as stack:
-        _replace(stack, optimizers.MODULE, "_foreach_supported_types", [*_FOREACH, FakeTensor])
-        _replace(stack, _fsdp_param, "_chunk_with_empty", _Chunks)
-        _replace(stack, dist.Reducer, "_rebuild_buckets", lambda _: False)
-        _replace(stack, dist.Reducer, "__init__", _start_with_rebuilt_buckets(dist.Reducer.__init__))
+        stack.enter_context(patch(optimizers.MODULE, "_foreach_supported_types", [*_FOREACH, FakeTensor]))
+        stack.enter_context(patch(_fsdp_param, "_chunk_with_empty", _Chunks))
+        stack.enter_context(patch(dist.Reducer, "_rebuild_buckets", lambda _: False))
+        stack.enter_context(patch(dist.Reducer, "__init__", _start_with_rebuilt_buckets(dist.Reducer.__init__)))
         for owner, names in _METHODS.items():
             for name in vars(owner).keys() & names:
                 method = vars(owner)[name]
                 static = isinstance(method, staticmethod)
                 wrapped = _unfaked(method.__func__ if static else method)
-                _replace(stack, owner, name, staticmethod(wrapped) if static else wrapped)
+                stack.enter_context(patch(owner, name, staticmethod(wrapped) if static else wrapped))
         yield
-
-
-def _replace(stack: ExitStack, owner: Any, name: str, value: Any) -> None:
-    stack.callback(setattr, owner, name, vars(owner)[name])
-    setattr(owner, name, value)
 
 
 def _start_with_rebuilt_buckets(initialize: Callable[..., None]) -> Callable[..., None]:

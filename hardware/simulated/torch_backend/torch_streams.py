@@ -6,7 +6,7 @@ The same holds for `torch.Event`, and for `synchronize` and `current_stream` of 
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Any, NoReturn
 
@@ -15,6 +15,7 @@ import torch
 from hardware.simulated.devices.streams import Event, StreamCalls
 from hardware.simulated.torch_backend import optimizers
 from hardware.simulated.torch_backend.replaced import replaced
+from harness.environment.patching import patch
 from harness.errors import UserError
 
 _CPU: dict[str, Callable[..., Any]] = {
@@ -61,11 +62,8 @@ def simulated(device_of_thread: Callable[[], Any]) -> Iterator[None]:
         replaced(torch.accelerator, bound(_ACCELERATOR), has_streams),
         replaced(torch, general, has_streams, {"Event": Event}),
         optimizers.for_each(has_streams),
+        ExitStack() as patches,
     ):
-        try:
-            for name in _READS:
-                setattr(torch.Tensor, name, reading(getattr(torch.Tensor, name)))
-            yield
-        finally:
-            for name in _READS:
-                delattr(torch.Tensor, name)  # uncovers the inherited method
+        for name in _READS:
+            patches.enter_context(patch(torch.Tensor, name, reading(getattr(torch.Tensor, name))))
+        yield

@@ -30,6 +30,7 @@ from hardware.simulated.devices.interfaces import AnyDevice, AnyFabric
 from hardware.simulated.devices.processor import PartT
 from hardware.simulated.torch_backend import futures, torch_streams
 from hardware.simulated.torch_backend.replaced import replaced
+from harness.environment.patching import patch
 from harness.environment.torch_private import _distributed_c10d as native
 from harness.environment.torch_private import _World, require
 from harness.errors import UserError
@@ -116,13 +117,15 @@ def isolated(seed: int, fake: bool = False) -> Iterator[None]:
         fake: whether the ranks' tensors are fake.
     """
     require("simulation")
-    kept = c10d._world, c10d._backend, c10d._default_pg_init_method, sys.excepthook
     num_threads = torch.get_num_threads()
-    c10d._world = _WorldByThread(c10d._world)
     native._set_thread_isolation_mode(True)
     torch.set_num_threads(1)
     try:
         with (
+            patch(c10d, "_world", _WorldByThread(c10d._world)),
+            patch(c10d, "_backend", c10d._backend),  # `init_process_group` overwrites this and the next two
+            patch(c10d, "_default_pg_init_method", c10d._default_pg_init_method),
+            patch(sys, "excepthook", sys.excepthook),
             forked_generators(),
             torch_streams.simulated(_device),
             phases.of_pipelines(lambda: _device() is not None),
@@ -136,7 +139,6 @@ def isolated(seed: int, fake: bool = False) -> Iterator[None]:
     finally:
         torch.set_num_threads(num_threads)
         native._set_thread_isolation_mode(False)
-        c10d._world, c10d._backend, c10d._default_pg_init_method, sys.excepthook = kept
 
 
 @contextmanager
@@ -194,7 +196,7 @@ def belong_to(world: RankWorld) -> None:
     """Make the whole process the rank of `world` permanently, if it was forked within `isolated`."""
     global _thread
     _thread = SimpleNamespace(world=world)
-    c10d._world = world
+    patch(c10d, "_world", world)
     native._set_thread_isolation_mode(False)
     torch.autograd.set_multithreading_enabled(False)
 

@@ -18,6 +18,7 @@ from torch import nn
 from harness.core.contract.place import Place
 from harness.core.evaluation.final_weights import write_models
 from harness.core.evaluation.gathering import Gathering, Shards, from_all_workers
+from harness.environment.patching import patch
 from harness.environment.whole_files import add_files
 from harness.inspection.eager import eager
 from harness.problems.base import Problem
@@ -145,8 +146,9 @@ def _without_other_ranks() -> Iterator[None]:
     """
     thread = get_ident()
     original = dist.is_initialized
-    dist.is_initialized = lambda: (get_ident() != thread or dist.is_initialized is original) and original()
-    try:
+
+    def is_initialized() -> bool:
+        return (get_ident() != thread or dist.is_initialized is original) and original()
+
+    with patch(dist, "is_initialized", is_initialized):
         yield
-    finally:
-        dist.is_initialized = original

@@ -10,6 +10,7 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
+from harness.environment.patching import patch
 from harness.environment.torch_private import _disable_current_modes
 from harness.state.building import unwatched
 
@@ -61,11 +62,9 @@ def _default_group(group: OneRank) -> Iterator[None]:
     owner: Any = type(dist.GroupMember)
     usual = vars(owner)["WORLD"]
     thread = threading.get_ident()
-    owner.WORLD = property(lambda cls: group if threading.get_ident() == thread else usual.fget(cls), usual.fset)
-    try:
+    by_thread = property(lambda cls: group if threading.get_ident() == thread else usual.fget(cls), usual.fset)
+    with patch(owner, "WORLD", by_thread):
         yield
-    finally:
-        owner.WORLD = usual
 
 
 @contextmanager

@@ -9,13 +9,15 @@ import torch
 from hardware.launcher.common.importing import after_import
 from hardware.launcher.simulated.cuda.advice import OWN_KERNELS
 from hardware.launcher.simulated.cuda.refusals import refused
+from harness.environment.patching import patch
 
 _OPTIMIZERS = re.compile(r"(fused|cpu)_(adam|adagrad|lamb|lion)")
 
 
 def refuse() -> None:
     """Refuse permanently. Extensions in C++ alone still build."""
-    torch.cuda._compile_kernel = refused("compiling a CUDA source with NVRTC", OWN_KERNELS)
+    if hasattr(torch.cuda, "_compile_kernel"):  # a private name
+        patch(torch.cuda, "_compile_kernel", refused("compiling a CUDA source with NVRTC", OWN_KERNELS))
     after_import("torch.utils.cpp_extension", _refuse_cuda_sources)
     after_import("deepspeed.ops.op_builder.builder", _refuse_optimizers)
 
@@ -32,7 +34,8 @@ def _refuse_cuda_sources(module: Any) -> None:
 
         return call
 
-    module.load, module.load_inline = checked(module.load), checked(module.load_inline)
+    patch(module, "load", checked(module.load))
+    patch(module, "load_inline", checked(module.load_inline))
 
 
 def _refuse_optimizers(module: Any) -> None:
@@ -49,4 +52,4 @@ def _refuse_optimizers(module: Any) -> None:
             instead += ', and set "zero_force_ds_cpu_optimizer": false'
         refused(f"DeepSpeed's compiled optimizer {builder.name}", instead)()
 
-    module.OpBuilder.load = checked
+    patch(module.OpBuilder, "load", checked)

@@ -15,6 +15,7 @@ from hardware.launcher.simulated.cuda.allocator import memory
 from hardware.launcher.simulated.cuda.driver import VISIBLE, Driver
 from hardware.launcher.simulated.cuda.refusals import Refused, refused
 from hardware.launcher.simulated.cuda.streams import streams
+from harness.environment.patching import patch
 
 __all__ = ["Functions", "Refused", "devices", "install", "memory", "random_numbers", "refused", "streams"]
 
@@ -23,10 +24,14 @@ _TORCHS = {name: getattr(torch.cuda, name) for name in ("is_available", "device_
 
 
 def install(functions: Functions) -> None:
-    """Put functions into torch, permanently."""
+    """Put functions into torch, permanently.
+
+    Private names may be missing: a CPU build lacks most of them, and scripts that use no GPU need none.
+    """
     for path, function in functions.items():
         module, _, name = path.rpartition(".")
-        setattr(attrgetter(module)(torch) if module else torch, name, function)
+        owner = attrgetter(module)(torch) if module else torch
+        patch(owner, name, function, may_be_missing=name.startswith("_"))
 
 
 class Properties(SimpleNamespace):
@@ -117,7 +122,7 @@ def random_numbers(driver: Driver, seed: int) -> Functions:
         made = tuple(torch.Generator(torch.device("cuda", device)) for device in range(len(driver.visible())))
         for device, generator in enumerate(made):
             driver.native.twinclock_adopt(generator.manual_seed((seed + device) % 2**64)._cdata)  # type: ignore[attr-defined]
-        torch.cuda.default_generators = made  # type: ignore[assignment]
+        patch(torch.cuda, "default_generators", made)
 
     return {"cuda._queued_calls": [(make, [])], "cuda._lazy_seed_tracker": type(torch.cuda._lazy_seed_tracker)()}
 

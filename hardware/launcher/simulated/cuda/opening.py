@@ -30,6 +30,7 @@ from hardware.launcher.simulated.timing import compiling
 from hardware.launcher.simulated.timing.notes import note
 from hardware.simulated.costs.compute import Compute, Roofline
 from hardware.simulated.costs.gpu.cuda_operators import REPLACEMENTS
+from harness.environment.patching import patch
 from harness.environment.torch_private import require
 from harness.kernels.cache import cache_folder
 
@@ -128,7 +129,7 @@ class Opening:
         patches.tensor_types()
         for module, names in ((torch.cuda, _QUESTIONS), (torch.accelerator, (*_QUESTIONS, "current_accelerator"))):
             for name in names:
-                setattr(module, name, self._answering(getattr(module, name)))
+                patch(module, name, self._answering(getattr(module, name)))
         os.register_at_fork(after_in_child=self._leave)
 
     def open(self) -> None:
@@ -164,7 +165,7 @@ class Opening:
                 self._costs.wait()
             return text(tensor, **options)
 
-        torch.Tensor.__repr__ = waiting  # type: ignore[method-assign, assignment]
+        patch(torch.Tensor, "__repr__", waiting)
 
     def _leave(self) -> None:
         """Make the GPUs unusable in a process that the rank has forked, as CUDA does."""

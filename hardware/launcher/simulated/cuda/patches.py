@@ -13,6 +13,7 @@ from torch.nn.attention import SDPBackend
 
 from hardware.launcher.simulated.cuda.allocator import shortage
 from hardware.launcher.simulated.cuda.refusals import Refused, refused
+from harness.environment.patching import patch
 
 _CUDNN_FIRST = ((9, 0), (10, 0), (10, 3))  # the capabilities at which torch prefers cuDNN's attention
 _INDEXING = re.compile(r"_?(embedding|index|gather|scatter|take|put|nll_loss|binary_cross_entropy|multinomial|assert)")
@@ -27,14 +28,16 @@ def apply(native: ctypes.CDLL, capability: tuple[int, int] = (9, 0)) -> None:
     """Apply all patches, permanently."""
     _allocate_storages(native)
     _share_with_nobody()
-    torch.Tensor.record_stream = lambda tensor, stream: None  # memory is free when the host has dropped it
-    torch.backends.cuda.is_built = dist.is_nccl_available = lambda: True
-    torch.backends.cuda.is_flash_attention_available = lambda: True
-    torch.backends.cudnn.is_acceptable = torch.backends.cudnn.is_available = lambda *tensor: False  # in all builds
+    patch(torch.Tensor, "record_stream", lambda tensor, stream: None)  # memory is free when the host has dropped it
+    patch(torch.backends.cuda, "is_built", lambda: True)
+    patch(dist, "is_nccl_available", lambda: True)
+    patch(torch.backends.cuda, "is_flash_attention_available", lambda: True)
+    patch(torch.backends.cudnn, "is_acceptable", lambda *tensor: False)  # in all builds
+    patch(torch.backends.cudnn, "is_available", lambda *tensor: False)
     torch.backends.mha.set_fastpath_enabled(False)  # it makes nested tensors, and its kernels have no price
-    torch.backends.cudnn.version = lambda: None
+    patch(torch.backends.cudnn, "version", lambda: None)
     for name in ("flash", "efficient", "cudnn"):
-        setattr(
+        patch(
             torch.backends.cuda, f"can_use_{name}_attention", _can_use(getattr(SDPBackend, f"{name}_attention".upper()))
         )
     if capability in _CUDNN_FIRST:
@@ -105,8 +108,8 @@ def tensor_types() -> None:
 
     for name in _TYPES:
         known = {"dtype": getattr(torch, f"{name}Tensor").dtype, "is_cuda": True, "layout": torch.strided}
-        setattr(torch.cuda, f"{name}Tensor", Type(f"torch.cuda.{name}Tensor", (), known))  # Tensor.type reads the name
-    torch.set_default_tensor_type = set_default_type
+        patch(torch.cuda, f"{name}Tensor", Type(f"torch.cuda.{name}Tensor", (), known))  # Tensor.type reads the name
+    patch(torch, "set_default_tensor_type", set_default_type)
 
 
 def _allocate_storages(native: ctypes.CDLL) -> None:
@@ -128,8 +131,8 @@ def _allocate_storages(native: ctypes.CDLL) -> None:
             raise shortage(native, failure.decode()) or torch.OutOfMemoryError(failure.decode())
         return storage
 
-    torch.UntypedStorage.__new__ = staticmethod(new)
-    torch.UntypedStorage.resize_ = resize
+    patch(torch.UntypedStorage, "__new__", staticmethod(new))
+    patch(torch.UntypedStorage, "resize_", resize)
 
 
 def _share_with_nobody() -> None:
@@ -140,6 +143,6 @@ def _share_with_nobody() -> None:
         refuse = refused(what, instead)
         return lambda tensor, *given, **named: (refuse if tensor.is_cuda else method)(tensor, *given, **named)
 
-    torch.Tensor.__dlpack__ = unless_on_gpu(torch.Tensor.__dlpack__, "dlpack")
+    patch(torch.Tensor, "__dlpack__", unless_on_gpu(torch.Tensor.__dlpack__, "dlpack"))
     interface = torch.Tensor.__cuda_array_interface__.fget
-    torch.Tensor.__cuda_array_interface__ = property(unless_on_gpu(interface, "the CUDA array interface"))
+    patch(torch.Tensor, "__cuda_array_interface__", property(unless_on_gpu(interface, "the CUDA array interface")))

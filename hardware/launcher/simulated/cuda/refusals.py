@@ -8,6 +8,7 @@ from typing import Any, NoReturn
 
 import torch
 
+from harness.environment.patching import patch
 from harness.errors import UserError
 
 _NO_ADDRESSES = "let torch allocate tensors in its usual way"
@@ -73,14 +74,14 @@ def refuse_all() -> None:
                 old = getattr(module, name, None)
                 new = refused(f"torch.{path}.{name}", instead)
                 if type(old) is type or type(old).__module__.startswith("pybind11"):
-                    old.__new__ = staticmethod(new)  # type: ignore[method-assign]
+                    patch(old, "__new__", staticmethod(new))
                 elif old is not None:  # some names are not in all versions
                     refusing[id(old)] = new
-                    setattr(module, name, new)
+                    patch(module, name, new)
     for module in filter(None, (torch.cuda.memory, torch.cuda.graphs, sys.modules.get("torch.cuda.comm"))):
         for name, old in vars(module).items():
             if id(old) in refusing:
-                setattr(module, name, refusing[id(old)])
+                patch(module, name, refusing[id(old)])
 
 
 def _classes(module: Any) -> list[str]:

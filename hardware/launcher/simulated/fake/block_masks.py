@@ -15,6 +15,7 @@ from torch.nn.attention import flex_attention
 
 from hardware.launcher.simulated.fake import values
 from hardware.launcher.simulated.fake.reads import Reads
+from harness.environment.patching import patch
 
 _GRID = 4  # positions along each side of a block
 _SAMPLED = "_twinclock_sampled"  # an attribute of the storages that hold sampled blocks
@@ -34,7 +35,7 @@ def sample(reads: Reads) -> None:
                 thread.submit(_list_blocks, mask, create, given).result()
         return mask
 
-    flex_attention.create_block_mask = created
+    patch(flex_attention, "create_block_mask", created)
 
 
 def is_made_up(listed: torch.Tensor) -> bool:

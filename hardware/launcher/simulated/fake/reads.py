@@ -17,6 +17,7 @@ import torch
 from hardware.launcher.common.importing import after_import
 from hardware.launcher.common.steps import Stopped
 from hardware.launcher.simulated.fake import values
+from harness.environment.patching import patch
 from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError
 
@@ -60,9 +61,10 @@ class Reads:
         """Replace, for good, the functions that read the memory of tensors without an operator."""
         tolist = torch.Tensor.tolist
         from_host = self._reading(tolist)
-        torch.Tensor.tolist = lambda tensor: from_host(tensor.cpu()) if _is_made_up(tensor) else tolist(tensor)
-        torch.Tensor.numpy = self._reading(torch.Tensor.numpy)
-        torch.save = torch.serialization.save = _refusing(torch.save)
+        patch(torch.Tensor, "tolist", lambda tensor: from_host(tensor.cpu()) if _is_made_up(tensor) else tolist(tensor))
+        patch(torch.Tensor, "numpy", self._reading(torch.Tensor.numpy))
+        patch(torch, "save", _refusing(torch.save))
+        patch(torch.serialization, "save", torch.save)
         for module, names in _SAVING.items():
             after_import(module, partial(_refuse_saving, names=names))
 
@@ -117,7 +119,7 @@ class _Finder(pickle.Pickler):
 
 def _refuse_saving(module: ModuleType, names: tuple[str, ...]) -> None:
     for name in vars(module).keys() & names:
-        setattr(module, name, _refusing(getattr(module, name), always="checkpoint" in module.__name__))
+        patch(module, name, _refusing(getattr(module, name), always="checkpoint" in module.__name__))
 
 
 def _refusing(save: Callable[..., Any], always: bool = False) -> Callable[..., Any]:

@@ -13,6 +13,7 @@ import torch
 
 from hardware.launcher.simulated.cuda.library import NoGpus, library
 from hardware.launcher.simulated.fake.mode import backend_of
+from harness.environment.patching import patch
 from harness.environment.torch_private import FakeTensor, FakeTensorMode, _disable_current_modes, tree_leaves
 
 _NOT_THE_SCRIPTS = tuple(os.path.join(each, "") for each in (Path(torch.__file__).parent, Path(__file__).parents[3]))
@@ -37,7 +38,7 @@ def watch() -> None:
             _adapt_torch()
             mode.dispatch = _dispatching(mode, mode.dispatch)
 
-    FakeTensorMode.__init__ = made
+    patch(FakeTensorMode, "__init__", made)
 
 
 @cache
@@ -83,4 +84,4 @@ def _follow_resizes() -> None:
             resize(ballast, size_bytes)
         return resize(storage, size_bytes)
 
-    torch.UntypedStorage.resize_ = resized
+    patch(torch.UntypedStorage, "resize_", resized)

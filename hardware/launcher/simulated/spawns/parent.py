@@ -25,6 +25,7 @@ from hardware.launcher.simulated.spawns.child import Child, send_any_tensor
 from hardware.launcher.simulated.spawns.server import STOP, Ending, Request, Server
 from hardware.launcher.simulated.spawns.spawn import Context, Handle, Spawn
 from hardware.launcher.simulated.timing.notes import note
+from harness.environment.patching import patch
 from harness.environment.system import SIGRTMAX
 
 _GO = SIGRTMAX - 2  # lets the main thread begin a spawn while it waits for something else, such as a queue
@@ -258,4 +259,4 @@ def guard_other_processes() -> None:
     send_any_tensor()
     data = multiprocessing.spawn.get_preparation_data
     added = {"twinclock": spawning.OnArrival(_REFUSES)}
-    multiprocessing.spawn.get_preparation_data = lambda name: {**data(name), **added}
+    patch(multiprocessing.spawn, "get_preparation_data", lambda name: {**data(name), **added})

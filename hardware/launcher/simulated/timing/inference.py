@@ -12,6 +12,7 @@ import torch
 
 from hardware.launcher.simulated.ranks.engine import in_main_thread
 from harness.environment.dispatch_mode import DispatchMode
+from harness.environment.patching import patch
 from harness.environment.torch_private import require
 
 _COMPOSITE = torch.DispatchKey.CompositeImplicitAutograd
@@ -45,8 +46,8 @@ def install() -> None:
             block._decomposes.__exit__(*error)
         leave(block, *error)
 
-    torch.inference_mode.__enter__ = entered
-    torch.inference_mode.__exit__ = left
+    patch(torch.inference_mode, "__enter__", entered)
+    patch(torch.inference_mode, "__exit__", left)
 
 
 @cache

@@ -19,6 +19,7 @@ from hardware.launcher.simulated.ranks.engine import RankEngine, in_main_thread
 from hardware.launcher.simulated.timing.notes import note
 from harness.environment import torch_private
 from harness.environment.dispatch_mode import DispatchMode
+from harness.environment.patching import patch
 
 _SAMPLED = range(1, 5)  # the batches of each loop over which work outside operators is measured; the first is cold
 _DISPATCH_S = 2e-5  # what a mode takes for an operator before and after it is called, at most
@@ -104,7 +105,7 @@ class Loading:
         for name in ("__init__", "_reset", "_try_put_index", "_process_data"):
             _around(loop, name, getattr(self, f"_on_{name.strip('_')}"))
         create = kinds.create_fetcher
-        kinds.create_fetcher = staticmethod(lambda *arguments: self._timed(create(*arguments)))
+        patch(kinds, "create_fetcher", staticmethod(lambda *arguments: self._timed(create(*arguments))))
 
     def note_untimed(self) -> None:
         """Note work outside torch's operators if it would matter. One rank does, since the figures of ranks differ."""
@@ -184,4 +185,4 @@ class Loading:
 def _around(cls: type, name: str, outer: Callable) -> None:
     """Wrap a method, so that `outer` is called with the original method and its arguments."""
     method = getattr(cls, name)
-    setattr(cls, name, lambda *arguments, **options: outer(method, *arguments, **options))
+    patch(cls, name, lambda *arguments, **options: outer(method, *arguments, **options))

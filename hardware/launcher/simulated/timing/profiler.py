@@ -3,6 +3,7 @@
 
 import json
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from types import MethodType
 from typing import Any
@@ -16,6 +17,7 @@ from hardware.launcher.simulated.ranks.device import RankHost
 from hardware.launcher.simulated.timing.notes import note
 from hardware.simulated.costs.phases import BEGIN_PHASE
 from harness.environment import torch_private
+from harness.environment.patching import patch
 
 
 @dataclass
@@ -45,13 +47,16 @@ class Profiler:
     def install(self) -> None:
         """Take the place of torch's recorder, permanently."""
         activities = {ProfilerActivity.CPU, *([ProfilerActivity.CUDA] if self._device.streams else [])}
-        torch.autograd._supported_activities = torchs._supported_activities = lambda: set(activities)
-        torch.autograd._add_metadata_json = torchs._prepare_profiler = lambda *_, **__: None
-        torchs._enable_profiler = self._start
-        torchs._disable_profiler = self._stop
-        torchs._toggle_collection_dynamic = lambda records, activities: self._listen(records)
-        torchs.profile._parse_kineto_results = _events
-        torchs.profile.export_chrome_trace = _export
+        patch_private = partial(patch, may_be_missing=True)  # only scripts that profile need these names
+        patch_private(torch.autograd, "_supported_activities", lambda: set(activities))
+        patch_private(torchs, "_supported_activities", lambda: set(activities))
+        patch_private(torch.autograd, "_add_metadata_json", lambda *_, **__: None)
+        patch_private(torchs, "_prepare_profiler", lambda *_, **__: None)
+        patch_private(torchs, "_enable_profiler", self._start)
+        patch_private(torchs, "_disable_profiler", self._stop)
+        patch_private(torchs, "_toggle_collection_dynamic", lambda records, activities: self._listen(records))
+        patch_private(torchs.profile, "_parse_kineto_results", _events)
+        patch(torchs.profile, "export_chrome_trace", _export)
 
     def _start(self, *arguments: Any, **options: Any) -> None:
         torch_private.require("torch.profiler in a simulated script")

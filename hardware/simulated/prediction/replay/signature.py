@@ -13,6 +13,7 @@ from torch import nn
 
 from hardware.simulated.prediction.replay.tape import NotRepeatable
 from hardware.simulated.prediction.replay.tensors import Like
+from harness.environment.patching import patch
 from harness.environment.torch_private import FakeTensor
 
 POSITION = "layer_idx"  # the attribute in which the blocks of transformers differ, although few of them read it
@@ -132,6 +133,5 @@ def positions_read(module: nn.Module) -> Iterator[list[nn.Module]]:
             if POSITION in vars(kind):
                 readers.append(module)
             else:
-                setattr(kind, POSITION, spy)
-                stack.callback(delattr, kind, POSITION)
+                stack.enter_context(patch(kind, POSITION, spy, may_be_missing=True))  # only instances have it
         yield readers

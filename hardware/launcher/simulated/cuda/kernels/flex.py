@@ -16,6 +16,7 @@ from torch.nn.attention import flex_attention as torchs
 from torch.overrides import TorchFunctionMode
 
 from harness.environment import torch_private
+from harness.environment.patching import patch
 from harness.environment.torch_private import tree_leaves, tree_map_only
 
 _SCORES = 2**23  # the most scores that are computed at one time
@@ -48,7 +49,9 @@ _calls = weakref.WeakValueDictionary[int, Call]()
 
 def install() -> None:
     """Let torch's `flex_attention` call the operators of this module, permanently, and without its compiler."""
-    vars(torchs).update(flex_attention_hop=flex_attention, _FLEX_ATTENTION_DISABLE_COMPILE_DEBUG=True)
+    # Only scripts that call it need these private names.
+    patch(torchs, "flex_attention_hop", flex_attention, may_be_missing=True)
+    patch(torchs, "_FLEX_ATTENTION_DISABLE_COMPILE_DEBUG", True, may_be_missing=True)
 
 
 def flex_attention(

@@ -14,6 +14,7 @@ from typing import Any
 from hardware.launcher.common.importing import after_import
 from hardware.launcher.simulated.cuda.stand_ins import flash_2, flash_3, layers, padding
 from hardware.launcher.simulated.timing.notes import note
+from harness.environment.patching import patch
 from harness.errors import UserError
 
 SWITCH = "TWINCLOCK_FLASH_ATTN"  # an environment variable; 0 leaves flash_attn and the Hub's kernels as they are
@@ -98,7 +99,7 @@ def _replace_hub(package: ModuleType) -> None:
         old = getattr(package, name)
         for module in modules:
             if vars(module).get(name) is old:
-                setattr(module, name, new)
+                patch(module, name, new)
 
 
 def _has_kernel(repo_id: str, *arguments: Any, **options: Any) -> bool:

@@ -21,6 +21,7 @@ from hardware.launcher.simulated.cuda.triton_kernels import floats, libdevice
 from hardware.launcher.simulated.cuda.triton_kernels.floats import NARROW
 from hardware.launcher.simulated.cuda.triton_kernels.traffic import Region, Traffic
 from hardware.launcher.simulated.fake import values
+from harness.environment.patching import patch
 
 ELEMENTWISE = "elementwise"  # the key of flops outside matmuls
 _RATES = {"fp64": "float64", "fp32": "float32", "fp16": "float16", "bf16": "bfloat16"}  # all others are float8
@@ -67,9 +68,10 @@ class Builder(InterpreterBuilder):
 
     def install(self) -> None:
         """Let the interpreter use this builder, permanently."""
-        interpreter.interpreter_builder = interpreter.interpreter_semantic.builder = self
-        interpreter._get_np_dtype = _held_as
-        TensorHandle.__post_init__ = _round
+        patch(interpreter, "interpreter_builder", self)
+        patch(interpreter.interpreter_semantic, "builder", self)
+        patch(interpreter, "_get_np_dtype", _held_as)
+        patch(TensorHandle, "__post_init__", _round)
 
     def begin(self, traffic: Traffic) -> None:
         """Begin to count a launch."""

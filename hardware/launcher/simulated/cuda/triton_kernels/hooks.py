@@ -11,6 +11,7 @@ from hardware.launcher.common.importing import after_import
 from hardware.launcher.simulated.cuda.metering import Costs
 from hardware.launcher.simulated.cuda.refusals import refused
 from hardware.launcher.simulated.timing.notes import note
+from harness.environment.patching import patch
 
 _VERSIONS = ("3.7", "3.8")  # whose interpreters were tried
 _SHARED_KIB = {(7, 0): 96, (7, 5): 64, (8, 0): 163, (9, 0): 227, (10, 0): 227}  # of a block, by capability; else 99
@@ -37,16 +38,17 @@ def _change(costs: Costs, triton: Any) -> None:
         return MethodType(function, owner) if isinstance(owner, triton.language.core.base_value) else function
 
     def replace_in(kind: Any) -> None:
-        kind.run = run
-        kind.__get__ = bind
-        kind.__call__ = lambda function, *given, **named: _grid(triton).call(function, given, named)
+        patch(kind, "run", run)
+        patch(kind, "__get__", bind, may_be_missing=True)  # triton's functions are no descriptors
+        patch(kind, "__call__", lambda function, *given, **named: _grid(triton).call(function, given, named))
 
     replace_in(triton.JITFunction)
     after_import("triton.runtime.interpreter", lambda module: replace_in(module.InterpretedFunction))
     after_import("triton.backends.nvidia.driver", _replace_driver)
     tuner = triton.runtime.Autotuner
-    tuner._bench, tuner.check_disk_cache = _equally_fast, lambda tuner, key, configs, bench: bench()
-    triton.testing.do_bench = partial(_bench, costs, triton.testing._summarize_statistics)
+    patch(tuner, "_bench", _equally_fast)
+    patch(tuner, "check_disk_cache", lambda tuner, key, configs, bench: bench())
+    patch(triton.testing, "do_bench", partial(_bench, costs, triton.testing._summarize_statistics))
 
 
 def _grid(triton: ModuleType) -> Any:
@@ -75,7 +77,8 @@ class _Device:
 
 
 def _replace_driver(module: Any) -> None:
-    module.CudaUtils, module.CudaDriver.is_active = _Device, staticmethod(lambda: True)
+    patch(module, "CudaUtils", _Device)
+    patch(module.CudaDriver, "is_active", staticmethod(lambda: True))
 
 
 def _equally_fast(*arguments: Any, **named: Any) -> list[float]:

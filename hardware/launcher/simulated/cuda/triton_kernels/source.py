@@ -17,16 +17,22 @@ from triton.language.extra import cuda, libdevice
 from triton.runtime import interpreter
 from triton.runtime.interpreter import interpreter_semantic as semantic
 
+from harness.environment.patching import patch
+
 
 def patch_language() -> None:
     """Let the functions of `triton.language` compute with the interpreter, permanently."""
     if pointer := getattr(tl.core, "_block_ptr", None):  # since triton 3.8, whose interpreter leaves this method out
         advance = pointer.advance
-        pointer.advance = lambda block, offsets, _semantic=None: advance(block, offsets, _semantic=semantic)
+        patch(pointer, "advance", lambda block, offsets, _semantic=None: advance(block, offsets, _semantic=semantic))
     interpreter._patch_lang(FunctionType((lambda: None).__code__, {"tl": tl, "core": tl.core}))
-    cuda.gdc_wait = cuda.gdc_launch_dependents = lambda: None  # kernels run one after the other
+    patch(cuda, "gdc_wait", lambda: None)  # kernels run one after the other
+    patch(cuda, "gdc_launch_dependents", lambda: None)
     for module in (cuda, cuda.libdevice, libdevice):
-        vars(module).update({name: _interpreted(value) for name, value in vars(module).items()})
+        interpreted = {name: _interpreted(value) for name, value in vars(module).items()}
+        for name, value in interpreted.items():
+            if value is not getattr(module, name):
+                patch(module, name, value)
 
 
 def _interpreted(thing: Any) -> Any:
