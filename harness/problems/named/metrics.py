@@ -11,7 +11,7 @@ from torch import Tensor
 
 from harness.environment.torch_private import tree_map
 from harness.errors import UserError, require
-from harness.problems.named.targets import imported, make, make_function, reported
+from harness.problems.named.targets import imported, make, make_object, reported
 
 KEPT_BYTES = 2**31  # the most bytes of outputs kept for metric functions, which get all samples at once
 
@@ -22,7 +22,7 @@ def build_metrics(setting: Mapping[str, Any]) -> dict[str, Any]:
         made = make(imported(dict(setting), "problem.metrics"), "problem.metrics")
     else:
         made = {
-            name: make_function(imported(node, f"problem.metrics.{name}"), f"problem.metrics.{name}")
+            name: make_object(imported(node, f"problem.metrics.{name}"), f"problem.metrics.{name}")
             for name, node in setting.items()
         }
     require(
@@ -31,9 +31,9 @@ def build_metrics(setting: Mapping[str, Any]) -> dict[str, Any]:
     for name, metric in made.items():
         require(name != "loss", "problem.metrics", "must not replace the loss: choose another name", name)
         require(
-            callable(metric) or _accumulates(metric),
+            (callable(metric) or _accumulates(metric)) and not inspect.isclass(metric),
             f"problem.metrics.{name}",
-            "must be a function or a metric of torchmetrics",
+            "must be a function, or an object with update, compute and reset",
             metric,
         )
     return dict(made.items())
@@ -43,7 +43,9 @@ class Measurement:
     """The metrics of one model on one dataset."""
 
     def __init__(self, metrics: Mapping[str, Any]) -> None:
-        self._metrics = {name: _fresh(each) if _accumulates(each) else each for name, each in metrics.items()}
+        self._metrics = {
+            name: _copy_and_reset(name, each) if _accumulates(each) else each for name, each in metrics.items()
+        }
         self._batches: list[tuple[Any, Any]] = []
         self._bytes = 0
 
@@ -94,9 +96,11 @@ def _accumulates(metric: Any) -> bool:
     return all(hasattr(metric, name) for name in ("update", "compute", "reset"))
 
 
-def _fresh(metric: Any) -> Any:
+def _copy_and_reset(name: str, metric: Any) -> Any:
     """Return a reset copy of a metric that does not sync across ranks, since one process evaluates."""
-    (own := copy.deepcopy(metric)).reset()
+    with reported(f"problem.metrics.{name} cannot be copied and reset", "correct its code"):
+        own = copy.deepcopy(metric)
+        own.reset()
     for each in own.modules() if isinstance(own, torch.nn.Module) else ():
         vars(each)["distributed_available_fn"] = lambda: False
     return own

@@ -36,10 +36,17 @@ def make(node: dict[str, Any], field: str) -> Any:
         return instantiate(node, _convert_="all")
 
 
-def make_function(node: dict[str, Any], field: str) -> Callable:
-    """Return a callable: an instance of a class, a factory's result, or a function with keyword arguments bound."""
+def make_object(node: dict[str, Any], field: str) -> Any:
+    """Return an instance of a class, a factory's result, a function with keyword arguments bound, or a named object."""
     named = _locate(node["_target_"])
-    made = make({"_partial_": not (inspect.isclass(named) or _is_complete(named, node)), **node}, field)
+    if node.keys() == {"_target_"} and (not callable(named) or hasattr(type(named), "compute")):
+        return named  # an object of a module, such as a metric; one of torchmetrics is callable too
+    return make({"_partial_": not (inspect.isclass(named) or _is_complete(named, node)), **node}, field)
+
+
+def make_function(node: dict[str, Any], field: str) -> Callable:
+    """Return the result of `make_object`, which must be callable."""
+    made = make_object(node, field)
     require(callable(made), field, "must name a function, or a class whose objects can be called", node["_target_"])
     return made
 
