@@ -61,8 +61,8 @@ class Attempts:
                 killed = execution.failure
                 if not isinstance(killed, Killed):
                     break
-                self._lose(before, load_s, 0.0 if killed.host_s is None else ended_host_s - killed.host_s)
-                failure = self._restart(execution, live, say)
+                self._count_lost_time(before, load_s, 0.0 if killed.host_s is None else ended_host_s - killed.host_s)
+                failure = self._prepare_restart(execution, live, say)
                 if failure is not None:
                     return Execution(failure=failure)
         add_counts_(execution, self.attempt.counted)
@@ -83,7 +83,7 @@ class Attempts:
         hosts = len({*self._setup.machine.hosts})
         return found | {"goodput/checkpoints": latest.number if latest else 0, "goodput/hosts": hosts}
 
-    def _lose(self, before: Spent, load_s: float | None, noticed_s: float) -> None:
+    def _count_lost_time(self, before: Spent, load_s: float | None, noticed_s: float) -> None:
         """Account for the time of an execution that a fault has ended.
 
         Args:
@@ -109,7 +109,7 @@ class Attempts:
         self.spent = self.spent.plus(detect_s=noticed_s)
         self.attempt = replace(self.attempt, start=latest)
 
-    def _restart(self, execution: Execution, live: Live, say: Callable[[str], None]) -> BaseException | None:
+    def _prepare_restart(self, execution: Execution, live: Live, say: Callable[[str], None]) -> BaseException | None:
         """Prepare the next attempt, or return the error that prevents it."""
         start = self.attempt.start
         fault = self.attempt.fault

@@ -111,7 +111,7 @@ def find_references(
         return References(Reference.left_out(reason), Reference([], {}))
     if asked not in (*FOUND, "tuned") and kept.get("baseline") is None:
         kept.keep("baseline", replace(_given(asked, setup, index), is_reused=False))
-    return _Search(setup, index, progress, kept, ended, is_fresh=asked == "fresh").references(tuned)
+    return _Search(setup, index, progress, kept, ended, is_fresh=asked == "fresh").find_both(tuned)
 
 
 @dataclass(frozen=True)
@@ -129,16 +129,16 @@ class _Search:
     ended: Outcome | None
     is_fresh: bool
 
-    def references(self, tuned: Setup | None = None) -> References:
+    def find_both(self, tuned: Setup | None = None) -> References:
         """Return both references: the sequential baseline, and the run with one worker."""
         setup = self.setup
         best = tuned or (in_sequence(setup) if setup.algorithm.compared_with == "itself" else sequential(setup))
-        return References(self._once("baseline", best), self._once("alone", alone(setup)))
+        return References(self._find_once("baseline", best), self._find_once("alone", alone(setup)))
 
-    def _once(self, role: str, wanted: Setup) -> Reference | None:
+    def _find_once(self, role: str, wanted: Setup) -> Reference | None:
         found = self.kept.get(role)
         if found is None:
-            found = self._new(role, wanted)
+            found = self._find_for_role(role, wanted)
             if found is None:
                 return None
             self.kept.keep(role, found)
@@ -148,7 +148,7 @@ class _Search:
         has_reached = bool(found.rows and retarget(found.summary, found.rows, target).get("target/reached"))
         return self.kept.limited(found, has_reached)
 
-    def _new(self, role: str, wanted: Setup) -> Reference | None:
+    def _find_for_role(self, role: str, wanted: Setup) -> Reference | None:
         """Find or run the baseline for one of `ROLES`; None if the run is its own baseline."""
         kept = self.kept
         needs_all_ranks = wanted.hardware.joins_world and self.setup.num_workers == 1
@@ -158,14 +158,14 @@ class _Search:
         if kept.predates and (found := _of_earlier_version(wanted, self.index)):
             return found
         if role == "alone" and (first_steps := size.for_throughput(wanted)):
-            found = self._measured(role, first_steps)
+            found = self._find_or_measure(role, first_steps)
             return found if found.limit else found.extrapolated_to(wanted.epochs * wanted.problem.num_samples)
-        return self._measured(role, wanted)
+        return self._find_or_measure(role, wanted)
 
-    def _measured(self, role: str, wanted: Setup) -> Reference:
+    def _find_or_measure(self, role: str, wanted: Setup) -> Reference:
         """Find a baseline in the index, or run as much of it as there is memory and time for."""
         kept = self.kept
-        if found := self._found(wanted):
+        if found := self._find_in_index(wanted):
             return found
         if kept.tries(role) > 1:
             return Reference.left_out(f"a resume trains no baseline again ({ASK})")
@@ -175,9 +175,9 @@ class _Search:
         may_shorten = size.may_be_shortened(self.setup)
         samples = wanted.epochs * wanted.problem.num_samples
         if may_shorten and wanted.problem.is_large and (short := size.shortened(wanted)):
-            return self._briefly(short, f"the model is large ({ASK})")
+            return self._measure_briefly(short, f"the model is large ({ASK})")
         if kept.were_cut and (short := size.shortened(wanted, size.CUT_FRACTION * samples)):
-            return self._briefly(short, "an earlier job ended during a baseline")
+            return self._measure_briefly(short, "an earlier job ended during a baseline")
         ended = self.ended.summary if self.ended else {}
         pace = size.Pace(min(samples, ended.get("progress/sample", samples)), ended.get("time/run_s", 0.0))
         try:
@@ -185,14 +185,14 @@ class _Search:
             return _run(wanted, self.index, self.progress, role == "alone", pace if can_be_shorter else None)
         except size.TooLong as long:
             short = size.shortened(wanted, long.samples_per_s * size.PILOT_S) or wanted
-            return self._briefly(short, f"it would take {written(long.total_s / 60)} minutes ({ASK})")
+            return self._measure_briefly(short, f"it would take {written(long.total_s / 60)} minutes ({ASK})")
 
-    def _found(self, wanted: Setup) -> Reference | None:
+    def _find_in_index(self, wanted: Setup) -> Reference | None:
         return None if self.is_fresh else _recorded(wanted, self.index, self.progress)
 
-    def _briefly(self, short: Setup, reason: str) -> Reference:
+    def _measure_briefly(self, short: Setup, reason: str) -> Reference:
         try:
-            found = self._found(short) or _run(short, self.index, self.progress, False)
+            found = self._find_in_index(short) or _run(short, self.index, self.progress, False)
         except TwinclockError as error:
             return Reference.left_out(f"{reason}, and its first steps cannot be measured: {error}")
         if not found.rows:
@@ -222,7 +222,7 @@ def confirmed(
     if kept is not None and kept.is_resumed:
         return References(Reference.left_out("the loss of the initial model has changed"), Reference([], {}))
     progress.say("note: the baseline is measured again, since the loss of the initial model has changed")
-    return _Search(setup, index, progress, (kept or KeptBaselines(setup)).emptied(), None, is_fresh=True).references()
+    return _Search(setup, index, progress, (kept or KeptBaselines(setup)).emptied(), None, is_fresh=True).find_both()
 
 
 def run_key(setup: Setup) -> str:

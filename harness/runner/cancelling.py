@@ -29,9 +29,9 @@ class Cancelling:
         """Cancel the evaluation that is running in `after_s` seconds, and all later ones. Any thread may call this."""
         self._from_s = time.perf_counter() + after_s
         if not after_s:
-            self._wake()
+            self._interrupt_evaluation()
         elif after_s < math.inf:
-            timer = threading.Timer(after_s, self._wake)
+            timer = threading.Timer(after_s, self._interrupt_evaluation)
             timer.daemon = True
             timer.start()
 
@@ -56,6 +56,6 @@ class Cancelling:
             self._is_armed = False
             signal.signal(WAKE, before or signal.SIG_DFL)
 
-    def _wake(self) -> None:
+    def _interrupt_evaluation(self) -> None:
         if self._is_armed:
             signal.pthread_kill(threading.main_thread().ident or 0, WAKE)

@@ -55,7 +55,7 @@ class Evaluator:
         seeds = [*seen.buffers] if len(seen.buffers) == len(rows) else [self._seed] * len(rows)
         models = []
         for row, seed in enumerate(seeds):
-            model, initial = self._model(seed, seeds[:row].count(seed))
+            model, initial = self._get_model(seed, seeds[:row].count(seed))
             load_parameters_(model, rows[row].to(self._device))
             changed = {name: each.to(self._device) for name, each in seen.buffers.get(seed, {}).items()}
             if new := changed.keys() - initial.keys():  # frozen parameters have changed: keep their initial values
@@ -70,7 +70,7 @@ class Evaluator:
         if finish is not None:
             with _one_thread(), self._cancellable():
                 return finish()
-        return self._metrics(self.models(seen)) if seen.metrics is None else dict(seen.metrics)
+        return self._evaluate_models(self.models(seen)) if seen.metrics is None else dict(seen.metrics)
 
     def look_ahead(self, coming: Sequence[Point]) -> None:
         """Begin to evaluate the next point and those after it, if the problem can do that in one pass over its data."""
@@ -90,11 +90,13 @@ class Evaluator:
     def initial_metrics(self, seeds: Sequence[int]) -> dict[str, float]:
         """Return the metrics of the initial model. With several seeds, the models form an ensemble."""
         self._built.clear()
-        values = self._metrics([self._model(seed, seeds[:row].count(seed))[0] for row, seed in enumerate(seeds)])
+        values = self._evaluate_models(
+            [self._get_model(seed, seeds[:row].count(seed))[0] for row, seed in enumerate(seeds)]
+        )
         return_freed_memory()  # free the memory of the initial parameters
         return values
 
-    def _model(self, seed: int, copy: int) -> tuple[nn.Module, dict[str, torch.Tensor]]:
+    def _get_model(self, seed: int, copy: int) -> tuple[nn.Module, dict[str, torch.Tensor]]:
         """Return a model and its initial buffers. The seed decides frozen parameters and constant buffers."""
         if (seed, copy) not in self._built:
             model = self._problem.build_model(self._device, seed)
@@ -102,7 +104,7 @@ class Evaluator:
             self._built[seed, copy] = model, {name: buffer.clone() for name, buffer in model.named_buffers()}
         return self._built[seed, copy]
 
-    def _metrics(self, models: Sequence[nn.Module]) -> dict[str, float]:
+    def _evaluate_models(self, models: Sequence[nn.Module]) -> dict[str, float]:
         """Return the metrics of a model or an ensemble. The random seed is fixed, so that the metrics repeat."""
         problem = self._problem
         with (

@@ -56,7 +56,7 @@ class KeptBaselines:
             self._content["begun"] = {"baseline": 2, "alone": 2}
         self._changed: list[str] = changed
         self.were_cut = any(role not in self._content["runs"] for role in self._content["begun"])
-        self._write()
+        self._write_file()
 
     def tries(self, role: str) -> int:
         """Return how many commands have begun to train a baseline."""
@@ -65,7 +65,7 @@ class KeptBaselines:
     def begin(self, role: str) -> None:
         """Record that a baseline begins, since a process that is killed cannot record it afterwards."""
         self._content["begun"][role] = self.tries(role) + 1
-        self._write()
+        self._write_file()
 
     def get(self, role: str) -> Reference | None:
         """Return the stored baseline for a role, or None."""
@@ -74,7 +74,7 @@ class KeptBaselines:
     def keep(self, role: str, reference: Reference) -> None:
         """Store the baseline for a role in the run's folder."""
         self._content["runs"][role] = vars(reference) | {"rows": [*reference.rows]}
-        self._write()
+        self._write_file()
 
     def emptied(self) -> "KeptBaselines":
         """Forget all baselines, and return this object."""
@@ -100,7 +100,7 @@ class KeptBaselines:
             return reference
         return replace(reference, limit="has the budget that this run had before a resume")
 
-    def _write(self) -> None:
+    def _write_file(self) -> None:
         if self._folder is not None:
             text = to_json(self._content)
             Record(self._folder).attach(FILE, lambda path: path.write_text(text, encoding="utf-8"))

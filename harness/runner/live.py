@@ -205,7 +205,7 @@ class Live(Monitor):
             for _ in range(count):
                 stamp = self._evaluate_next()
                 if self._last_row is None or stamp.samples >= self._last_row["progress/sample"]:
-                    self._last_row = self._row(self._last_row, stamp)
+                    self._last_row = self._make_row(self._last_row, stamp)
                     self._curves.add(self._last_row)
                     if "train/loss" in self._last_row:
                         self._console.show_loss(self._last_row["train/loss"])
@@ -272,7 +272,7 @@ class Live(Monitor):
         found = [*([] if self.rows else [self._initial]), *points(observations, self._setup.num_workers)]
         with deferred() as heard:  # defer Ctrl-C until the rows are built
             for point in found:
-                self.rows.append(self._row(self.rows[-1] if self.rows else None, stamp_of(point)))
+                self.rows.append(self._make_row(self.rows[-1] if self.rows else None, stamp_of(point)))
         failure = failure or (KeyboardInterrupt() if heard else None)
         self._waiting = []
         self._open = {}
@@ -318,7 +318,7 @@ class Live(Monitor):
         del self._waiting[0]
         return stamp_of(point)
 
-    def _row(self, before: Row | None, stamp: Observation) -> Row:
+    def _make_row(self, before: Row | None, stamp: Observation) -> Row:
         values = self._metrics.get(_key([stamp]), {})
         if before is not None:
             stamp = replace(stamp, time_s=self._attempt.before(self.began_host_s).total_s + stamp.time_s)

@@ -109,9 +109,9 @@ class References:
             at_target = retarget(baseline.summary, baseline.rows, target_loss)
             if not at_target["target/reached"]:
                 found["speedup/advice"] = baseline_advice(baseline.rows, Target.of(at_target))
-        return found | self._limits()
+        return found | self._describe_limits()
 
-    def _limits(self) -> Summary:
+    def _describe_limits(self) -> Summary:
         found: Summary = {}
         for role, key in (("baseline", "speedup/baseline"), ("alone", "speedup/self")):
             each = getattr(self, role)

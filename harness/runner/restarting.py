@@ -95,11 +95,11 @@ class Earlier(Record):
 
     @override
     def manifest(self) -> dict[str, Any]:
-        return self._compared()[0]
+        return self._compare_environment()[0]
 
     def has_same_settings(self) -> bool:
         """Return whether the stored and current settings are equal, ignoring `tracking` and fields added since."""
-        manifest, others = self._compared()
+        manifest, others = self._compare_environment()
         derived = derived_settings(self.setup, manifest)
         if sorted(manifest.get("arguments", ())) == sorted(_without_resume(self.setup.invocation.arguments)):
             derived += self.setup.suited  # the same command may have had other defaults in an earlier version
@@ -111,13 +111,13 @@ class Earlier(Record):
 
     def notes(self) -> list[str]:
         """Return one line for each change to the environment or the user's code since the run last started."""
-        manifest, others = self._compared()
+        manifest, others = self._compare_environment()
         notes = [f"{key} comes from the environment, and has another value than before" for key in others]
         if files := users_code.changed_files(manifest.get("code", {})):
             notes.append(f"your code has changed since the run last started: {', '.join(map(shown, files))}")
         return notes
 
-    def _compared(self) -> tuple[dict[str, Any], list[str]]:
+    def _compare_environment(self) -> tuple[dict[str, Any], list[str]]:
         """Return the updated manifest, and the settings from the environment whose values have changed."""
         manifest = super().manifest()
         others = list[str]()

@@ -141,9 +141,9 @@ class Resume:
             is_fixed |= key == "loader.seed_by" and old is not None
             is_free = (key, old, new) in free or _of_algorithm(key) in STEERING or key == "budget.observations"
             if is_fixed and not is_free:
-                raise self._refusal((key, old, new), "how the run trains")
+                raise self._make_refusal((key, old, new), "how the run trains")
         if self.setup.algorithm.plans_by_budget and (planned := [*self.limits, *self.steering]):
-            raise self._refusal(planned[0], f"the plan of algorithm={self.setup.choices['algorithm']}")
+            raise self._make_refusal(planned[0], f"the plan of algorithm={self.setup.choices['algorithm']}")
         self._check_status()
         if self.moving:
             self._check_moving()
@@ -169,12 +169,12 @@ class Resume:
         if not setup.algorithm.reshards or (start is not None and start.unmovable):
             own = f"a state of its own ({', '.join(start.unmovable[:3])})" if start and start.unmovable else ""
             other = f"algorithm={setup.choices['algorithm']} cannot take over another layout's state"
-            raise self._refusal(first, f"the layout, since {f'each rank has {own}' if own else other}")
+            raise self._make_refusal(first, f"the layout, since {f'each rank has {own}' if own else other}")
         if start is not None and start.format == 1:
             fix = "resume it as it was until it has saved again"
-            raise self._refusal(first, "the layout of a checkpoint that an earlier version wrote", fix)
+            raise self._make_refusal(first, "the layout of a checkpoint that an earlier version wrote", fix)
         if not isinstance(setup.data.at_hand(), Partitioned):
-            raise self._refusal(
+            raise self._make_refusal(
                 first, f"the layout, since with data={setup.choices['data']} each worker has its own samples"
             )
         total = self.manifest.get("step_samples") or (start.step_samples if start else None)
@@ -184,22 +184,22 @@ class Resume:
                 if total
                 else "keep the setting"
             )
-            raise self._refusal(("the global batch", total, setup.update_samples), "how the run trains", fix)
+            raise self._make_refusal(("the global batch", total, setup.update_samples), "how the run trains", fix)
 
     def _check_steering(self) -> None:
         algorithm = self.setup.algorithm
         first = self.steering[0]
         if self.start is not None and self.start.format == 1 and not algorithm.uses_standard_step:
             fix = "resume it as it was until it has saved again"
-            raise self._refusal(first, "the learning rates in a checkpoint that an earlier version wrote", fix)
+            raise self._make_refusal(first, "the learning rates in a checkpoint that an earlier version wrote", fix)
         options = getattr(algorithm.known_settings.schedule, "options", {})
         fixed = [key for key in ("max_lr", "base_lr") if options.get(key) is not None]
         if fixed and not any(_of_algorithm(key) == "schedule" for key, _, _ in self.steering):
-            raise self._refusal(
+            raise self._make_refusal(
                 first, f"a learning rate that {fixed[0]} of algorithm.schedule sets", f"change {fixed[0]}"
             )
 
-    def _refusal(self, change: Change, what: str, fix: str = "keep the setting") -> UserError:
+    def _make_refusal(self, change: Change, what: str, fix: str = "keep the setting") -> UserError:
         key, old, new = change
         return UserError(
             f"{self.field} cannot change {what} ({key} was {old!r}, is {new!r}): {fix}, or start a new run"

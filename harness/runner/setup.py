@@ -105,17 +105,17 @@ class Setup:
         Raises:
             UserError: if the algorithm refuses the problem, the number of workers or the budget.
         """
-        epochs = self._epochs(Preflight())
+        epochs = self._count_epochs(Preflight())
         answer = self.algorithm.preflight(self.problem, self.num_workers, epochs)
-        if self._epochs(answer) != epochs:  # the answer has fewer batches per step than workers
-            answer = self.algorithm.preflight(self.problem, self.num_workers, self._epochs(answer))
+        if self._count_epochs(answer) != epochs:  # the answer has fewer batches per step than workers
+            answer = self.algorithm.preflight(self.problem, self.num_workers, self._count_epochs(answer))
         autocast = self.algorithm.autocast if isinstance(self.algorithm, GradientAlgorithm) else None
         return answer if autocast is None else replace(answer, compute_dtype=autocast)
 
     @property
     def epochs(self) -> float:
         """The most epochs that the run can take, whatever the unit of its budget."""
-        return self._epochs(self.preflight if self.settings.budget.steps else Preflight())
+        return self._count_epochs(self.preflight if self.settings.budget.steps else Preflight())
 
     @property
     def step_samples(self) -> int:
@@ -138,7 +138,7 @@ class Setup:
         batches = preflight.batch_of(0, self.num_workers)[1] if self.algorithm.synchronous else 1
         return (self.algorithm.batch_size or self.problem.num_samples) * batches
 
-    def _epochs(self, preflight: Preflight) -> float:
+    def _count_epochs(self, preflight: Preflight) -> float:
         budget = self.settings.budget
         problem = self.problem
         samples = problem.samples_with(budget.tokens) if budget.tokens else None
@@ -204,7 +204,7 @@ class Setup:
             most = most_samples(self, budget)
             budget = min(most, first_samples(self))
         milestones = limits.milestones(budget, self.stride)
-        replay = self._replay() if self.settings.replay else ()
+        replay = self._read_replay() if self.settings.replay else ()
         parts = self.algorithm, self.problem, self.data
         program = Program(
             *parts, self.settings.seed, budget, milestones, replay, self.preflight, loader=self.settings.loader
@@ -222,7 +222,7 @@ class Setup:
             return with_kernel_probes(program, self.num_workers, target.resolution)
         return with_probes(program, self.step_samples, target.resolution)
 
-    def _replay(self) -> list[Interleaving]:
+    def _read_replay(self) -> list[Interleaving]:
         """Return the timing decisions of the run to replay, by rank.
 
         Raises:

@@ -10,7 +10,7 @@ from typing import Any
 import torch
 
 from algorithms.base import Algorithm
-from algorithms.federated import Federated
+from algorithms.parts.federation.clients import WithClients
 from algorithms.parts.optimizers.built_in import Optimizer, PlainSGD
 from algorithms.parts.optimizers.torch_optimizers import TorchOptimizer, optimizer_class
 from hardware.base import Hardware
@@ -45,8 +45,8 @@ def suit_training_(defaults: Defaults, algorithm: Algorithm, hardware: Hardware,
     Args:
         workers: returns the number of workers. It is called only if needed, since it may look for devices.
     """
-    if isinstance(algorithm, Federated) and not algorithm.queue_clients and _is_simulated_cluster(hardware):
-        _add_workers_for_clients_(defaults, algorithm.sampled, hardware)
+    if isinstance(algorithm, WithClients) and algorithm.wanted_workers and _is_simulated_cluster(hardware):
+        _add_workers_for_clients_(defaults, algorithm.wanted_workers, hardware)
     name = defaults.choices.get("algorithm")
     optimizer = algorithm.known_settings.optimizer
     if name in _entry(defaults).get("on_gpus", ()) and hardware.has_gpus and not hardware.runs_kernels:
