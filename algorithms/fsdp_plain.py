@@ -13,7 +13,6 @@ layers is gathered all at once.
 
 from dataclasses import dataclass
 from functools import partial
-from typing import ClassVar
 
 import torch
 import torch.distributed as dist
@@ -25,7 +24,7 @@ from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.pipeline.chain_checks import why_no_chain
 from algorithms.parts.split_models.checks import check_splittable, notes_of_gathering
-from algorithms.parts.step.gradient import GradientAlgorithm
+from algorithms.parts.split_models.split_algorithm import SplitAlgorithm
 from harness.core.worker import Worker
 from harness.inspection.losses.reductions import outside_of_loss
 from harness.problems.base import Problem
@@ -33,20 +32,13 @@ from harness.problems.batch import Samples
 
 
 @dataclass(frozen=True)
-class PlainFSDP(GradientAlgorithm):
+class PlainFSDP(SplitAlgorithm):
     """Data parallel training in which each worker keeps only a shard of every layer.
 
     Args:
         optimizer: updates the parameters that a worker holds.
         schedule: the learning rate schedule.
     """
-
-    synchronous: ClassVar[bool] = True
-    splits_model: ClassVar[bool] = True
-    supports_fake_tensors: ClassVar[bool] = True
-    tracks_state: ClassVar[bool] = True
-    reshards: ClassVar[bool] = True
-    observes_optimizer: ClassVar[bool] = True
 
     optimizer: Optimizer
     schedule: Schedule
@@ -67,31 +59,31 @@ class PlainFSDP(GradientAlgorithm):
         worker.state.track_model(model.optimizer.named, shards=model.optimizer)
         for batch in worker.batches(problem, self.batch_size):
             if passes := self.micro_batches_of(problem, batch):
-                for micro_batch, weighted in model.accumulating(batch, passes, partial(self._loss_alone, model)):
-                    self._forward_and_backward(model, micro_batch, weighted)
+                for micro_batch, weighted in model.accumulating(batch, passes, partial(self._compute_loss, model)):
+                    self._compute_gradient(model, micro_batch, weighted)
                 model.gradient /= worker.num_workers
                 model.step(self.learning_rate * self.schedule.at(worker))
             worker.observe(model.shards.kept, samples=len(batch), part=model.part)
 
-    def _forward_and_backward(self, model: "ShardedModel[Layer]", batch: Samples, weighted: Weighted) -> None:
+    def _compute_gradient(self, model: "ShardedModel[Layer]", batch: Samples, weighted: Weighted) -> None:
         """Set the gradient of this worker's shards to its sum over all workers."""
         model.root.gather(with_gradient=True)
         outputs: list[torch.Tensor] = []
         with self.autocasting(model.gradient.device):
-            loss = weighted(partial(_forward, model, batch, outputs))
+            loss = weighted(partial(_run_forward, model, batch, outputs))
         loss.backward()
         gradient = outputs[0].grad if outputs else None
         for layer in reversed(model.layers):
             gradient = layer.backward(gradient)
         model.root.reduce()
 
-    def _loss_alone(self, model: "ShardedModel[Layer]", batch: Samples) -> torch.Tensor:
+    def _compute_loss(self, model: "ShardedModel[Layer]", batch: Samples) -> torch.Tensor:
         model.root.gather()
         with self.autocasting(model.gradient.device):
-            return _forward(model, batch, [])
+            return _run_forward(model, batch, [])
 
 
-def _forward(model: "ShardedModel[Layer]", batch: Samples, outputs: list[torch.Tensor]) -> torch.Tensor:
+def _run_forward(model: "ShardedModel[Layer]", batch: Samples, outputs: list[torch.Tensor]) -> torch.Tensor:
     """Return the loss, and append the last layer's outputs to `outputs`, detached from the layers."""
     if not model.layers:  # the model is not a chain of layers, so the root holds all parameters
         return model.problem.loss(model.root.module, batch)

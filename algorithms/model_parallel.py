@@ -8,24 +8,25 @@ At any time one worker computes, and the others wait. It is the baseline of pipe
 2019, figure 2b), and the same as a pipeline with one micro-batch.
 """
 
-from dataclasses import dataclass, fields
-from typing import ClassVar
+from dataclasses import dataclass
 
 from typing_extensions import override
 
-from algorithms.base import Preflight
+from algorithms.base import Axis, Preflight
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.parallelize.checks import check_parallelism
+from algorithms.parts.parallelize.parallelize import parallelize
+from algorithms.parts.parallelize.settings import Parallelism, SplitSettings
 from algorithms.parts.pipeline.balance import Balance
 from algorithms.parts.pipeline.schedules import GPipe
-from algorithms.parts.step.gradient import GradientAlgorithm
-from algorithms.pipeline import Pipeline
+from algorithms.parts.split_models.split_algorithm import SplitAlgorithm
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 
 
 @dataclass(frozen=True)
-class ModelParallel(GradientAlgorithm):
+class ModelParallel(SplitAlgorithm, SplitSettings):
     """Each worker holds one stage of the model, and only one stage computes at a time.
 
     Args:
@@ -34,27 +35,28 @@ class ModelParallel(GradientAlgorithm):
         schedule: the learning rate schedule.
     """
 
-    synchronous: ClassVar[bool] = True
-    splits_model: ClassVar[bool] = True
-    supports_fake_tensors: ClassVar[bool] = True
-    tracks_state: ClassVar[bool] = True
-    reshards: ClassVar[bool] = True
-    observes_optimizer: ClassVar[bool] = True
-
     balance: Balance
     optimizer: Optimizer
     schedule: Schedule
 
-    @property
-    def pipeline(self) -> Pipeline:
-        """The equivalent `Pipeline`: the same stages, with a single micro-batch."""
-        settings = {each.name: getattr(self, each.name) for each in fields(ModelParallel)}
-        return Pipeline(micro_batches=1, pipeline_schedule=GPipe(), **settings)
+    @override
+    def describe_split(self, num_workers: int) -> Parallelism:
+        return Parallelism(
+            axes=[Axis(num_workers, own_batches=False, name="pipeline")],
+            pipeline_schedule=GPipe(),
+            micro_batches=1,
+            balance=self.balance,
+        )
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        return self.pipeline.preflight(problem, num_workers, epochs)
+        return check_parallelism(self, problem, self.describe_split(num_workers))
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        self.pipeline.train(worker, problem)
+        settings = self.describe_split(worker.num_workers)
+        replica = parallelize(self, problem, worker, settings)
+        for batch in replica.batches():
+            replica.backward(batch)  # receive, compute and send, first forward and then backward
+            replica.step()  # each worker updates its own stage
+            replica.observe(batch)

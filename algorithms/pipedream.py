@@ -27,13 +27,14 @@ from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
 from algorithms.parts.pipeline.balance import Balance
 from algorithms.parts.pipeline.chain_checks import check_chain, check_cuts
-from algorithms.parts.pipeline.held_stages import hold_stages
+from algorithms.parts.pipeline.held_stages import CutModel, HeldStages
 from algorithms.parts.pipeline.stages import check_layered, check_stages
 from algorithms.parts.pipeline.stashing import InFlight, StashingStage
 from algorithms.parts.split_models.checks import check_no_hooks, notes_of_stages
 from algorithms.parts.split_models.flat_parameters import FlatParameters
-from algorithms.parts.split_models.split_optimizer import Groups, world_group
+from algorithms.parts.split_models.local_parameters import observed_part
 from algorithms.parts.step.gradient import GradientAlgorithm
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.contract.preflight import ring_pairs
 from harness.core.worker import Worker
 from harness.errors import require
@@ -88,17 +89,15 @@ class PipeDream(GradientAlgorithm):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         problem = check_layered(problem)
-        stages = worker.num_workers, [worker.rank]
-        held = hold_stages(
-            problem, worker, self.balance, self.batch_size, *stages, None, self.autocast, self.optimizer.is_plain
-        )
-        local = FlatParameters(self, worker, Groups(pipeline=world_group(worker)), held.parameters)
+        held = self._build_stage(worker, problem)
+        mesh = WorkerMesh([Axis(worker.num_workers, own_batches=False, name="pipeline")], worker.rank)
+        local = FlatParameters(self, worker, mesh, held.parameters)
         stage = StashingStage(problem, held, local.gradient, worker, partial(self.autocasting, worker.device))
         steps = 0
         dropped = list[int]()
         worker.state.track_model(local.named, stage=local)
         for _ in worker.state.intervals():  # the pipeline drains before each checkpoint
-            for forward, batch in one_f_one_b(self._expected(worker, problem, stage, dropped), stage.depth):
+            for forward, batch in one_f_one_b(self._expect_batches(worker, problem, stage, dropped), stage.depth):
                 if forward:
                     stage.forward(batch, local.weights, steps)  # uses the newest weights, and stashes them
                     continue
@@ -112,7 +111,21 @@ class PipeDream(GradientAlgorithm):
         for samples in dropped:
             worker.observe(local.weights, samples=samples, part=held.part)
 
-    def _expected(
+    def _build_stage(self, worker: Worker, problem: Layered) -> HeldStages:
+        """Build the model, and keep only this worker's stage."""
+        cut = CutModel(
+            problem,
+            worker,
+            balance=self.balance,
+            samples=self.batch_size,
+            num_stages=worker.num_workers,
+            numbers=[worker.rank],
+            autocast=self.autocast,
+        )
+        with worker.clock.paused():
+            return cut.fill_stages_(plain_sgd=self.optimizer.is_plain, part=observed_part(cut.parameters, worker))
+
+    def _expect_batches(
         self, worker: Worker, problem: Layered, stage: StashingStage, dropped: list[int]
     ) -> Iterator[InFlight]:
         """Yield the batches, each after the stage has started to receive its inputs."""

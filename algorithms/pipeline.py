@@ -13,32 +13,27 @@ With one micro-batch this is model parallelism (`model_parallel.py`): at any tim
 """
 
 from dataclasses import dataclass
-from typing import ClassVar
 
 from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
+from algorithms.parts.float8.settings import Float8Settings
+from algorithms.parts.fsdp.checkpointing import check_checkpointing
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.parallelize.checks import check_parallelism
+from algorithms.parts.parallelize.parallelize import parallelize
+from algorithms.parts.parallelize.settings import Parallelism, SplitSettings
 from algorithms.parts.pipeline.balance import Balance
-from algorithms.parts.pipeline.chain_checks import check_chain, check_cuts
-from algorithms.parts.pipeline.held_stages import hold_stages
-from algorithms.parts.pipeline.micro_batch_counts import check_batch_norm, check_micro_batches
-from algorithms.parts.pipeline.micro_batches import Passes
 from algorithms.parts.pipeline.schedules import PipelineSchedule
-from algorithms.parts.pipeline.stages import check_costs, check_layered, check_stages
-from algorithms.parts.split_models.checks import notes_of_stages
-from algorithms.parts.split_models.flat_parameters import FlatParameters
-from algorithms.parts.split_models.split_optimizer import Groups, world_group
-from algorithms.parts.step.gradient import GradientAlgorithm
-from harness.core.contract.preflight import ring_pairs
+from algorithms.parts.split_models.split_algorithm import SplitAlgorithm
 from harness.core.worker import Worker
 from harness.problems.base import Problem
-from harness.rules import Count
+from harness.rules import Count, optional
 
 
 @dataclass(frozen=True)
-class Pipeline(GradientAlgorithm):
+class Pipeline(SplitAlgorithm, SplitSettings, Float8Settings):
     """Each worker holds stages of one model, and each batch goes through them in micro-batches.
 
     Args:
@@ -47,58 +42,50 @@ class Pipeline(GradientAlgorithm):
         pipeline_schedule: the pipeline schedule, which orders forward and backward passes.
         optimizer: updates the parameters that a worker holds.
         schedule: the learning rate schedule.
+        checkpointing: whether to use activation checkpointing, or the name of a selective policy
+            (`parts/fsdp/selective.py`).
+        checkpoint_early_stop: whether a recomputation stops once the backward pass has all that it needs.
     """
-
-    synchronous: ClassVar[bool] = True
-    splits_model: ClassVar[bool] = True
-    supports_fake_tensors: ClassVar[bool] = True
-    tracks_state: ClassVar[bool] = True
-    reshards: ClassVar[bool] = True
-    observes_optimizer: ClassVar[bool] = True
 
     micro_batches: Count
     balance: Balance
     pipeline_schedule: PipelineSchedule
     optimizer: Optimizer
     schedule: Schedule
+    checkpointing: bool | str = optional(False)
+    checkpoint_early_stop: bool = optional(True)
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        check_checkpointing(self.checkpointing)
+
+    @property
+    @override
+    def is_sgd(self) -> bool:  # type: ignore[override]
+        return not self.float8
+
+    @override
+    def describe_split(self, num_workers: int) -> Parallelism:
+        return Parallelism(
+            axes=[Axis(num_workers, own_batches=False, name="pipeline")],
+            pipeline_schedule=self.pipeline_schedule,
+            micro_batches=self.micro_batches,
+            balance=self.balance,
+            checkpointing=self.checkpointing,
+            checkpoint_early_stop=self.checkpoint_early_stop,
+            float8=self.float8,
+            float8_skip=self.float8_skip,
+        )
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        schedule = self.pipeline_schedule
-        problem = check_layered(problem)
-        check_costs(problem, self.balance)
-        check_stages(problem, num_workers, schedule.stages_per_worker, "hardware.num_workers")
-        check_micro_batches(schedule, num_workers, self.micro_batches, self.batch_size)
-        check_chain(problem, self.optimizer, num_workers, self.autocast)
-        check_cuts(problem, self.balance, self._micro_batch_size, num_workers * schedule.stages_per_worker)
-        metrics = {"pipeline/bubble_frac": schedule.bubble_frac(num_workers, self.micro_batches)}
-        notes = check_batch_norm(problem, self.accumulate * self.micro_batches, self.batch_size)
-        notes += notes_of_stages(self.optimizer, num_workers)
-        if problem.is_fake and schedule.holds_more:
-            notes.append(schedule.holds_more)
-        return Preflight([Axis(num_workers, own_batches=False)], metrics, notes, direct_pairs=ring_pairs(num_workers))
+        return check_parallelism(self, problem, self.describe_split(num_workers))
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        problem = check_layered(problem)
-        schedule = self.pipeline_schedule
-        samples = self._micro_batch_size
-        num_stages = schedule.stages_per_worker * worker.num_workers
-        numbers = schedule.held(worker.rank, worker.num_workers)
-        held = hold_stages(
-            problem, worker, self.balance, samples, num_stages, numbers, None, self.autocast, self.optimizer.is_plain
-        )
-        held.tie_(schedule, range(worker.num_workers))
-        local = FlatParameters(self, worker, Groups(pipeline=world_group(worker)), held.parameters)
-        passes = Passes(
-            problem, held, schedule, self.micro_batches, worker, accumulate=self.accumulate, autocast=self.autocast
-        )
-        worker.state.track_model(local.named, stages=local)
-        for batch in worker.batches(problem, self.batch_size):
-            passes.run(batch)  # torch's schedule: all passes of this worker, with their sends and receives
-            local.step(self.learning_rate * self.schedule.at(worker))
-            worker.observe(local.weights, samples=len(batch), part=held.part)
-
-    @property
-    def _micro_batch_size(self) -> int:
-        return -(-self.batch_size // (self.accumulate * self.micro_batches))
+        settings = self.describe_split(worker.num_workers)
+        replica = parallelize(self, problem, worker, settings)
+        for batch in replica.batches():
+            replica.backward(batch)  # torch's schedule: all passes of this worker, with their sends and receives
+            replica.step()  # each worker updates its own stages
+            replica.observe(batch)

@@ -12,74 +12,71 @@ model. Layers that are not split are computed by every worker.
 """
 
 from dataclasses import dataclass
-from typing import ClassVar
 
 from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
+from algorithms.parts.float8.settings import Float8Settings
+from algorithms.parts.fsdp.checkpointing import check_checkpointing
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
-from algorithms.parts.split_models.checks import check_no_hooks, check_splittable, notes_of_gathering
-from algorithms.parts.split_models.flat_parameters import FlatParameters
-from algorithms.parts.split_models.local_parameters import local_parameters, observed_part
-from algorithms.parts.split_models.shared_batches import stream_of_tensor_group
-from algorithms.parts.split_models.split_optimizer import Groups, world_group
-from algorithms.parts.split_models.unfilled import Unfilled
-from algorithms.parts.step.gradient import GradientAlgorithm, backward
-from algorithms.parts.step.weighing import weighing_of
-from algorithms.parts.tensor_parallel.layers import LayerSplit
-from algorithms.parts.tensor_parallel.plan_checks import check_tensor_parallel
+from algorithms.parts.parallelize.checks import check_parallelism
+from algorithms.parts.parallelize.parallelize import parallelize
+from algorithms.parts.parallelize.settings import Parallelism, SplitSettings
+from algorithms.parts.split_models.split_algorithm import SplitAlgorithm
 from harness.core.worker import Worker
 from harness.problems.base import Problem
-from harness.problems.layered import Layered
+from harness.rules import optional
 
 
 @dataclass(frozen=True)
-class TensorParallel(GradientAlgorithm):
+class TensorParallel(SplitAlgorithm, SplitSettings, Float8Settings):
     """Split each layer among all workers.
 
     Args:
         sequence_parallel: whether activations outside of split layers are sharded along the sequence.
         optimizer: updates the parameters that a worker holds.
         schedule: the learning rate schedule.
+        checkpointing: whether to use activation checkpointing, or the name of a selective policy
+            (`parts/fsdp/selective.py`).
+        checkpoint_early_stop: whether a recomputation stops once the backward pass has all that it needs.
     """
-
-    synchronous: ClassVar[bool] = True
-    splits_model: ClassVar[bool] = True
-    supports_fake_tensors: ClassVar[bool] = True
-    tracks_state: ClassVar[bool] = True
-    reshards: ClassVar[bool] = True
-    observes_optimizer: ClassVar[bool] = True
 
     sequence_parallel: bool
     optimizer: Optimizer
     schedule: Schedule
+    checkpointing: bool | str = optional(False)
+    checkpoint_early_stop: bool = optional(True)
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        check_checkpointing(self.checkpointing)
+
+    @property
+    @override
+    def is_sgd(self) -> bool:  # type: ignore[override]
+        return not self.float8
+
+    @override
+    def describe_split(self, num_workers: int) -> Parallelism:
+        return Parallelism(
+            axes=[Axis(num_workers, alike=True, own_batches=False, name="tensor")],
+            sequence_parallel=self.sequence_parallel,
+            checkpointing=self.checkpointing,
+            checkpoint_early_stop=self.checkpoint_early_stop,
+            float8=self.float8,
+            float8_skip=self.float8_skip,
+        )
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        notes = check_tensor_parallel(problem, num_workers, "hardware.num_workers", self.sequence_parallel)
-        check_splittable(problem)
-        check_no_hooks(problem)
-        notes += notes_of_gathering(self.optimizer, num_workers)
-        return Preflight([Axis(num_workers, alike=True, own_batches=False)], notes=notes)
+        return check_parallelism(self, problem, self.describe_split(num_workers))
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        assert isinstance(problem, Layered)
-        model = (built := Unfilled(problem, worker)).model
-        groups = Groups(tensor=world_group(worker))
-        with worker.clock.paused():
-            split = LayerSplit(problem, groups.tensor, self.sequence_parallel, worker.device)
-            parameters = local_parameters(model)
-            split.split_(model, [*parameters, *built.slots])  # from here on the layers all-reduce in their passes
-            built.fill_(model)
-        local = FlatParameters(self, worker, groups, parameters)
-        loss = split.loss_of(self, model)
-        part = observed_part(parameters, worker)
-        weighing = weighing_of(problem, model)
-        worker.state.track_model(local.named, shards=local)
-        with stream_of_tensor_group(problem, worker, worker.num_workers):
-            for batch in worker.batches(problem, self.batch_size):
-                backward(loss, batch, self.micro_batches_of(problem, batch), weighing=weighing)
-                local.step(self.learning_rate * self.schedule.at(worker), split.sum_gradients)
-                worker.observe(local.weights, samples=len(batch), part=part)
+        settings = self.describe_split(worker.num_workers)
+        replica = parallelize(self, problem, worker, settings)
+        for batch in replica.batches():
+            replica.backward(batch)  # the split layers all-reduce in their forward and backward passes
+            replica.step()  # each worker updates its own shards
+            replica.observe(batch)

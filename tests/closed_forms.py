@@ -17,9 +17,8 @@ from algorithms.model_parallel import ModelParallel
 from algorithms.parallel_3d import Parallel3D
 from algorithms.parameter_server import ParameterServer
 from algorithms.parts.compression.compressor import messages
-from algorithms.parts.compression.differences import of_differences
 from algorithms.parts.federation.tasks import GOODBYE, message
-from algorithms.parts.step.data_parallel import DataParallel
+from algorithms.parts.replica.data_parallel import DataParallel
 from algorithms.pipedream import PipeDream
 from algorithms.pipeline import Pipeline
 from algorithms.streaming_diloco import StreamingDiLoCo
@@ -88,20 +87,20 @@ def _(algorithm: Gossip, problem, weights, workers):
 
 @bytes_per_update.register
 def _(algorithm: ChocoSGD, problem, weights, workers):
-    return messages_per_step(algorithm.mixing, workers) * of_differences(algorithm.compression, "choco_sgd").num_bytes(
-        weights
-    )
+    return messages_per_step(algorithm.mixing, workers) * algorithm.compression.require_contraction(
+        "choco_sgd"
+    ).num_bytes(weights)
 
 
 @bytes_per_update.register
 def _(algorithm: StochasticGradientPush, problem, weights, workers):
-    sum_bytes = of_differences(algorithm.compression, "stochastic_gradient_push").num_bytes(weights)
+    sum_bytes = algorithm.compression.require_contraction("stochastic_gradient_push").num_bytes(weights)
     return messages_per_step(algorithm.mixing, workers) * (sum_bytes + weights.element_size())
 
 
 @bytes_per_update.register
 def _(algorithm: ElasticAveraging, problem, weights, workers):
-    said_bytes = of_differences(algorithm.compression, "elastic_averaging").num_bytes(weights)
+    said_bytes = algorithm.compression.require_contraction("elastic_averaging").num_bytes(weights)
     return said_bytes + 2 * weights.element_size() + weights.nbytes  # to the centre two numbers more; back a pull
 
 
@@ -126,7 +125,7 @@ def _(algorithm: ParameterServer, problem, weights, workers):
     if algorithm.consistency == "backup_workers":  # late pushes are no updates
         return None
     compressor = messages(algorithm.compression, "parameter_server")
-    pushes = sum(compressor.num_bytes(weights[part]) for part in algorithm._parts(len(weights)))
+    pushes = sum(compressor.num_bytes(weights[part]) for part in algorithm._cut_evenly(len(weights)))
     exchange = pushes + algorithm.num_servers * weights.element_size() + weights.nbytes
     return exchange * workers if algorithm.synchronous else exchange
 
@@ -154,7 +153,7 @@ def _(algorithm: FSDP, problem, weights, workers):
     def itemsize(*names):
         return next((getattr(torch, name) for name in names if name), weights.dtype).itemsize
 
-    shards = algorithm.shards(workers)
+    shards = algorithm.describe_split(workers).num_shards
     rows = [(len(parameter), parameter.shape[1:].numel()) for parameter in shapes_of(problem).parameters()]
     padded = sum(-(-count // shards) * shards * elements for count, elements in rows)
     gathered_bytes = padded * itemsize(algorithm.param_dtype)
@@ -175,7 +174,7 @@ def _(algorithm: Pipeline, problem, weights, workers):
 
 @bytes_per_update.register
 def _(algorithm: ModelParallel, problem, weights, workers):
-    return bytes_per_update(algorithm.pipeline, problem, weights, workers)
+    return bytes_handed_on(problem, algorithm.balance, range(workers), algorithm.batch_size)
 
 
 @bytes_per_update.register
@@ -191,7 +190,7 @@ def _(algorithm: TensorParallel, problem, weights, workers):
 @bytes_per_update.register
 def _(algorithm: Parallel3D, problem, weights, workers):
     """Not where stages send, FSDP2 does, or some activations are sent again."""
-    shape = algorithm.mesh.shape(workers)
+    shape = algorithm.mesh.infer_sizes(workers)
     if shape.pipeline > 1 or (algorithm.shard_data and shape.data > 1) or algorithm.checkpointing:
         return None
     activations = bytes_of_batch(problem, shape.tensor, algorithm.batch_size, algorithm.sequence_parallel)

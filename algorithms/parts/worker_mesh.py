@@ -12,10 +12,11 @@ Unlike torch's `DeviceMesh`, this mesh can leave out servers, since only the mem
 
 from collections.abc import Sequence
 from math import prod
+from typing import cast
 
 import torch
 import torch.distributed as dist
-from torch.distributed.device_mesh import DeviceMesh, init_device_mesh
+from torch.distributed.device_mesh import DeviceMesh
 
 from harness.core.contract.preflight import Axis
 from harness.environment.torch_private import _disable_current_modes, preload
@@ -64,7 +65,10 @@ class WorkerMesh:
 
     def group_of(self, ranks: Sequence[int]) -> dist.ProcessGroup:
         """Return the process group of these ranks, which must include this worker; see `group`."""
-        if (key := tuple(ranks)) not in self._groups:
+        key = tuple(ranks)
+        if len(key) == dist.get_world_size():
+            return cast(dist.ProcessGroup, dist.group.WORLD)
+        if key not in self._groups:
             self._groups[key] = dist.new_group(list(ranks), use_local_synchronization=True)
         return self._groups[key]
 
@@ -94,21 +98,28 @@ class WorkerMesh:
 
     def averaging_group(self) -> dist.ProcessGroup | None:
         """Return the process group of `averaging_ranks`. All its members must call this."""
-        is_world = len(self.averaging_ranks()) == dist.get_world_size()
-        return dist.group.WORLD if is_world else self.group(*self._averaged)
+        return self.group(*self._averaged)
 
     @classmethod
     def of_all_ranks(cls) -> "WorkerMesh | None":
         """Return the mesh in which all ranks are data parallel; None without a process group."""
         return cls([Axis(dist.get_world_size(), name="data")], dist.get_rank()) if dist.is_initialized() else None
 
-    def device_mesh(self, device: torch.device, *names: str) -> DeviceMesh:
-        """Return torch's mesh of the workers along these axes, which are given outermost first."""
-        shape = tuple(map(self.size, names))
-        ranks = self.ranks(*names)
+    def device_mesh(self, device: torch.device, *names: str | tuple[str, ...]) -> DeviceMesh:
+        """Return torch's mesh of the workers along these axes, which are given outermost first.
+
+        A tuple of neighbouring axes becomes one dimension, with the first of their names.
+        """
+        dimensions = [(each,) if isinstance(each, str) else each for each in names]
+        groups = [self.group(*axes) for axes in dimensions]
+        ranks = self.ranks(*(axis for axes in dimensions for axis in axes))
+        labels = tuple(axes[0] for axes in dimensions)
         with _disable_current_modes():  # a mesh reads the values of its ranks, which fake tensors lack
-            if len(ranks) == dist.get_world_size():
-                return init_device_mesh(device.type, shape, mesh_dim_names=names)
-            groups = [*map(self.group, names)]
-            mesh = torch.tensor(ranks, dtype=torch.int).view(shape)
-            return DeviceMesh.from_group(groups if names[1:] else groups[0], device.type, mesh, mesh_dim_names=names)
+            mesh = torch.tensor(ranks, dtype=torch.int).view([group.size() for group in groups])
+            return DeviceMesh.from_group(groups if groups[1:] else groups[0], device.type, mesh, mesh_dim_names=labels)
+
+
+def mesh_of(group: dist.ProcessGroup, device: torch.device) -> DeviceMesh:
+    """Return a `DeviceMesh` of the workers of a process group."""
+    with _disable_current_modes():  # a mesh reads the values of its ranks, which fake tensors lack
+        return DeviceMesh.from_group(group, device.type)

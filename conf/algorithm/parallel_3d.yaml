@@ -21,6 +21,8 @@ expert_dispatch: per_token  # with mesh.expert, send a token once to each host a
 expert_skew: 1.0  # in a prediction with mesh.expert, the tokens of the busiest worker's experts as a multiple of the mean; 1 for evenly loaded experts
 context_attention: ring  # how attention reaches other workers' positions: ring passes keys and values around; all_to_all exchanges positions for heads (Ulysses)
 shard_data: false  # shard the model along the data axis (FSDP2); false replicates it
+shard_size: 0  # HSDP: with shard_data, shard the model within groups of this many workers along the data axis, and replicate it across groups; 0: the whole axis
+prefetch: 0  # with shard_data, number of layers to all-gather in advance; 0: torch's default prefetching
 checkpointing: false  # activation checkpointing: true recomputes each block in the backward pass; selective keeps attention and every second matmul; attention recomputes only attention
 checkpoint_early_stop: true  # stop recomputing a block once the backward pass has all that it needs
 distributed_optimizer: false  # without shard_data, shard master weights and optimizer state along the data axis (ZeRO-1)

@@ -8,6 +8,10 @@ _target_: algorithms.tensor_parallel.TensorParallel
 learning_rate: ${problem.minibatch_learning_rate}  # learning rate
 batch_size: ${problem.minibatch_size}  # global batch size: all workers process the same samples
 sequence_parallel: false  # shard activations along the sequence dimension where layers are not split (Korthikanti et al., 2022)
+checkpointing: false  # activation checkpointing: true recomputes each block in the backward pass; selective keeps attention and every second matmul; attention recomputes only attention
+checkpoint_early_stop: true  # stop recomputing a block once the backward pass has all that it needs
 accumulate: 1  # gradient accumulation: number of micro-batches that a worker's batch is split into
 max_grad_norm: null  # clip the gradient of each step to this global norm; null for no clipping
 autocast: null  # mixed precision: bfloat16 runs forward passes under torch.autocast
+float8: false  # linear layers and experts multiply in float8: tensorwise (or true), rowwise, blockwise or mxfp8 scales (docs/guides/splitting.md)
+float8_skip: []  # modules that keep their dtype besides the output layer, as patterns of names: ["*.k_proj", model.layers.0]

@@ -4,21 +4,18 @@ They are built from the same parts as the algorithms' steps, whose Python code a
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import cache, partial
 from typing import Any
 
 import torch
 from torch import nn
 
+from algorithms.ddp import DDPReplica
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Momentum, Optimizer, PlainSGD
-from algorithms.parts.pipeline.held_stages import hold_stages
-from algorithms.parts.pipeline.micro_batches import Passes
+from algorithms.parts.parallelize.parallelize import parallelize
 from algorithms.parts.pipeline.schedules import PipelineSchedule
-from algorithms.parts.pipeline.stages import check_layered
-from algorithms.parts.split_models.flat_parameters import FlatParameters
-from algorithms.parts.split_models.split_optimizer import Groups, world_group
 from algorithms.parts.step.flat_model import FlatModel
-from algorithms.parts.worker_mesh import WorkerMesh
 from harness.calibration import twins
 from harness.calibration.loops import BATCH, Bench, Step, Turn
 from harness.core.worker import Worker
@@ -48,7 +45,7 @@ def whole(
 ) -> Step:
     """Build a model, and return a training step without sharding or stages."""
     algorithm = _build_algorithm("all_reduce")
-    model = FlatModel(algorithm, problem, wrap(problem.build_model(worker.device, worker.seed)))
+    model = FlatModel(algorithm, problem, wrap(problem.build_model(worker.device, worker.seed)), guard=False)
     descent = FlatOptimizer(optimizer, model.weights, model.gradient, RATE)
 
     def take(batch: Samples) -> None:
@@ -79,40 +76,34 @@ optimized = partial(whole, optimizer=Momentum(0.0, 0.5, nesterov=False))
 
 def replicated(worker: Worker, problem: Problem) -> Step:
     """Build a model that DDP replicates among the workers, and return its step."""
-    algorithm = _build_algorithm("ddp")
-    model, descent = algorithm.model_and_optimizer(worker, problem)
-    average = algorithm.average_of(model, worker, problem)
+    replica = DDPReplica(_build_algorithm("ddp"), worker, problem)
 
     def take(batch: Samples) -> None:
-        model.backward_by(average, batch)
-        model.step(descent, RATE * algorithm.schedule.at(worker))
+        replica.backward(batch)
+        replica.step()
 
     return take
 
 
 def sharded(worker: Worker, problem: Problem) -> Step:
     """Build a model that FSDP shards among the workers, and return its step."""
-    algorithm = _build_algorithm("fsdp")
-    step = algorithm.step_in(WorkerMesh(algorithm.axes(worker.num_workers), worker.rank), worker, problem)
-
-    def take(batch: Samples) -> None:
-        step.backward(batch)
-        step.local.step(RATE * algorithm.schedule.at(worker))
-
-    return take
+    return _build_split_step(_build_algorithm("fsdp"), worker, problem)
 
 
 def piped(order: PipelineSchedule, micro_batches: int, worker: Worker, problem: Problem) -> Step:
     """Build a pipelined model with one stage on each worker, and return its step."""
-    layered = check_layered(problem)
-    held = hold_stages(layered, worker, "layers", 1, worker.num_workers, [worker.rank])
-    algorithm = _build_algorithm("pipeline")
-    local = FlatParameters(algorithm, worker, Groups(pipeline=world_group(worker)), held.parameters)
-    passes = Passes(layered, held, order, micro_batches, worker)
+    algorithm = replace(
+        _build_algorithm("pipeline"), pipeline_schedule=order, micro_batches=micro_batches, balance="layers"
+    )
+    return _build_split_step(algorithm, worker, problem)
+
+
+def _build_split_step(algorithm: Any, worker: Worker, problem: Problem) -> Step:
+    replica = parallelize(algorithm, problem, worker, algorithm.describe_split(worker.num_workers))
 
     def take(batch: Samples) -> None:
-        passes.run(batch)
-        local.step(RATE * algorithm.schedule.at(worker))
+        replica.backward(batch)
+        replica.step()
 
     return take
 

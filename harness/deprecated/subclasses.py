@@ -32,12 +32,14 @@ DATA_PARALLEL = [
 FLAGS = ["has_kernel", "visits_rows", "deals_samples", "trains", "own_baseline", "takes_all"]
 PREFLIGHT_HOOKS = ["check", "check_workers", "constants", "computes_in", "alike", "notices", "without_effect", "share"]
 AVERAGED = Adapter("averaged:adapt_train", DATA_PARALLEL, ["averaged", "average_of", "model_and_optimizer"])
+STEP_IN = Adapter("step_in:adapt_train", ["algorithms.fsdp.FSDP", "algorithms.parallel_3d.Parallel3D"], ["step_in"])
 ADAPTERS = [
     Adapter("hooks:adapt_flags", ALGORITHM, FLAGS),
     Adapter("hooks:adapt_preflight", ALGORITHM, PREFLIGHT_HOOKS),
     Adapter("hooks:adapt_steadies", ALGORITHM, ["steadies"]),
     Adapter("hooks:adapt_frees_memory", ALGORITHM, ["frees_memory"]),
     AVERAGED,
+    STEP_IN,
 ]
 
 

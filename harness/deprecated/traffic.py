@@ -23,7 +23,7 @@ from torch.distributed.tensor import Replicate
 from algorithms.parts.compression.power_sgd import PowerSGD
 from algorithms.parts.pipeline.stage_shapes import StageShapes
 from algorithms.parts.pipeline.stages import counted, split, units
-from algorithms.parts.split_models.mesh import Shape
+from algorithms.parts.split_models.mesh import MeshSizes
 from algorithms.parts.tensor_parallel.plan import COLUMN, ROW, partial_parameters, placement, sequence_parallel_layers
 from harness.deprecated.splitting import ends_open
 from harness.problems.base import Problem
@@ -104,7 +104,7 @@ def bytes_of_batch(problem: Layered, num_workers: int, samples: int, sequence_pa
     return samples * (num_workers * summed + gathered + edges) + num_workers * weights
 
 
-def bytes_of_gradients(problem: Layered, shape: Shape) -> float:
+def bytes_of_gradients(problem: Layered, shape: MeshSizes) -> float:
     """Return what all workers together send to average their gradients over the data axis."""
     if shape.data == 1:
         return 0.0

@@ -217,7 +217,7 @@ def test_a_rank_by_rank_simulation_is_noted_with_the_alternative(algorithm, note
 def test_the_extra_memory_of_a_split_backward_pass_is_noted(order, noted):
     chosen = [*PREDICTED, "hardware.num_workers=4", "algorithm.batch_size=8", f"algorithm/pipeline_schedule={order}"]
     _, notices = checked("algorithm=pipeline", *chosen)
-    assert any(each.startswith(f"algorithm/pipeline_schedule={order} ") for each in notices) == noted
+    assert any(each.startswith(f"pipeline_schedule={order} ") for each in notices) == noted
 
 
 @pytest.mark.parametrize(("hardware", "noted"), [("sim_ethernet", True), ("sim_dgx", False)])

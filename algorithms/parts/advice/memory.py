@@ -1,28 +1,15 @@
 """Suggests settings with which workers need less memory, and estimates how much each one saves."""
 
-from dataclasses import replace
 from functools import singledispatch
-from math import ceil
-
-import torch
+from typing import Any
 
 from algorithms.base import Algorithm
-from algorithms.fsdp import FSDP
-from algorithms.inner import InnerFSDP, InnerParallel3D
-from algorithms.model_parallel import ModelParallel
-from algorithms.parallel_3d import Parallel3D
-from algorithms.parts.context.checks import is_worth_doubling
 from algorithms.parts.optimizers.built_in import Optimizer
-from algorithms.parts.pipeline.micro_batch_counts import fewer_held
-from algorithms.parts.pipeline.schedules import GPipe
-from algorithms.parts.pipeline.stages import most_stages
+from algorithms.parts.parallelize.memory import find_split_savings
+from algorithms.parts.parallelize.settings import SplitSettings
 from algorithms.parts.replica.outer import OuterAlgorithm
-from algorithms.parts.tensor_parallel.plan import allows_sequence_parallel, larger_degree
-from algorithms.pipeline import Pipeline
-from algorithms.tensor_parallel import TensorParallel
 from harness.core.contract.memory_use import MemoryUse, Saving
 from harness.problems.base import Problem
-from harness.problems.outline import shapes_of
 
 
 @singledispatch
@@ -50,102 +37,28 @@ def savings_of(algorithm: Algorithm, problem: Problem, num_workers: int, use: Me
 _of_any = savings_of.dispatch(Algorithm)
 
 
+@savings_of.register(SplitSettings)
+def _savings_of_split(algorithm: Any, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
+    own = find_split_savings(algorithm, problem, num_workers, algorithm.batch_size, use)
+    return [*own, *_of_any(algorithm, problem, num_workers, use)]
+
+
 @savings_of.register
-def _(algorithm: OuterAlgorithm, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
+def _savings_of_outer(algorithm: OuterAlgorithm, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
     inner = algorithm.inner
-    size = algorithm.inner.size(num_workers)
-    # sizes that leave at least two replicas
+    found = _of_any(algorithm, problem, 1, use)
+    # These sizes leave at least two replicas.
     sizes = [each for each in range(2, num_workers // 2 + 1) if num_workers % each == 0]
-    if isinstance(inner, InnerFSDP | InnerParallel3D):
-        own = savings_of(inner.algorithm(algorithm), problem, size, use)
-        found = [replace(each, typed=inner.in_its_words(each.typed)) for each in own if "workers" not in each.typed]
-        is_sharded = isinstance(inner, InnerFSDP) and not inner.shard_size
-        group = ""
-        shards = size
-        sizes = [each for each in sizes if each > size and is_sharded]
-    else:
-        found = _of_any(algorithm, problem, 1, use)
-        group = "algorithm/inner=fsdp "
-        shards = 1
-    for more in [each for each in sizes if each >= use.sharers(shards) > 0][:1] or sizes[-1:]:
-        found.append(use.kept_less(f"{group}algorithm.inner.num_workers={more}", more / shards))
+    option = "algorithm/inner=fsdp "
+    shards = 1
+    if isinstance(inner, SplitSettings) and hasattr(inner, "shard_size"):  # this inner step can shard the model itself
+        option = ""
+        shards = inner.size(num_workers)
+        own = find_split_savings(inner, problem, shards, algorithm.batch_size, use)
+        found = [each for each in own if inner.setting_names.num_workers not in each.typed] + found
+        shards_among_all = inner.describe_split(shards).uses_axis("shard") and not inner.shard_size
+        sizes = [each for each in sizes if each > shards and shards_among_all]
+    enough = [each for each in sizes if each >= use.sharers(shards) > 0]
+    for size in enough[:1] or sizes[-1:]:
+        found.append(use.kept_less(f"{option}algorithm.inner.num_workers={size}", size / shards))
     return found
-
-
-@savings_of.register
-def _(algorithm: FSDP, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
-    found = [] if algorithm.checkpointing is True else [use.passing_less("algorithm.checkpointing=true")]
-    if not algorithm.reshard_after_forward:
-        dtype = getattr(torch, algorithm.param_dtype or problem.dtype)
-        gathered_bytes = sum(each.numel() for each in shapes_of(problem).parameters()) * dtype.itemsize
-        found.append(Saving("algorithm.reshard_after_forward=true", 0, min(gathered_bytes, use.passing_bytes)))
-    shards = algorithm.shards(num_workers)
-    if shards < num_workers:
-        found.append(use.kept_less("algorithm.shard_size=0", num_workers / shards))
-    elif more := use.sharers(num_workers):
-        settings = f"hardware.num_workers={more}"
-        if algorithm.shard_size > 0:
-            settings += " algorithm.shard_size=0"
-        found.append(use.kept_less(settings, more / num_workers))
-    return [*found, *_of_any(algorithm, problem, num_workers, use)]
-
-
-@savings_of.register
-def _(algorithm: TensorParallel, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
-    found = []
-    sequence_parallel = algorithm.sequence_parallel
-    if not sequence_parallel and num_workers > 1 and allows_sequence_parallel(problem, num_workers):
-        found.append(use.passing_less("algorithm.sequence_parallel=true", num_workers))
-    if more := larger_degree(problem, num_workers, use.sharers(num_workers), sequence_parallel):
-        found.append(use.kept_less(f"hardware.num_workers={more}", more / num_workers, passing_too=True))
-    return [*found, *_of_any(algorithm, problem, num_workers, use)]
-
-
-@savings_of.register
-def _(algorithm: Pipeline, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
-    schedule = algorithm.pipeline_schedule
-    most = most_stages(problem) // schedule.stages_per_worker
-    held = fewer_held(schedule, num_workers, algorithm.micro_batches, algorithm.batch_size)
-    found = [use.passing_less(settings, times) for settings, times in held.items()]
-    more = [number for number in range(num_workers + 1, most + 1) if schedule.fits(number, algorithm.micro_batches)]
-    activations_too = isinstance(schedule, GPipe)  # with 1F1B, more stages also hold more micro-batches
-    needed = ceil(num_workers * use.peak_bytes / use.limit_bytes) if activations_too else use.sharers(num_workers)
-    enough = [number for number in more if number >= needed]
-    for number in enough[:1] or more[-1:]:
-        found.append(use.kept_less(f"hardware.num_workers={number}", number / num_workers, activations_too))
-    return [*found, *_of_any(algorithm, problem, num_workers, use)]
-
-
-@savings_of.register
-def _(algorithm: ModelParallel, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
-    return savings_of(algorithm.pipeline, problem, num_workers, use)
-
-
-@savings_of.register
-def _(algorithm: Parallel3D, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
-    shape = algorithm.mesh.shape(num_workers)
-    mesh = algorithm.mesh
-    schedule = algorithm.pipeline_schedule
-    sequence_parallel = bool(algorithm.sequence_parallel)
-    micro_batches = algorithm.micro_batches
-    found = [] if algorithm.checkpointing is True else [use.passing_less("algorithm.checkpointing=true")]
-    if not sequence_parallel and replace(algorithm, sequence_parallel="auto").uses_sequence_parallel(problem, shape):
-        found.append(use.passing_less("algorithm.sequence_parallel=true", shape.tensor))
-    if shape.pipeline > 1:
-        held = fewer_held(schedule, shape.pipeline, micro_batches, algorithm.batch_size)
-        found += [use.passing_less(settings, times) for settings, times in held.items()]
-    if shape.replicas > 1 and not algorithm.shard_data:
-        found.append(use.kept_less("algorithm.shard_data=true", shape.replicas))
-        if not algorithm.distributed_optimizer:
-            saved_bytes = (1 - 1 / shape.replicas) * use.state_bytes  # master weights are sharded too
-            most_bytes = 1.5 * saved_bytes if algorithm.master_weights else saved_bytes
-            found.append(Saving("algorithm.distributed_optimizer=true", saved_bytes, most_bytes))
-    if wider := larger_degree(problem, shape.tensor, 2 * shape.tensor, sequence_parallel):
-        settings = mesh.longer(shape, "tensor", wider)
-        found.append(use.kept_less(settings, wider / shape.tensor, passing_too=True))
-    if is_worth_doubling(problem, shape):
-        found.append(use.passing_less(mesh.longer(shape, "context", 2 * shape.context), 2))
-    deeper = 2 * shape.pipeline
-    if deeper * schedule.stages_per_worker <= most_stages(problem) and schedule.fits(deeper, micro_batches):
-        found.append(use.kept_less(mesh.longer(shape, "pipeline", deeper), 2, isinstance(schedule, GPipe)))
-    return [*found, *_of_any(algorithm, problem, num_workers, use)]

@@ -5,28 +5,28 @@ from typing import Any
 from torch import nn
 
 from algorithms.parts.context.chunks import Chunks
-from algorithms.parts.context.plan import NO_SPLIT, context_plan, is_built_in
+from algorithms.parts.context.plan import ContextRefused, context_plan, is_built_in, refuse_context
 from algorithms.parts.context.trial import Sizes, tried
-from algorithms.parts.split_models.mesh import Shape
+from algorithms.parts.split_models.mesh import MeshSizes
+from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
 from algorithms.parts.split_models.trace import trace_of
 from harness.environment.torch_private import require
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.outline import shapes_of
 
-_FIELD = "algorithm.mesh.context"
 # the fewest positions per rank worth splitting; published runs with context parallelism have as many or more
 _LONG = 8192
 
 
-def allows_both(problem: Problem, shape: Shape) -> bool:
+def allows_both(problem: Problem, shape: MeshSizes) -> bool:
     """Return whether sequence parallelism can further shard a rank's positions under context parallelism."""
     if shape.context == 1:
         return True
     return context_plan(problem).cuts_tokens and (problem.tokens_per_sample or 0) % (shape.context * shape.tensor) == 0
 
 
-def is_worth_doubling(problem: Problem, shape: Shape) -> bool:
+def is_worth_doubling(problem: Problem, shape: MeshSizes) -> bool:
     """Return whether the sequences are long enough, and divisible, for twice the workers along the context axis."""
     length = problem.tokens_per_sample or 0
     ranks = 2 * shape.context
@@ -38,23 +38,29 @@ def is_worth_doubling(problem: Problem, shape: Shape) -> bool:
         return False
 
 
-def check_context(problem: Problem, shape: Shape, is_ring: bool, sequence_parallel: bool) -> list[str]:
+def check_context(
+    problem: Problem, shape: MeshSizes, is_ring: bool, sequence_parallel: bool, names: SettingNames = ALGORITHM_NAMES
+) -> list[str]:
     """Refuse a model or a length that the workers along the context axis cannot split, and return warnings."""
-    plan = context_plan(problem)
+    field = f"{names.prefix}.mesh.context"
     chunks = Chunks(shape.context, shape.context - 1, is_ring)
     if is_ring:
         require("ring attention")
-    if not is_built_in(problem):
-        _check_trace(problem)
-    sizes = _known_sizes(problem) if problem.is_fake or is_built_in(problem) else tried(problem, chunks)
+    try:
+        plan = context_plan(problem)
+        if not is_built_in(problem):
+            _check_trace(problem, field)
+        sizes = _known_sizes(problem) if problem.is_fake or is_built_in(problem) else tried(problem, chunks)
+    except ContextRefused as error:
+        refuse_context(error.needs, error.fix, field)
     if sizes is not None:
-        _check_sizes(sizes, shape, chunks)
+        _check_sizes(sizes, shape, chunks, names)
     if sequence_parallel and shape.tensor > 1 and not allows_both(problem, shape):
-        ranks = f"positions that {_FIELD} x algorithm.mesh.tensor = {shape.context * shape.tensor} divides"
-        needs = ranks if plan.cuts_tokens else f"a built-in model or a decoder, and its plain loss, with {_FIELD}"
-        raise UserError(f"algorithm.sequence_parallel=true needs {needs}: set it to false")
-    notes = [f"{_FIELD} was not tried on this model, since a whole sequence does not fit"] if sizes is None else []
-    whole = f"{_FIELD} splits {plan.blocks[0]} to {plan.blocks[-1]}; other modules and the loss get full sequences"
+        ranks = f"positions that {field} x {names.prefix}.mesh.tensor = {shape.context * shape.tensor} divides"
+        needs = ranks if plan.cuts_tokens else f"a built-in model or a decoder, and its plain loss, with {field}"
+        raise UserError(f"{names.prefix}.sequence_parallel=true needs {needs}: set it to false")
+    notes = [f"{field} was not tried on this model, since a whole sequence does not fit"] if sizes is None else []
+    whole = f"{field} splits {plan.blocks[0]} to {plan.blocks[-1]}; other modules and the loss get full sequences"
     return notes + ([] if plan.cuts_tokens else [f"{whole} (docs/guides/splitting.md)"])
 
 
@@ -65,20 +71,23 @@ def _known_sizes(problem: Any) -> Sizes:
     return Sizes(problem.tokens_per_sample or 0, frozenset([heads or 0]))
 
 
-def _check_sizes(sizes: Sizes, shape: Shape, chunks: Chunks) -> None:
+def _check_sizes(sizes: Sizes, shape: MeshSizes, chunks: Chunks, names: SettingNames) -> None:
+    field = f"{names.prefix}.mesh.context"
     each = len(chunks.numbers())
     if sizes.length % chunks.count:
         fewer = max(size for size in range(1, shape.context) if size == 1 or sizes.length % (each * size) == 0)
-        split = f"{_FIELD}={shape.context} cuts a sequence into {chunks.count} chunks"
-        fix = f"use a length that is a multiple of {chunks.count}, or set {_FIELD}={fewer}"
+        split = f"{field}={shape.context} cuts a sequence into {chunks.count} chunks"
+        fix = f"use a length that is a multiple of {chunks.count}, or set {field}={fewer}"
         raise UserError(f"{split}, which must divide its {sizes.length} positions: {fix}")
     for heads in () if chunks.is_balanced else sorted(sizes.heads):
-        if heads % (ranks := shape.context * shape.tensor):
-            needs = f"heads that {_FIELD}{' x algorithm.mesh.tensor' if shape.tensor > 1 else ''} = {ranks} divides"
-            raise UserError(f"algorithm.context_attention=all_to_all needs {needs}, got {heads}: set it to ring")
+        ranks = shape.context * shape.tensor
+        if heads % ranks:
+            product = f"{field} x {names.prefix}.mesh.tensor" if shape.tensor > 1 else field
+            needs = f"heads that {product} = {ranks} divides"
+            raise UserError(f"{names.prefix}.context_attention=all_to_all needs {needs}, got {heads}: set it to ring")
 
 
-def _check_trace(problem: Problem) -> None:
+def _check_trace(problem: Problem, field: str) -> None:
     """Refuse a model whose traced pass shows faults that comparing the blocks' outputs would miss."""
     blocks = context_plan(problem).blocks
     trace = trace_of(problem)
@@ -99,4 +108,4 @@ def _check_trace(problem: Problem) -> None:
     if not is_torchs and any(stack[-1:] == (owner,) for stack in trace.branches):
         faults[owner or "the model's `forward`"] = "reads values or random numbers in Python, and may skip a block"
     for name, fault in faults.items():
-        raise UserError(f"{_FIELD} cannot split the sequences of this model, since {name} {fault}: {NO_SPLIT}")
+        raise UserError(f"{field} cannot split the sequences of this model, since {name} {fault}: set {field}=1")

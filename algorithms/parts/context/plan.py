@@ -8,7 +8,7 @@
 In both ways, gradients are averaged over the ranks as in data parallelism.
 """
 
-from typing import NamedTuple
+from typing import NamedTuple, NoReturn
 
 from torch import nn
 
@@ -23,7 +23,28 @@ from harness.problems.outline import shapes_of
 from harness.problems.transformer_layers import Block, Head
 from harness.problems.trial_model import cached_on_problem, trial_model
 
-NO_SPLIT = "set algorithm.mesh.context=1"
+
+class ContextRefused(UserError):
+    """Context parallelism cannot split this model.
+
+    Attributes:
+        needs: what the model lacks.
+        fix: how to change the model; "" if no way is known.
+    """
+
+    needs: str
+    fix: str
+
+
+def refuse_context(needs: str, fix: str = "", field: str = "algorithm.mesh.context") -> NoReturn:
+    """Raise `ContextRefused`. Trial passes are cached for any settings, so `check_context` puts in their `field`."""
+    ways = f"{fix}, or set {field}=1" if fix else f"set {field}=1"
+    error = ContextRefused(f"{field} needs {needs}: {ways}")
+    error.needs = needs
+    error.fix = fix
+    raise error from None
+
+
 _BUILT_IN = nn.Embedding, Block, Head
 
 
@@ -63,16 +84,16 @@ def context_plan(problem: Problem) -> ContextPlan:
             trace = record(problem, tried)
     attending = {stack[-1] for stack in trace.attends if stack[-1:] not in ((), ("",))}
     if not attending:
-        needs = "algorithm.mesh.context needs blocks that call torch's scaled_dot_product_attention"
-        raise UserError(f"{needs}, and this model has none: {NO_SPLIT}")
+        needs = "blocks that call torch's scaled_dot_product_attention"
+        refuse_context(f"{needs}, and this model has none")
     decoder = decoder_names(model) if decoder_of(model) else None
     names = tuple(decoder.blocks) if decoder else _blocks_around(attending, model, trace)
     for name in (
         names if problem.is_fake and hasattr(model, "base_model") else ()
     ):  # such a block needs a trial pass, which fake tensors do not allow
         if not any(name in stack for stack in trace.attends):
-            needs = "algorithm.mesh.context needs scaled_dot_product_attention in every block of a prediction"
-            raise UserError(f"{needs}, and {name} does not call it: {NO_SPLIT}")
+            needs = "scaled_dot_product_attention in every block of a prediction"
+            refuse_context(f"{needs}, and {name} does not call it")
     return ContextPlan(names, bool(decoder) and _is_mean_of_tokens(problem) and not why_no_chain(problem))
 
 
@@ -93,6 +114,6 @@ def _blocks_around(attending: set[str], model: nn.Module, trace: Trace) -> tuple
     called = [name for name in trace.called if name and name.rpartition(".")[0] == parent]
     found = [at for at, name in enumerate(called) if any(f"{each}.".startswith(f"{name}.") for each in attending)]
     if not found:
-        needs = f"algorithm.mesh.context needs blocks that are called, and {min(attending)} lies in none"
-        raise UserError(f"{needs}: keep the blocks in one nn.ModuleList, or {NO_SPLIT}")
+        needs = f"blocks that are called, and {min(attending)} lies in none"
+        refuse_context(needs, fix="keep the blocks in one nn.ModuleList")
     return tuple(called[found[0] : found[-1] + 1])

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor, nn
@@ -17,13 +17,13 @@ from torch import Tensor, nn
 from algorithms.parts.context.arguments import POSITIONS, cut_arguments, hidden_of, positioned, with_hidden
 from algorithms.parts.context.attention import Call, with_attention
 from algorithms.parts.context.chunks import Chunks
-from algorithms.parts.context.plan import NO_SPLIT, context_plan
+from algorithms.parts.context.plan import context_plan, refuse_context
 from algorithms.parts.split_models.trace import trace_of
 from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.trial_model import cached_on_problem, first_samples, trial_model
 
-_POSITIONS = f"compute positions outside of the blocks, or by `{POSITIONS}` (docs/guides/splitting.md), or {NO_SPLIT}"
+_POSITIONS = f"compute positions outside of the blocks, or by `{POSITIONS}` (docs/guides/splitting.md)"
 
 
 class Sizes(NamedTuple):
@@ -53,13 +53,9 @@ def tried(problem: Problem, chunks: Chunks) -> Sizes | None:
                 # zero-initialised weights would hide what their layer does after training begins
                 zeros.data = 0.1 * torch.randn_like(zeros)
         if problem.loss(model, first_samples(problem)).isnan():
-            _refuse(f"the outputs of blocks before {names[-1]} to be used by the next block alone")
+            refuse_context(f"the outputs of blocks before {names[-1]} to be used by the next block alone")
         return Sizes(trial.length, frozenset(trial.heads))
     return None
-
-
-def _refuse(needs: str, fix: str = NO_SPLIT) -> NoReturn:
-    raise UserError(f"algorithm.mesh.context needs {needs}: {fix}")
 
 
 class _Trial:
@@ -82,7 +78,7 @@ class _Trial:
         output = with_attention(self._record, forward, hidden.clone(), *args[1:], **kwargs)
         whole = hidden_of(output)
         if not isinstance(whole, Tensor) or whole.shape[:2] != hidden.shape[:2]:
-            _refuse(f"blocks that return a tensor with the positions of their input, and {name} does not")
+            refuse_context(f"blocks that return a tensor with the positions of their input, and {name} does not")
         if self.length % self._chunks.count == 0:  # otherwise the caller refuses this sequence length
             own = self._again(module, forward, hidden, (args[1:], kwargs))
             self._compare(own, self._chunks.cut(whole), "mixes positions outside of attention")
@@ -95,12 +91,13 @@ class _Trial:
 
     def _input(self, name: str, given: Any) -> Tensor:
         if not isinstance(given, Tensor) or given.dim() < 3:
-            _refuse(f"blocks whose first argument has the shape (batch, positions, width), and that of {name} has not")
+            shape = "(batch, positions, width)"
+            refuse_context(f"blocks whose first argument has the shape {shape}, and that of {name} has not")
         if name == self._names[0] and self._passed is None:
             return given
         if self._passed is None or given is not self._passed[0]:
-            fix = f"move what lies between them into a block, or {NO_SPLIT}"
-            _refuse(f"each block to get the output of the one before it, and {name} does not", fix)
+            fix = "move what lies between them into a block"
+            refuse_context(f"each block to get the output of the one before it, and {name} does not", fix)
         return self._passed[1]
 
     def _again(self, module: nn.Module, forward: Callable[..., Any], hidden: Tensor, others: Any) -> Any:
@@ -116,7 +113,7 @@ class _Trial:
             if isinstance(error, UserError):
                 raise
             cause = str(error).partition("\n")[0]
-            _refuse(f"blocks that can compute a part of a sequence, and {self._name} fails ({cause})")
+            refuse_context(f"blocks that can compute a part of a sequence, and {self._name} fails ({cause})")
         finally:
             for each, function in before.items():
                 vars(each)[POSITIONS] = function
@@ -124,7 +121,7 @@ class _Trial:
     def _record(self, call: Call) -> Tensor:
         if not all(each.dim() == 4 and each.shape[2] == self.length for each in call[:3]):
             shape = f"(batch, heads, {self.length} positions, head size)"
-            _refuse(f"self-attention of the shape {shape}, and {self._name} has keys of {tuple(call.key.shape)}")
+            refuse_context(f"self-attention of the shape {shape}, and {self._name} has keys of {tuple(call.key.shape)}")
         self.heads.add(call.query.shape[1])
         self._recorded.append((call, output := call._replace(dropout_p=0.0).run()))
         return output.clone()
@@ -134,8 +131,8 @@ class _Trial:
         mask = call.attn_mask
         expected = whole.attn_mask
         if (mask is None) != (expected is None) or (mask is not None and not torch.equal(mask, expected)):  # type: ignore[arg-type]
-            fix = f"use is_causal=True, or pass the mask to the block, or {NO_SPLIT}"
-            _refuse(f"the mask of the whole sequence, and {self._name} makes its own", fix)
+            fix = "use is_causal=True, or pass the mask to the block"
+            refuse_context(f"the mask of the whole sequence, and {self._name} makes its own", fix)
         for own, full in zip(call[:3], whole[:3], strict=True):
             self._compare(own, self._chunks.cut(full, 2), "encodes or mixes positions before attention")
         return self._chunks.cut(output.transpose(1, 2)).transpose(1, 2)
@@ -143,4 +140,4 @@ class _Trial:
     def _compare(self, found: Tensor, expected: Tensor, fault: str) -> None:
         tolerance = max(1e-5, torch.finfo(expected.dtype).eps ** 0.5)
         if found.shape != expected.shape or not (found - expected).norm() <= tolerance * expected.norm():
-            _refuse(f"blocks that treat each position by itself, and {self._name} {fault}", _POSITIONS)
+            refuse_context(f"blocks that treat each position by itself, and {self._name} {fault}", _POSITIONS)

@@ -2,29 +2,29 @@
 
 from math import gcd
 
+from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
 from algorithms.parts.split_models.trace import trace_of
 from harness.errors import Unfit, UserError
 from harness.problems.base import Problem
 from harness.problems.experts.modules import experts_in
 from harness.problems.outline import shapes_of
 
-_FIELD = "algorithm.mesh.expert"
 
-
-def check_experts(problem: Problem, size: int) -> None:
+def check_experts(problem: Problem, size: int, names: SettingNames = ALGORITHM_NAMES) -> None:
     """Refuse a model whose experts cannot be divided among `size` workers."""
+    field = f"{names.prefix}.mesh.expert"
     found = experts_in(shapes_of(problem))
     if not found:
         kinds = "those of transformers, or harness.problems.experts.modules.RoutedExperts"
-        raise Unfit(f"{_FIELD}={size} needs routed experts ({kinds}), and the model has none: set {_FIELD}=1")
+        raise Unfit(f"{field}={size} needs routed experts ({kinds}), and the model has none: set {field}=1")
     for name, module in found.items():
         if module.num_experts % size:
             fewer = gcd(size, *(each.num_experts for each in found.values()))
             rule = f"must divide the {module.num_experts} experts of {name}"
-            raise UserError(f"{_FIELD} {rule}, got {size}: set {_FIELD}={fewer}")
+            raise UserError(f"{field} {rule}, got {size}: set {field}={fewer}")
         if name.endswith(".base_layer"):
-            fix = f"list only linear layers in problem.lora_modules, such as [q_proj,v_proj], or set {_FIELD}=1"
-            raise UserError(f"{_FIELD}={size} cannot divide experts that have LoRA adapters: {fix}")
+            fix = f"list only linear layers in problem.lora_modules, such as [q_proj,v_proj], or set {field}=1"
+            raise UserError(f"{field}={size} cannot divide experts that have LoRA adapters: {fix}")
     trace = trace_of(problem)
     around = {name[:end] for name in found for end in range(len(name)) if name[end] == "."} | {""}
     for stack in sorted(trace.branches):
@@ -32,7 +32,7 @@ def check_experts(problem: Problem, size: int) -> None:
             why = (
                 f"{where or 'the loss or the model'} reads tensor values or random numbers in Python, and may skip them"
             )
-            raise UserError(f"{_FIELD}={size} needs all workers to call the same experts, but {why}: set {_FIELD}=1")
+            raise UserError(f"{field}={size} needs all workers to call the same experts, but {why}: set {field}=1")
     for name, stacks in trace.readers.items():
         if (owner := name.rpartition(".")[0]) in found and any(owner not in stack for stack in stacks):
-            raise UserError(f"{_FIELD}={size} divides {name}, which is read outside of its module: set {_FIELD}=1")
+            raise UserError(f"{field}={size} divides {name}, which is read outside of its module: set {field}=1")

@@ -18,6 +18,7 @@ from algorithms.parts.float8.inputs import LastInput
 from algorithms.parts.float8.linear import Float8Weight
 from algorithms.parts.float8.recipes import MULTIPLE, Recipe
 from algorithms.parts.split_models.checks import paths_differ
+from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
 from algorithms.parts.split_models.trace import trace_of
 from algorithms.parts.tensor_parallel.parallel_linear import column_parallel_linear, row_parallel_linear
 from algorithms.parts.tensor_parallel.plan import is_transposed
@@ -43,19 +44,21 @@ def chosen_layers(model: nn.Module, skipped: Sequence[str]) -> list[str]:
     return [name for name in names if not any(_is_in(name, pattern) for pattern in skipped)]
 
 
-def check_layers(problem: Problem, recipe: Recipe, skipped: Sequence[str]) -> list[str]:
+def check_layers(
+    problem: Problem, recipe: Recipe, skipped: Sequence[str], names: SettingNames = ALGORITHM_NAMES
+) -> list[str]:
     """Refuse a pattern that names no module, and return a warning if no layer computes in float8."""
     model = shapes_of(problem)
-    names = chosen_layers(model, ())
+    layers = chosen_layers(model, ())
     for pattern in skipped:
-        rule = "must be patterns of modules with float8 layers" + "".join(f", such as {name}" for name in names[:1])
-        require(any(_is_in(name, pattern) for name in names), "algorithm.float8_skip", rule, pattern)
+        rule = "must be patterns of modules with float8 layers" + "".join(f", such as {name}" for name in layers[:1])
+        require(any(_is_in(name, pattern) for name in layers), f"{names.prefix}.float8_skip", rule, pattern)
     if chosen_layers(model, skipped):
         return []
     why = f"it needs a linear layer before the last one, whose sizes are multiples of {MULTIPLE}"
-    if names:
-        why = "algorithm.float8_skip names all of its layers"
-    return [f"algorithm.float8={recipe.name} has no effect: {why}"]
+    if layers:
+        why = f"{names.prefix}.float8_skip names all of its layers"
+    return [f"{names.prefix}.float8={recipe.name} has no effect: {why}"]
 
 
 class Float8Layers:

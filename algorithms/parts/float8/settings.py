@@ -1,16 +1,17 @@
 """The settings of algorithms that can train in float8."""
 
+from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass, replace
-from typing import ClassVar
 
 from algorithms.base import Preflight
 from algorithms.parts.float8.recipes import Recipe, recipe_of
+from algorithms.parts.split_models.setting_names import NamedSettings, SettingNames
 from harness.problems.base import Problem
-from harness.rules import Component, optional
+from harness.rules import optional
 
 
 @dataclass(frozen=True)
-class Float8Settings(Component):
+class Float8Settings(NamedSettings):
     """Whether and where matmuls are in float8.
 
     Args:
@@ -18,27 +19,32 @@ class Float8Settings(Component):
         float8_skip: name patterns of the modules that are not converted to float8.
     """
 
-    float8_field: ClassVar[str] = "algorithm.float8"
-
     _: KW_ONLY
     float8: bool | str = optional(False)
     float8_skip: list[str] = optional([])
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        recipe_of(self.float8, self.float8_field)
+        recipe_of(self.float8, f"{self.setting_names.prefix}.float8")
 
     def with_float8(self, preflight: Preflight, problem: Problem) -> Preflight:
         """Add the float8 recipe and its warnings to a preflight."""
-        if (recipe := self.float8_recipe) is None:
-            idle = ["algorithm.float8_skip has no effect: algorithm.float8 is false"] if self.float8_skip else []
-            return replace(preflight, notes=[*preflight.notes, *idle])
-        from algorithms.parts.float8.layers import check_layers  # noqa: PLC0415 - it imports FSDP, which is slow
-
-        idle = check_layers(problem, recipe, self.float8_skip)
-        return replace(preflight, notes=[*preflight.notes, *idle], float8=None if idle else recipe.name)
+        return add_float8(preflight, problem, self.float8_recipe, self.float8_skip, self.setting_names)
 
     @property
     def float8_recipe(self) -> Recipe | None:
         """The recipe that `float8` names; None without float8."""
         return recipe_of(self.float8)
+
+
+def add_float8(
+    preflight: Preflight, problem: Problem, recipe: Recipe | None, skipped: Sequence[str], names: SettingNames
+) -> Preflight:
+    """Return a preflight with a float8 recipe and its warnings."""
+    if recipe is None:
+        idle = [f"{names.prefix}.float8_skip has no effect: {names.prefix}.float8 is false"] if skipped else []
+        return replace(preflight, notes=[*preflight.notes, *idle])
+    from algorithms.parts.float8.layers import check_layers  # noqa: PLC0415 - it imports FSDP, which is slow
+
+    idle = check_layers(problem, recipe, skipped, names)
+    return replace(preflight, notes=[*preflight.notes, *idle], float8=None if idle else recipe.name)

@@ -10,12 +10,13 @@ import torch
 import torch.distributed as dist
 from torch import nn
 
+from algorithms.base import Axis
 from algorithms.flat import flatten_
 from algorithms.parts.pipeline.chain_checks import why_no_chain
 from algorithms.parts.pipeline.stages import holders, inputs_like, overwrite_inputs, units
 from algorithms.parts.split_models.flat_parameters import slots_of
 from algorithms.parts.split_models.local_parameters import FlatShard, LocalParameter, local_parameters, observed_part
-from algorithms.parts.split_models.split_optimizer import Groups, Settings, SplitOptimizer, world_group
+from algorithms.parts.split_models.split_optimizer import Settings, SplitOptimizer
 from algorithms.parts.split_models.unfilled import Unfilled
 from algorithms.parts.step.shards import JoinedShards
 from algorithms.parts.step.unused import MARK, UnusedParameters
@@ -93,7 +94,8 @@ class ShardedModel(Generic[Kind]):
     """
 
     def __init__(self, settings: Settings, problem: Any, worker: Worker, kind: type[Kind]) -> None:
-        model = (built := Unfilled(problem, worker)).model
+        built = Unfilled(problem, worker)
+        model = built.model
         modules = []
         self.in_place = []
         with worker.clock.paused():
@@ -124,12 +126,12 @@ class ShardedModel(Generic[Kind]):
             weights = [shards.flat[slot.start : slot.stop] for slot in layout]
             built.fill_shards_(parameters, weights)
             self._gradients = [self.gradient[slot.start : slot.stop] for slot in layout]
-        groups = Groups(shard=world_group(worker))
+        mesh = WorkerMesh([Axis(worker.num_workers, name="shard")], worker.rank)
         flat = (shards.flat, self.gradient, layout)
-        self.optimizer = SplitOptimizer(settings, worker, groups, parameters, weights, flat)
+        self.optimizer = SplitOptimizer(settings, worker, mesh, parameters, weights, flat)
         self.problem = problem
         self._marked = set[str]()
-        self._weighing = weighing_of(problem, model, WorkerMesh.of_all_ranks())
+        self._weighing = weighing_of(problem, model, mesh)
 
     def accumulating(self, batch: Samples, passes: int, loss_of: Loss) -> Iterator[tuple[Samples, Weighted]]:
         """Yield a batch's micro-batches. The caller sets `gradient` for each, and `gradient` ends as their mean.

@@ -16,19 +16,20 @@ from torch.overrides import TorchFunctionMode
 from torch.utils.checkpoint import checkpoint
 
 from algorithms.parts.float8.scaled_mm import SCALED_MM
-from harness.environment.torch_private import TorchDispatchMode, tree_map_only
+from harness.environment.dispatch_mode import DispatchMode
+from harness.environment.torch_private import tree_map_only
 
 _MATMULS = torch.ops.aten.mm.default, torch.ops.aten.addmm.default, SCALED_MM
 _ATTENTION = functional.scaled_dot_product_attention, functional.multi_head_attention_forward
 
 
-def selective_contexts() -> tuple[TorchDispatchMode, TorchDispatchMode]:
+def selective_contexts() -> tuple[DispatchMode, DispatchMode]:
     """Return the contexts of a checkpointed forward pass and of its recomputation, as torch's `context_fn` does."""
     kept: deque[Any] = deque()
     return _Selecting(kept, reuses=False), _Selecting(kept, reuses=True)
 
 
-class _Selecting(TorchDispatchMode):
+class _Selecting(DispatchMode):
     """Saves the outputs of some operators in the forward pass, and reuses them in the recomputation.
 
     Torch's own contexts do not notice when a collective, or an operator on a reshaped result, writes to a saved tensor.
@@ -56,10 +57,6 @@ class _Selecting(TorchDispatchMode):
         if self._reuses:
             self._kept.clear()  # the recomputation may have stopped early
         super().__exit__(*error)
-
-    @classmethod
-    def _should_skip_dynamo(cls) -> bool:
-        return False  # this mode is never compiled; torch's default would import its compiler, which takes a second
 
 
 def recomputing_attention(forward: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

@@ -1,7 +1,6 @@
 """The shards that a rank keeps of modules under torch's FSDP2, with their optimizer."""
 
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from math import prod
 from typing import Any
@@ -16,8 +15,9 @@ from typing_extensions import override
 from algorithms.parts.fsdp.wrapping import Sharding
 from algorithms.parts.split_models.local_parameters import LocalParameter, shards_of_dtensor
 from algorithms.parts.split_models.local_weights import Gradients, LocalWeights
-from algorithms.parts.split_models.split_optimizer import Groups, Settings, SplitOptimizer
+from algorithms.parts.split_models.split_optimizer import Settings, SplitOptimizer
 from algorithms.parts.step.footprint import Footprint
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
 from harness.core.worker.model_watch import ModelWatch
 
@@ -36,7 +36,7 @@ class ShardedParameters(LocalWeights):
         self,
         settings: Settings,
         worker: Worker,
-        groups: Groups,
+        mesh: WorkerMesh,
         parameters: Sequence[LocalParameter],
         root: nn.Module,
         sharding: Sharding,
@@ -50,8 +50,7 @@ class ShardedParameters(LocalWeights):
         self.data_groups = [group for group in sharding.mesh.get_all_groups() if group.size() > 1]
         self._scalars = [index for index, each in enumerate(parameters) if not each.shape]
         with worker.clock.paused():
-            if sharding.mesh.size(-1) > 1:
-                groups = groups._replace(shard=self.data_groups[-1])
+            shards = self.data_groups[-1] if sharding.mesh.size(-1) > 1 else None
             for each in parameters:
                 each.shards += shards_of_dtensor(each.tensor)
             self._frozen = [_local(each) for each in root.parameters() if not each.requires_grad]
@@ -62,11 +61,7 @@ class ShardedParameters(LocalWeights):
             _watch_blocks(self._watch, root, self.data_groups)
         watches = sharding.paths_differ and parameters and not settings.optimizer.is_plain
         self._used = _UsedParameters(parameters, root) if watches else None
-        self._optimizer = SplitOptimizer(settings, worker, groups, parameters, self._weights)
-
-    def first_forward(self) -> AbstractContextManager[None]:
-        """Return the context of a batch's first forward pass, which measures its activations."""
-        return nullcontext() if self._footprint is None else self._footprint.forward(self._root.parameters())
+        self._optimizer = SplitOptimizer(settings, worker, mesh, parameters, self._weights, shards=shards)
 
     @override
     def step(

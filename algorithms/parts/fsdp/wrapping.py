@@ -15,9 +15,10 @@ from torch.distributed.tensor import Shard
 from typing_extensions import override
 
 from algorithms.parts.fsdp.blocks import untied
-from algorithms.parts.split_models.mesh import mesh_of
 from algorithms.parts.split_models.trace import tensors_in
 from algorithms.parts.step.gradient import Loss
+from algorithms.parts.worker_mesh import mesh_of
+from harness.environment import torch_private
 from harness.environment.torch_private import FSDPMeshInfo, ShardPlacementResult, tree_map_only
 from harness.problems.batch import Samples
 from harness.problems.experts.modules import experts_in
@@ -51,6 +52,7 @@ class Sharding:
         master_dtype: the dtype to which the shards of trainable parameters are converted; None to keep their dtype.
         expert_mesh: the ranks that shard each expert under expert parallelism; `mesh` itself if they are the same
             ranks.
+        prefetch: the number of blocks that are gathered ahead of the running one; 0 for torch's default.
     """
 
     mesh: DeviceMesh
@@ -60,6 +62,7 @@ class Sharding:
     policy: MixedPrecisionPolicy = field(default_factory=MixedPrecisionPolicy)
     master_dtype: torch.dtype | None = None
     expert_mesh: DeviceMesh | None = None
+    prefetch: int = 0
 
     def with_experts_on(self, replicas: dist.ProcessGroup) -> "Sharding":
         """Return a copy whose experts are sharded among `replicas`, the workers that hold the same experts."""
@@ -87,7 +90,17 @@ class Sharding:
             wrapped.set_force_sum_reduction_for_comms(True)  # gloo has no `ReduceOp.AVG`
             if self.paths_differ:
                 wrapped.set_reduce_scatter_unused_params(True, recurse=False)
+        if self.prefetch:
+            self._prefetch_blocks_(sharded)
         return sharded
+
+    def _prefetch_blocks_(self, blocks: Sequence[Any]) -> None:
+        """Let each block prefetch the next ones, in the forward and the backward pass, by asynchronous all-gathers."""
+        torch_private.require("FSDP")
+        for index, block in enumerate(blocks):
+            block.set_modules_to_forward_prefetch(blocks[index + 1 : index + 1 + self.prefetch])
+            block.set_modules_to_backward_prefetch(blocks[max(index - self.prefetch, 0) : index][::-1])
+            block._set_unshard_async_op(True)
 
     def _placements(self, experts: Sequence[nn.Module], mesh: DeviceMesh) -> dict[nn.Parameter, Any]:
         """Return the placements of experts' parameters.

@@ -8,12 +8,10 @@ from itertools import compress
 import torch
 from torch import nn
 
-from algorithms.parts.context.split import ContextSplit
-from algorithms.parts.experts.split import ExpertSplit
 from algorithms.parts.pipeline.schedules import PipelineSchedule
 from algorithms.parts.pipeline.stage_shapes import StageShapes
 from algorithms.parts.pipeline.stages import costs_of, counted, holders, inputs_like, overwrite_inputs, split, units
-from algorithms.parts.split_models.local_parameters import LocalParameter, local_parameters, observed_part
+from algorithms.parts.split_models.local_parameters import LocalParameter, local_parameters
 from algorithms.parts.split_models.unfilled import Unfilled
 from algorithms.parts.tensor_parallel.layers import LayerSplit
 from harness.core.worker import Worker
@@ -38,7 +36,7 @@ class HeldStages:
         stages: all stages of the model. Stages that the worker does not hold are empty.
         numbers: the indices of the stages that the worker holds.
         shapes: the shapes of the stages' inputs and outputs.
-        part: where the held parameters lie in the unsplit model, for `worker.observe`.
+        part: where the held parameters lie in the unsplit model, for `worker.observe`; None if not needed.
         parameters: the trainable parameters that the worker holds.
         stages_of: the indices of all stages that use each held parameter, by the parameter's name.
         plain_sgd: whether the optimizer is SGD without momentum and weight decay.
@@ -78,69 +76,92 @@ class _Copy(nn.Module):
         return inputs.clone()
 
 
-def hold_stages(
-    problem: Layered,
-    worker: Worker,
-    balance: str,
-    samples: int,
-    num_stages: int,
-    numbers: Sequence[int],
-    layers: LayerSplit | None = None,
-    autocast: str | None = None,
-    plain_sgd: bool = True,
-    wrapped: Callable[[nn.Sequential], nn.Sequential] | None = None,
-    experts: ExpertSplit | None = None,
-    context: ContextSplit | None = None,
-) -> HeldStages:
-    """Build the model, cut it into stages, and keep only this worker's stages.
+class CutModel:
+    """Builds the model and cuts it into stages. The worker's stages may be split or wrapped until `fill_stages_`.
+
+    This object keeps the stages of other workers in memory too, so drop it afterwards.
 
     Args:
         balance: the cost by which stages are balanced, see balance.py.
         samples: the number of samples that go through the model at once.
         numbers: the indices of the stages to keep.
-        layers: the tensor-parallel split of layers; None without tensor parallelism.
         autocast: the dtype of `torch.autocast`; None without it.
-        wrapped: a function that wraps each kept stage, for example in FSDP.
-        experts: the split of experts among workers; None without expert parallelism.
-        context: the split of sequences among workers; None without context parallelism.
+
+    Attributes:
+        model: the whole model, whose modules the stages share.
+        stages: the worker's stages, by their indices.
+        parameters: the trainable parameters of these stages.
+        slots: `parameters` and `Unfilled.slots`, in which the caller records shards.
     """
-    measured = _measured_costs(problem, worker, samples, autocast) if balance == "measured" else None
-    built = None if problem.is_fake else Unfilled(problem, worker)
-    model = shapes_of(problem) if built is None else built.model
-    with worker.clock.paused():
-        mark_head_(problem, model)
-        with nullcontext() if built is None else built.with_zeros():
-            chain = chain_of(model, inputs_like(problem, 1, META).shape[1:])
-        stages = split(chain, num_stages, measured or counted(units(chain), balance, problem, samples))
-        frozen = next(number for number, stage in enumerate(stages) if trainable(stage))
-        cut = context.local_output if context else None
-        shapes = StageShapes(problem, [len(stage) for stage in stages], layers, frozen, autocast, cut)
-        own = nn.ModuleList(stages[number] for number in numbers)
-        if problem.is_fake:
-            give_memory_(model, worker.device, own)
-        others = {*nn.ModuleList(stages).modules()} - {*own.modules()}
-        run_elsewhere(path for path, module in model.named_modules() if module in others)
-        held_by = holders(stages)
-        parameters = local_parameters(model, own)
-        stages_of = {each.name: held_by[each.tensor] for each in parameters}
-        if experts is not None:
-            experts.split_(model, [*parameters, *(built.slots if built else ())], own)
-        if layers is not None:
-            layers.split_(model, [*parameters, *(built.slots if built else ())], own)
-        if context is not None:
-            context.split_(model)
-        for stage in compress(stages, overwrite_inputs(problem, stages)):
-            stage.insert(0, _Copy())
-        kept = [stage if number in numbers else nn.Sequential() for number, stage in enumerate(stages)]
-        part = observed_part(parameters, worker)
-        for number in numbers if wrapped else ():
-            kept[number] = wrapped(kept[number])  # type: ignore[misc]
-        if built is not None:
-            built.fill_(nn.ModuleList(kept))
-    return HeldStages(kept, numbers, shapes, part, parameters, stages_of, plain_sgd)
+
+    def __init__(
+        self,
+        problem: Layered,
+        worker: Worker,
+        *,
+        balance: str,
+        samples: int,
+        num_stages: int,
+        numbers: Sequence[int],
+        autocast: str | None,
+    ) -> None:
+        self._problem = problem
+        self._autocast = autocast
+        measured = _measure_costs(problem, worker, samples, autocast) if balance == "measured" else None
+        self._unfilled = None if problem.is_fake else Unfilled(problem, worker)
+        self.model = self._unfilled.model if self._unfilled else shapes_of(problem)
+        with worker.clock.paused():
+            mark_head_(problem, self.model)
+            with self._unfilled.with_zeros() if self._unfilled else nullcontext():
+                chain = chain_of(self.model, inputs_like(problem, 1, META).shape[1:])
+            stages = split(chain, num_stages, measured or counted(units(chain), balance, problem, samples))
+            self._lengths = [len(stage) for stage in stages]
+            self._num_frozen = next(number for number, stage in enumerate(stages) if trainable(stage))
+
+            self.stages = {number: stages[number] for number in numbers}
+            own = nn.ModuleList(self.stages.values())
+            if problem.is_fake:
+                give_memory_(self.model, worker.device, own)
+            others = {*nn.ModuleList(stages).modules()} - {*own.modules()}
+            run_elsewhere(path for path, module in self.model.named_modules() if module in others)
+
+            self.parameters = local_parameters(self.model, own)
+            slots = self._unfilled.slots if self._unfilled else []
+            self.slots = [*self.parameters, *slots]
+            held_by = holders(stages)
+            self._stages_of = {each.name: held_by[each.tensor] for each in self.parameters}
+            for stage in compress(stages, overwrite_inputs(problem, stages)):
+                stage.insert(0, _Copy())
+
+    def fill_stages_(
+        self,
+        *,
+        plain_sgd: bool,
+        part: Part | None = None,
+        layers: LayerSplit | None = None,
+        cut_positions: Callable[[int, torch.Tensor], torch.Tensor] | None = None,
+    ) -> HeldStages:
+        """Initialise the worker's stages, and return them.
+
+        Args:
+            plain_sgd, part: see `HeldStages`.
+            layers, cut_positions: how layers and sequences have been split; see `StageShapes`.
+        """
+        stages = [self.stages.get(number, nn.Sequential()) for number in range(len(self._lengths))]
+        if self._unfilled:
+            self._unfilled.fill_(nn.ModuleList(stages))
+        return HeldStages(
+            stages,
+            numbers=[*self.stages],
+            shapes=StageShapes(self._problem, self._lengths, layers, self._num_frozen, self._autocast, cut_positions),
+            part=part,
+            parameters=self.parameters,
+            stages_of=self._stages_of,
+            plain_sgd=plain_sgd,
+        )
 
 
-def _measured_costs(problem: Layered, worker: Worker, samples: int, autocast: str | None) -> list[float]:
+def _measure_costs(problem: Layered, worker: Worker, samples: int, autocast: str | None) -> list[float]:
     """Return the measured seconds of each unit of layers (see `units`).
 
     Rank 0 times a temporary model, so that training is not affected.

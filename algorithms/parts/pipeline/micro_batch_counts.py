@@ -3,12 +3,19 @@
 from itertools import count
 
 from algorithms.parts.pipeline.schedules import GPipe, PipelineSchedule
+from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
 from algorithms.parts.split_models.trace import trace_of
 from harness.errors import UserError
 from harness.problems.base import Problem
 
 
-def check_micro_batches(order: PipelineSchedule, num_workers: int, micro_batches: int, batch_size: int) -> None:
+def check_micro_batches(
+    order: PipelineSchedule,
+    num_workers: int,
+    micro_batches: int,
+    batch_size: int,
+    names: SettingNames = ALGORITHM_NAMES,
+) -> None:
     """Refuse a number of micro-batches that the schedule does not support, or that leaves some of them empty.
 
     Raises:
@@ -19,19 +26,19 @@ def check_micro_batches(order: PipelineSchedule, num_workers: int, micro_batches
     Traceback (most recent call last):
     ...
     harness.errors.UserError: algorithm.micro_batches must be a multiple of 4, the number of workers in the pipeline, \
-with algorithm/pipeline_schedule=interleaved, and at most algorithm.batch_size=3, got 2: set algorithm.micro_batches=4 \
+with pipeline_schedule=interleaved, and at most algorithm.batch_size=3, got 2: set algorithm.micro_batches=4 \
 algorithm.batch_size=4
     """
     if order.fits(num_workers, micro_batches) and micro_batches <= batch_size:
         return
     more = next(number for number in count(micro_batches) if order.fits(num_workers, number))
     fewer = [number for number in range(1, min(micro_batches, batch_size) + 1) if order.fits(num_workers, number)]
-    changes = [f"algorithm.micro_batches={more}"] if more != micro_batches else []
+    changes = [f"{names.prefix}.micro_batches={more}"] if more != micro_batches else []
     if more > batch_size:
         changes.append(f"algorithm.batch_size={more}")
-    ways = [f"algorithm.micro_batches={number}" for number in fewer[-1:]] + [" ".join(changes)]
+    ways = [f"{names.prefix}.micro_batches={number}" for number in fewer[-1:]] + [" ".join(changes)]
     rule = f"must be {order.rule(num_workers)}, and at most algorithm.batch_size={batch_size}"
-    raise UserError(f"algorithm.micro_batches {rule}, got {micro_batches}: set {', or '.join(ways)}")
+    raise UserError(f"{names.prefix}.micro_batches {rule}, got {micro_batches}: set {', or '.join(ways)}")
 
 
 def check_batch_norm(problem: Problem, micro_batches: int, batch_size: int) -> list[str]:
@@ -45,7 +52,13 @@ def check_batch_norm(problem: Problem, micro_batches: int, batch_size: int) -> l
     return [f"{name} is updated for each micro-batch, as with algorithm.accumulate={micro_batches}" for name in changed]
 
 
-def fewer_held(order: PipelineSchedule, num_workers: int, micro_batches: int, batch_size: int) -> dict[str, float]:
+def fewer_held(
+    order: PipelineSchedule,
+    num_workers: int,
+    micro_batches: int,
+    batch_size: int,
+    names: SettingNames = ALGORITHM_NAMES,
+) -> dict[str, float]:
     """Return settings that reduce a pipeline's activation memory, each with the factor of the reduction.
 
     >>> fewer_held(GPipe(), num_workers=4, micro_batches=8, batch_size=8)
@@ -56,6 +69,6 @@ def fewer_held(order: PipelineSchedule, num_workers: int, micro_batches: int, ba
     """
     if isinstance(order, GPipe):
         fits = micro_batches > num_workers
-        return {"algorithm/pipeline_schedule=one_f_one_b": micro_batches / num_workers} if fits else {}
+        return {f"{names.pipeline_schedule}=one_f_one_b": micro_batches / num_workers} if fits else {}
     most = max((number for number in range(1, batch_size + 1) if order.fits(num_workers, number)), default=0)
-    return {f"algorithm.micro_batches={most}": most / micro_batches} if most > micro_batches else {}
+    return {f"{names.prefix}.micro_batches={most}": most / micro_batches} if most > micro_batches else {}

@@ -30,7 +30,7 @@ from harness.core.contract.repeats import StagePasses, stage_passes
 from harness.core.worker import Worker
 from harness.errors import UserError
 from harness.problems.base import Problem
-from harness.problems.batch import Batch, Samples, moved
+from harness.problems.batch import Samples, moved
 from harness.problems.language import NextToken
 from harness.problems.layered import Layered
 
@@ -208,17 +208,6 @@ def micro_batch_sizes(problem: Problem, samples: int, most: int) -> list[int]:
     """Return the sizes of up to `most` micro-batches; empty for a single sample, if BatchNorm would refuse it."""
     number = min(most, samples // problem.traits.min_batch_size)
     return sizes(samples, number) if number else []
-
-
-def cut_batch(problem: Problem, batch: Samples, most: int) -> Sequence[Samples]:
-    """Split a batch into up to `most` micro-batches. Inputs and targets are read once for the whole batch."""
-    counts = micro_batch_sizes(problem, len(batch), most)
-    if len(counts) < 2:
-        return [batch] * len(counts)
-    if not isinstance(problem, Layered) or problem.has_own_loss:
-        return batch.tensor_split(len(counts))
-    cut = zip(*(rows.split(counts) for rows in problem.rows_of(batch)), strict=True)
-    return [Batch(problem, rows, count) for rows, count in zip(cut, counts, strict=True)]
 
 
 def sizes(samples: int, micro_batches: int) -> list[int]:

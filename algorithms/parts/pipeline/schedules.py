@@ -39,7 +39,7 @@ from harness.rules import Component
 
 Loss = Callable[[torch.Tensor, torch.Tensor], torch.Tensor]
 _SPLIT = (
-    "algorithm/pipeline_schedule={} keeps activations and their gradients until the weight gradients are computed, "
+    "pipeline_schedule={} keeps activations and their gradients until the weight gradients are computed, "
     "as torch does: more memory than its paper says"
 )
 
@@ -148,7 +148,7 @@ class InRounds(PipelineSchedule, ABC):
     @override
     def rule(self, num_workers: int) -> str:
         workers = f"{num_workers}, the number of workers in the pipeline"
-        return f"a multiple of {workers}, with algorithm/pipeline_schedule={self.option}"
+        return f"a multiple of {workers}, with pipeline_schedule={self.option}"
 
     @override
     def fits(self, num_workers: int, micro_batches: int) -> bool:
@@ -208,7 +208,7 @@ class ZeroBubbleV(PipelineSchedule):
     @override
     def rule(self, num_workers: int) -> str:
         fewest = f"{2 * num_workers - 1}, twice the {num_workers} workers of the pipeline less 1"
-        return f"at least {fewest}, with algorithm/pipeline_schedule=zero_bubble_v"
+        return f"at least {fewest}, with pipeline_schedule=zero_bubble_v"
 
     @override
     def fits(self, num_workers: int, micro_batches: int) -> bool:

@@ -12,6 +12,7 @@ import torch.distributed as dist
 from torch import nn
 
 from algorithms.parts.pipeline.balance import cut, parameters, seconds
+from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
 from harness.core.worker import Worker
 from harness.errors import Unfit, UserError, require
 from harness.problems.base import Problem
@@ -43,7 +44,9 @@ def check_costs(problem: Problem, balance: str) -> None:
     require(balance != "measured" or not problem.is_fake, "algorithm.balance", rule, balance)
 
 
-def check_stages(problem: Problem, num_workers: int, stages_per_worker: int, field: str) -> None:
+def check_stages(
+    problem: Problem, num_workers: int, stages_per_worker: int, field: str, names: SettingNames = ALGORITHM_NAMES
+) -> None:
     """Refuse more stages than the model has layers with parameters.
 
     Args:
@@ -61,7 +64,7 @@ def check_stages(problem: Problem, num_workers: int, stages_per_worker: int, fie
         if deeper := problem.deepened(needed):
             ways.append(deeper)
         if stages_per_worker > 1 and num_workers <= layers:
-            ways.append("algorithm/pipeline_schedule=one_f_one_b, which has one stage per worker")
+            ways.append(f"{names.pipeline_schedule}=one_f_one_b, which has one stage per worker")
         remedy = f"set {', or '.join(ways)}" if ways else "use a deeper model"
         raise UserError(
             f"{field}={num_workers} needs {needed} layers with parameters, {stages_per_worker} per worker, and the "

@@ -1,7 +1,8 @@
-"""A replica of several workers, which take the step of `all_reduce`, `fsdp` or `parallel_3d` among themselves."""
+"""The replicas that `parallelize` returns, whose workers divide a batch, a model or both."""
 
 from collections.abc import Collection
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import nullcontext
+from functools import cached_property
 from math import prod
 
 import torch
@@ -17,9 +18,11 @@ from algorithms.parts.step.unused import still_marked
 from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.contract.inner_work import inner_work
 from harness.core.worker import Worker
+from harness.core.worker.shards import Part
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 from harness.problems.outline import whole_layout
+from harness.state.parameters import Slot
 from harness.state.random_streams import RandomStream
 
 
@@ -37,29 +40,58 @@ class SplitReplica(Replica):
         self._step = step
         self._local = step.local
         self.module = step.model
-        inside = [axis for axis in mesh.axes if axis.name != "replica"]
-        self._batches = prod(axis.size for axis in inside if axis.own_batches)
-        worker.state.track(shards=step.local)
+        self._inner_axes = [axis.name for axis in mesh.axes if axis.name != "replica"]
+        self._batches = prod(axis.size for axis in mesh.axes if axis.own_batches and axis.name != "replica")
+        self._stream: RandomStream | None = None
+        self._join_run()
+
+    def _join_run(self) -> None:
+        """Track the replica's state for checkpoints, and prepare what its steps need."""
+        worker = self._worker
+        worker.state.track(shards=self._local)
         with worker.clock.paused():
-            self.group = mesh.group("replica")
-            self._inside = mesh.group(*(axis.name for axis in inside))
-            self.whole_layout = whole_layout(problem)
-            self._dtype = step.local.flat().dtype
-            groups = [group for group in (mesh.group_or_none("tensor"), *step.local.data_groups) if group is not None]
-            pieces = [Piece.of(parameter, held, groups) for parameter, held in step.local.held()]
-            self.weights = Weights(pieces, torch.empty(0, device=worker.device), step.local.reload)
-            self._part = observed_part([each.with_cuts() for each in pieces], worker)
-        self._stream = None
+            # These are computed on their first use, which must not fall into a step.
+            _ = self.group, self._inside, self.whole_layout, self._dtype, self._part
         # These ranks share one random stream, which keeps their copies equal.
-        if len(same := mesh.ranks("context", "tensor")) > 1:
-            self._stream = RandomStream.of_rank(worker.seed, same[0])
+        same_batch = self.mesh.ranks("context", "tensor")
+        if len(same_batch) > 1:
+            self._stream = RandomStream.of_rank(worker.seed, same_batch[0])
             worker.state.track(tensor_stream=self._stream)
-        worker.sampler.claim_together(mesh.ranks(*(axis.name for axis in inside)), self._batches)
+        worker.sampler.claim_together(self.mesh.ranks(*self._inner_axes), self._batches)
+
+    @cached_property
+    @override
+    def weights(self) -> Weights:  # type: ignore[override]
+        groups = [group for group in (self.mesh.group_or_none("tensor"), *self._local.data_groups) if group is not None]
+        pieces = [Piece.of(parameter, held, groups) for parameter, held in self._local.held()]
+        return Weights(pieces, torch.empty(0, device=self._worker.device), self._local.reload)
+
+    @cached_property
+    @override
+    def group(self) -> dist.ProcessGroup:  # type: ignore[override]
+        return self.mesh.group("replica")
+
+    @cached_property
+    @override
+    def whole_layout(self) -> list[Slot]:  # type: ignore[override]
+        return whole_layout(self._problem)
+
+    @cached_property
+    def _inside(self) -> dist.ProcessGroup:
+        return self.mesh.group(*self._inner_axes)
+
+    @cached_property
+    def _dtype(self) -> torch.dtype:
+        return self._local.flat().dtype
+
+    @cached_property
+    def _part(self) -> Part | None:
+        return observed_part([each.with_cuts() for each in self.weights.pieces], self._worker)
 
     @override
     @inner_work
     def backward(self, batch: Samples) -> None:
-        with self._drawing():
+        with self._problem.traits.drawing_from(self._stream) if self._stream else nullcontext():
             self._step.backward(batch)
 
     @override
@@ -83,12 +115,12 @@ class SplitReplica(Replica):
         self._local.zero_grad()
 
     @override
-    def observe(self, batch: Samples, weights: Vector | None = None) -> None:
-        def vector() -> torch.Tensor:
+    def _report(self, weights: Vector | None, samples: int, updates: int) -> None:
+        def read_vector() -> torch.Tensor:
             given = self.weights.read if weights is None else weights
             return (given if isinstance(given, torch.Tensor) else given()).to(self._dtype)
 
-        self._worker.observe(vector, len(batch), part=self._part)
+        self._worker.observe(read_vector, samples, updates, part=self._part)
 
     @override
     @inner_work
@@ -124,5 +156,23 @@ class SplitReplica(Replica):
     def samples(self, batch: Samples) -> int:
         return len(batch) * self._batches
 
-    def _drawing(self) -> AbstractContextManager[None]:
-        return nullcontext() if self._stream is None else self._problem.traits.drawing_from(self._stream)
+
+class SoleReplica(SplitReplica):
+    """The only replica of a run. Its checkpoints hold the model by name, so that any layout can resume them."""
+
+    @override
+    def _join_run(self) -> None:
+        worker = self._worker
+        self._local_part = observed_part(self._step.parameters, worker)
+        worker.state.track_model(self._local.named, shards=self._local)
+        # These ranks draw the same random numbers from here on, which keeps their copies equal.
+        group_size = self.mesh.size("context") * self.mesh.size("tensor")
+        if group_size > 1 and self._problem.traits.is_random:
+            RandomStream.of_rank(worker.seed, worker.rank // group_size).resume()
+
+    @override
+    def _report(self, weights: Vector | None, samples: int, updates: int) -> None:
+        if weights is None:
+            self._worker.observe(self._local.flat, samples, updates, part=self._local_part)
+        else:
+            super()._report(weights, samples, updates)

@@ -2,6 +2,7 @@
 
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.coupling import notes_of_coupling
+from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
 from algorithms.parts.split_models.trace import trace_of
 from harness.errors import UserError
 from harness.problems.base import Problem
@@ -22,13 +23,13 @@ def check_no_hooks(problem: Problem) -> None:
         raise UserError(f"the parameter {name} has a hook on its gradient, which this algorithm would lose: {fix}")
 
 
-def check_param_dtype(problem: Problem, param_dtype: str | None) -> None:
+def check_param_dtype(problem: Problem, param_dtype: str | None, names: SettingNames = ALGORITHM_NAMES) -> None:
     """Refuse to gather a BatchNorm layer's weights in a dtype that differs from its running statistics."""
     for name in trace_of(problem).changed_buffers:
         if param_dtype not in (None, problem.dtype) and name.endswith("running_mean"):
-            fix = "set algorithm.param_dtype=null algorithm.autocast=bfloat16"
+            fix = f"set {names.prefix}.param_dtype=null algorithm.autocast=bfloat16"
             raise UserError(
-                f"algorithm.param_dtype={param_dtype} does not fit the {problem.dtype} buffer {name}: {fix}"
+                f"{names.prefix}.param_dtype={param_dtype} does not fit the {problem.dtype} buffer {name}: {fix}"
             )
 
 

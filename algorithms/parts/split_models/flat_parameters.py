@@ -11,8 +11,9 @@ from typing_extensions import override
 from algorithms.flat import flatten_
 from algorithms.parts.split_models.local_parameters import LocalParameter
 from algorithms.parts.split_models.local_weights import Gradients, LocalWeights
-from algorithms.parts.split_models.split_optimizer import Groups, Settings, SplitOptimizer
+from algorithms.parts.split_models.split_optimizer import Settings, SplitOptimizer
 from algorithms.parts.step.unused import UnusedParameters
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
 from harness.state.parameters import Slot
 
@@ -34,7 +35,7 @@ class FlatParameters(LocalWeights):
         self,
         settings: Settings,
         worker: Worker,
-        groups: Groups,
+        mesh: WorkerMesh,
         parameters: Sequence[LocalParameter],
         replicas: dist.ProcessGroup | None = None,
     ) -> None:
@@ -50,7 +51,7 @@ class FlatParameters(LocalWeights):
             self._gradients = [each.grad for each in listed]
             weights = [each.data for each in listed]
         flat = self.weights, self.gradient, layout
-        self._optimizer = SplitOptimizer(settings, worker, groups, parameters, weights, flat)
+        self._optimizer = SplitOptimizer(settings, worker, mesh, parameters, weights, flat)
 
     @override
     def reduce(self, sum_partial: Callable[[], None]) -> Gradients:

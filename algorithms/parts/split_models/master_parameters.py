@@ -23,8 +23,9 @@ from algorithms.flat import flatten_
 from algorithms.parts.split_models.flat_parameters import slots_of
 from algorithms.parts.split_models.local_parameters import FlatShard, LocalParameter
 from algorithms.parts.split_models.local_weights import Gradients, LocalWeights
-from algorithms.parts.split_models.split_optimizer import Groups, Settings, SplitOptimizer
+from algorithms.parts.split_models.split_optimizer import Settings, SplitOptimizer
 from algorithms.parts.step.unused import UnusedParameters
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.checkpoints.named import NamedState
 from harness.core.worker import Worker
 
@@ -58,7 +59,7 @@ class MasterParameters(LocalWeights):
         self,
         settings: Settings,
         worker: Worker,
-        groups: Groups,
+        mesh: WorkerMesh,
         parameters: Sequence[LocalParameter],
         replicas: dist.ProcessGroup | None,
         precision: Precision,
@@ -89,8 +90,8 @@ class MasterParameters(LocalWeights):
             )
         last = self._buckets[-1]
         flat = None if self._buckets[1:] else (last.master, last.master_gradient, last.master_layout)
-        groups = groups._replace(shard=replicas if experts else last.shards)
-        self._optimizer = SplitOptimizer(settings, worker, groups, updated, weights, flat)
+        shards = replicas if experts else last.shards
+        self._optimizer = SplitOptimizer(settings, worker, mesh, updated, weights, flat, shards)
 
     @override
     def reduce(self, sum_partial: Callable[[], None]) -> Gradients:

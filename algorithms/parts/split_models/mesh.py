@@ -11,66 +11,24 @@ of a pipeline exchange activations once a micro-batch, with one neighbour each, 
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from math import prod
-from typing import NamedTuple, Self
 
-import torch
-import torch.distributed as dist
-from torch.distributed.device_mesh import DeviceMesh
-
-from algorithms.parts.worker_mesh import WorkerMesh
+from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
 from harness.core.contract.preflight import Axis
-from harness.environment.torch_private import _disable_current_modes
-from harness.errors import UserError
+from harness.errors import UserError, require
 from harness.rules import Component, Count, optional
 
-AXES = ("tensor", "data", "pipeline", "context", "expert")
 
+@dataclass(frozen=True)
+class MeshSizes:
+    """The number of workers along each axis of the mesh. `expert` divides a stage's workers, and adds no workers."""
 
-class _Sizes(NamedTuple):
-    tensor: int
-    data: int
-    pipeline: int
-
-
-class Shape(_Sizes):
-    """The number of workers along each axis of the mesh. `expert` divides a stage's workers, and adds no workers.
-
-    As a tuple, a shape is (tensor, data, pipeline), which users' algorithms unpack. `context` and `expert` are only
-    attributes.
-
-    >>> tensor, data, pipeline = Shape(2, 3, 4, context=2)
-    """
-
-    context: int
-    expert: int
-
-    def __new__(cls, tensor: int, data: int, pipeline: int, context: int = 1, expert: int = 1) -> Self:
-        """Return the shape with these sizes."""
-        shape = super().__new__(cls, tensor, data, pipeline)
-        shape.context = context
-        shape.expert = expert
-        return shape
-
-    def __eq__(self, other: object) -> bool:
-        return self.sizes == other.sizes if isinstance(other, Shape) else super().__eq__(other)
-
-    def __ne__(self, other: object) -> bool:
-        return not self == other
-
-    __hash__ = _Sizes.__hash__
-
-    def __repr__(self) -> str:
-        return f"Shape({', '.join(f'{axis}={size}' for axis, size in self.sizes.items())})"
-
-    def _replace(self, **sizes: int) -> "Shape":
-        return Shape(**self.sizes | sizes)
-
-    @property
-    def sizes(self) -> dict[str, int]:
-        """The sizes of all five axes, by name."""
-        return {axis: getattr(self, axis) for axis in AXES}
+    tensor: int = 1
+    data: int = 1
+    pipeline: int = 1
+    context: int = 1
+    expert: int = 1
 
     @property
     def num_workers(self) -> int:
@@ -87,39 +45,31 @@ class Shape(_Sizes):
         """The number of workers that hold the same parameters, or shard them by FSDP or ZeRO-1."""
         return self.context * self.data
 
-    def coordinates(self, rank: int) -> "Shape":
-        """Return a worker's coordinate along each axis, from 0.
+    def list_axes(self, shard_size: int = 0, names: SettingNames = ALGORITHM_NAMES) -> list[Axis]:
+        """Return the axes of the mesh, outermost first.
 
-        >>> Shape(tensor=2, data=3, pipeline=2).coordinates(7)
-        Shape(tensor=1, data=0, pipeline=1, context=0, expert=0)
+        Args:
+            shard_size: for HSDP, the size of the groups into which the data axis is divided; 0 for one group.
+
+        Raises:
+            UserError: if the data axis cannot be divided so. A single worker is always accepted.
+
+        >>> [(axis.name, axis.size) for axis in MeshSizes(tensor=8, data=6).list_axes(shard_size=2)]
+        [('pipeline', 1), ('replicate', 3), ('data', 2), ('tensor', 8)]
         """
-        return Shape(*(self._mesh(axis, rank).index(axis) for axis in AXES))
-
-    def along(self, axis: str, rank: int) -> list[int]:
-        """Return the ranks that differ from `rank` only in their coordinate along `axis`, in order.
-
-        >>> Shape(tensor=2, data=3, pipeline=2).along("data", 7)
-        [7, 9, 11]
-        """
-        return self._mesh(axis, rank).ranks(axis)
-
-    def group(self, axis: str, rank: int) -> dist.ProcessGroup | None:
-        """Return a worker's process group along an axis; None if the axis has size 1. Only members create it."""
-        return self._mesh(axis, rank).group_or_none(axis)
-
-    def axes(self) -> list[Axis]:
-        """Return the axes of the mesh, outermost first."""
-        context = Axis(self.context, alike=True, own_batches=False, name="context", continues=True)
-        return [
-            Axis(self.pipeline, own_batches=False, name="pipeline"),
-            Axis(self.data, alike=True, name="data"),
-            *([context] if self.context > 1 else []),
-            Axis(self.tensor, alike=True, own_batches=False, name="tensor"),
-        ]
-
-    def _mesh(self, axis: str, rank: int) -> WorkerMesh:
-        mesh = WorkerMesh(self.axes(), rank)
-        return mesh.of_experts(self.expert) if axis == "expert" else mesh
+        group_size = shard_size if shard_size and self.num_workers > 1 else self.data
+        field = f"{names.prefix}.shard_size"
+        rule = f"must divide {names.prefix}.mesh.data={self.data}, or be 0 for the whole axis"
+        require(self.data % group_size == 0, field, rule, shard_size)
+        axes = [Axis(self.pipeline, own_batches=False, name="pipeline")]
+        if group_size < self.data:
+            require(self.expert == 1, field, f"must be 0 with {names.prefix}.mesh.expert={self.expert}", shard_size)
+            axes.append(Axis(self.data // group_size, alike=True, name="replicate"))
+        axes.append(Axis(group_size, alike=True, name="data"))
+        if self.context > 1:
+            axes.append(Axis(self.context, alike=True, own_batches=False, name="context", continues=True))
+        axes.append(Axis(self.tensor, alike=True, own_batches=False, name="tensor"))
+        return axes
 
 
 @dataclass(frozen=True)
@@ -144,7 +94,7 @@ class Mesh(Component):
         super().__post_init__()
         if list(self._factors.values()).count(None) > 1:
             rule = "must leave at most one of data, tensor and pipeline null"
-            raise UserError(f"algorithm.mesh {rule}, got {_shown(self._factors)}")
+            raise UserError(f"algorithm.mesh {rule}, got {_format_sizes(self._factors)}")
 
     @property
     def _factors(self) -> dict[str, int | None]:
@@ -152,44 +102,39 @@ class Mesh(Component):
         sizes = {"data": self.data, "tensor": self.tensor, "pipeline": self.pipeline}
         return sizes | ({"context": self.context} if self.context > 1 else {})
 
-    def shape(self, num_workers: int) -> Shape:
-        """Return the shape of the mesh with these workers. A single worker is always accepted.
+    def infer_sizes(self, num_workers: int, names: SettingNames = ALGORITHM_NAMES) -> MeshSizes:
+        """Return the sizes of the axes with these workers. A single worker is always accepted.
 
         Raises:
             UserError: if the number of workers does not fit the mesh.
         """
         if num_workers == 1:
-            return Shape(1, 1, 1)
+            return MeshSizes()
+        field = f"{names.prefix}.mesh"
         given = self._factors
         product = prod(size for size in given.values() if size is not None)
         rest, over = divmod(num_workers, product)
         open_ended = None in given.values()
         if over or not (open_ended or num_workers == product):
-            rule = f"must multiply to {'a divisor of ' if open_ended else ''}hardware.num_workers={num_workers}"
+            rule = f"must multiply to {'a divisor of ' if open_ended else ''}{names.num_workers}={num_workers}"
             fewest = max(1, rest) * product if open_ended else product
-            raise UserError(f"algorithm.mesh {rule}, got {_shown(given)}: set hardware.num_workers={fewest}")
-        shape = Shape(**{name: rest if size is None else size for name, size in given.items()}, expert=self.expert)
-        if shape.stage_size % self.expert:
-            rule = f"must divide the {shape.stage_size} workers that hold the same layers (data x context x tensor)"
-            fewer = max(size for size in range(1, self.expert) if shape.stage_size % size == 0)
-            raise UserError(f"algorithm.mesh.expert {rule}, got {self.expert}: set algorithm.mesh.expert={fewer}")
-        return shape
+            raise UserError(f"{field} {rule}, got {_format_sizes(given)}: set {names.num_workers}={fewest}")
+        sizes = MeshSizes(**{name: rest if size is None else size for name, size in given.items()}, expert=self.expert)
+        if sizes.stage_size % self.expert:
+            rule = f"must divide the {sizes.stage_size} workers that hold the same layers (data x context x tensor)"
+            fewer = max(size for size in range(1, self.expert) if sizes.stage_size % size == 0)
+            raise UserError(f"{field}.expert {rule}, got {self.expert}: set {field}.expert={fewer}")
+        return sizes
 
-    def longer(self, shape: Shape, axis: str, size: int) -> str:
-        """Return the command-line overrides that give one axis of the mesh a larger size."""
-        longer = shape._replace(**{axis: size})
-        mesh = {f"algorithm.mesh.{name}={value}" for name, value in longer.sizes.items() if name != "data"}
-        given = {f"algorithm.mesh.{name}={value}" for name, value in vars(self).items()}
-        data = [] if self.data is None else [f"algorithm.mesh.data={longer.data}"]
-        return " ".join([f"hardware.num_workers={longer.num_workers}", *sorted({*mesh, *data} - given)])
+    def format_overrides(self, sizes: MeshSizes, names: SettingNames = ALGORITHM_NAMES) -> str:
+        """Return the command-line overrides that change this mesh to these sizes."""
+        changed = {name: size for name, size in asdict(sizes).items() if size != getattr(self, name)}
+        if self.data is None:
+            del changed["data"]
+        overrides = [f"{names.prefix}.mesh.{name}={size}" for name, size in sorted(changed.items())]
+        return " ".join([f"{names.num_workers}={sizes.num_workers}", *overrides])
 
 
-def _shown(sizes: Mapping[str, int | None]) -> str:
+def _format_sizes(sizes: Mapping[str, int | None]) -> str:
     """Return the mesh as a user types it."""
     return "{" + ", ".join(f"{name}: {'null' if size is None else size}" for name, size in sizes.items()) + "}"
-
-
-def mesh_of(group: dist.ProcessGroup, device: torch.device) -> DeviceMesh:
-    """Return a `DeviceMesh` of the workers of a process group."""
-    with _disable_current_modes():  # a mesh reads the values of its ranks, which fake tensors lack
-        return DeviceMesh.from_group(group, device.type)

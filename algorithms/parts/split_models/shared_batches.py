@@ -1,7 +1,7 @@
-"""Batches and random streams of ranks that train on the same samples."""
+"""Reads the batches of ranks that train on the same samples."""
 
 from collections.abc import Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import nullcontext
 
 import torch
 
@@ -31,8 +31,3 @@ class BatchReader:
         """Return the inputs and targets on the worker's device. Call this once for each batch."""
         with self._problem.traits.drawing_from(self._stream) if self._stream else nullcontext():
             return [rows.to(self._device) for rows in self._problem.rows_of(batch)]
-
-
-def stream_of_tensor_group(problem: Problem, worker: Worker, degree: int) -> AbstractContextManager[None]:
-    """Return a context in which the ranks that split one batch's layers or sequences share one random stream."""
-    return problem.traits.drawing_from(RandomStream.of_rank(worker.seed, worker.rank // degree))

@@ -11,7 +11,7 @@ The gradient of an unused parameter is -0.0 (`step/unused.py`), which all three 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from math import prod
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 import torch
 import torch.distributed as dist
@@ -23,6 +23,7 @@ from algorithms.parts.optimizers.named_state import Held, ModelAndOptimizer
 from algorithms.parts.split_models.across_stages import AcrossStages
 from algorithms.parts.split_models.local_parameters import LocalParameter
 from algorithms.parts.step.gradient import clip_, squared_norm
+from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
 from harness.state.parameters import Slot
 from harness.state.stateful import load_
@@ -46,14 +47,6 @@ class Settings(Protocol):
         """The settings of the optimizer."""
 
 
-class Groups(NamedTuple):
-    """The process groups across which one model is split. A group is None if the model is not split that way."""
-
-    tensor: dist.ProcessGroup | None = None
-    shard: dist.ProcessGroup | None = None
-    pipeline: dist.ProcessGroup | None = None
-
-
 class SplitOptimizer:
     """The optimizer of a rank's stages or shards, with tied parameters and clipping by the global norm.
 
@@ -61,6 +54,7 @@ class SplitOptimizer:
         weights: the local tensor of each parameter.
         flat: the flat weights, flat gradient and layout, if the local tensors are views of them. This enables the fast
             path.
+        shards: the data parallel ranks that shard the parameters; by default those along the axis "shard".
 
     Attributes:
         updated: the parameters that torch's optimizer holds; empty on the fast path.
@@ -70,28 +64,33 @@ class SplitOptimizer:
         self,
         settings: Settings,
         worker: Worker,
-        groups: Groups,
+        mesh: WorkerMesh,
         parameters: Sequence[LocalParameter],
         weights: Sequence[torch.Tensor],
         flat: tuple[torch.Tensor, torch.Tensor, Sequence[Slot]] | None = None,
+        shards: dist.ProcessGroup | None = None,
     ) -> None:
         optimizer = self._settings = settings.optimizer
         self._max_norm = settings.max_grad_norm
         self._worker = worker
-        self._groups = groups
+        with worker.clock.paused():
+            pipeline = mesh.group_or_none("pipeline")
+            in_stage = [mesh.group_or_none("tensor"), shards or mesh.group_or_none("shard")]
+        self._groups = [group for group in (*in_stage, pipeline) if group is not None]
+        stage_size = prod(group.size() for group in in_stage if group is not None)
         self._parameters = parameters
         self._weights = weights
         self._tied = sorted((each.offset, index) for index, each in enumerate(parameters) if each.tied_ranks)
-        self._replicas = [_replicas(each, groups) for each in parameters]
+        self._replicas = [_count_copies(each, stage_size) for each in parameters]
         self._gathers = not optimizer.is_elementwise and any(each.shards for each in parameters)
         self._flat_gradient = flat[1] if flat else None
         self._flat_optimizer = None
         self.updated: dict[str, nn.Parameter] = {}
-        stages = groups.pipeline if groups.pipeline is not None and takes_whole_model(optimizer, worker) else None
+        stages = pipeline if pipeline is not None and takes_whole_model(optimizer, worker) else None
         if flat and not self._gathers and stages is None:
             self._flat_optimizer = FlatOptimizer(optimizer, flat[0], flat[1], settings.learning_rate, flat[2])
         else:
-            pairs = zip(parameters, self._gathered(weights), strict=True)
+            pairs = zip(parameters, self._gather_shards(weights), strict=True)
             self.updated = {each.name: nn.Parameter(weight) for each, weight in pairs}
         if stages is None:
             shapes = {each.name: each.shape for each in parameters}
@@ -124,9 +123,9 @@ class SplitOptimizer:
 
     def named(self, copies: Sequence[tuple[LocalParameter, torch.Tensor]] = ()) -> ModelAndOptimizer:
         """Return the weights and the optimizer state by name. A resumed run also fills `copies` of the weights."""
-        weights = [_held(*each) for each in self.held()]
+        weights = [_describe_held(*each) for each in self.held()]
         updated = None
-        further = [_held(*each) for each in copies]
+        further = [_describe_held(*each) for each in copies]
         if self._gathers:
             updated = [each._replace(tensor=self.updated[each.name], cut=None) for each in weights]
         if isinstance(self._bound, AcrossStages):
@@ -153,7 +152,7 @@ class SplitOptimizer:
         """Do the second part of `step`: clip the gradients, and update the weights."""
         if self._max_norm is not None:
             self._clip_(gradients, self._max_norm)
-        gradients = self._gathered(gradients)
+        gradients = self._gather_shards(gradients)
         if marked and self._worker.sees_values:
             pairs = zip(self._parameters, gradients, strict=True)
             marked = {each.name for each, gradient in pairs if each.name in marked and _is_marked(gradient)}
@@ -189,7 +188,7 @@ class SplitOptimizer:
         gathered = {f"gathered {name}": each for name, each in self.updated.items() if self._gathers}
         return {each.name: weight for each, weight in zip(self._parameters, self._weights, strict=True)} | gathered
 
-    def _gathered(self, tensors: Sequence[torch.Tensor]) -> Sequence[torch.Tensor]:
+    def _gather_shards(self, tensors: Sequence[torch.Tensor]) -> Sequence[torch.Tensor]:
         if not self._gathers:
             return tensors
         return [each.gather(tensor) for each, tensor in zip(self._parameters, tensors, strict=True)]
@@ -200,8 +199,7 @@ class SplitOptimizer:
         for gradient, weight in self._terms_of_norm(gradients):
             total.add_(squared_norm(gradient), alpha=weight)
         for group in self._groups:
-            if group is not None:
-                dist.all_reduce(total, group=group)
+            dist.all_reduce(total, group=group)
         clip_(merged, max_norm, total.sqrt())
 
     def _terms_of_norm(self, gradients: Sequence[torch.Tensor]) -> list[tuple[torch.Tensor, float]]:
@@ -221,21 +219,15 @@ class SplitOptimizer:
         return merged + [(torch.cat(parts), weight) for weight, parts in small.items()]
 
 
-def world_group(worker: Worker) -> dist.ProcessGroup | None:
-    """Return the group of all workers; None for a single one."""
-    return dist.group.WORLD if worker.num_workers > 1 else None
-
-
-def _held(parameter: LocalParameter, local: torch.Tensor) -> Held:
+def _describe_held(parameter: LocalParameter, local: torch.Tensor) -> Held:
     is_first = parameter.tied_ranks[:1] in ((), (dist.get_rank(),))
     return Held(parameter.name, parameter.shape, local, parameter.pieces if parameter.shards else None, is_first)
 
 
-def _replicas(parameter: LocalParameter, groups: Groups) -> int:
-    """Return how many ranks of the groups hold each element of a parameter."""
-    in_stage = prod(dist.get_world_size(group) for group in (groups.tensor, groups.shard) if group is not None)
+def _count_copies(parameter: LocalParameter, stage_size: int) -> int:
+    """Return how many ranks hold each element of a parameter, if `stage_size` ranks split each stage."""
     shards = prod(dist.get_world_size(shard.group) for shard in parameter.shards)
-    return in_stage // shards * max(1, len(parameter.tied_ranks))
+    return stage_size // shards * max(1, len(parameter.tied_ranks))
 
 
 def _sum_among_(gradient: torch.Tensor, ranks: Sequence[int]) -> None:

@@ -15,10 +15,10 @@ from torch import nn
 from torch.nn import functional
 from torch.overrides import TorchFunctionMode
 from torch.utils.weak import WeakIdKeyDictionary
-from typing_extensions import override
 
 from algorithms.parts.split_models.equal_blocks import fill_in_, skip_equal_blocks_
-from harness.environment.torch_private import FakeTensor, TorchDispatchMode, _disable_current_modes, tree_leaves
+from harness.environment.dispatch_mode import DispatchMode
+from harness.environment.torch_private import FakeTensor, _disable_current_modes, tree_leaves
 from harness.problems.base import Problem
 from harness.problems.outline import shapes_of
 from harness.problems.trial_model import cached_on_problem, first_samples, trial_model
@@ -128,7 +128,7 @@ class _ValueReads(TorchFunctionMode):
         return func(*args, **(kwargs or {}))
 
 
-class _Recorder(TorchDispatchMode):
+class _Recorder(DispatchMode):
     """Fills a trace from module hooks and operators."""
 
     def __init__(self, model: nn.Module) -> None:
@@ -182,11 +182,6 @@ class _Recorder(TorchDispatchMode):
     def branch(self) -> None:
         if not self._gathering and not (self._stack and _only_builds_masks(self._model.get_submodule(self._stack[-1]))):
             self.trace.branches.add(self._stack)
-
-    @classmethod
-    @override
-    def _should_skip_dynamo(cls) -> bool:
-        return False  # torch's default would import its compiler, which takes a second
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if func is torch.ops.prim.device.default:  # a fake tensor is asked for its device

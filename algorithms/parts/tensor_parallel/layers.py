@@ -15,7 +15,7 @@ Face decoder whose problem has `objective_of_part` computes the loss from the sh
 weights, and shard them without communication.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -74,7 +74,6 @@ class LayerSplit:
 
     Attributes:
         sequence_layers: the layers whose activations are sharded along the sequence.
-        then: functions that are applied to a model after it is split. They take the model and its held modules.
     """
 
     def __init__(
@@ -91,7 +90,6 @@ class LayerSplit:
         self.sequence_layers = sequence_layers(problem) if sequence_parallel and self._plan else set()
         self._partial: list[tuple[nn.Module, str]] = []  # replicated parameters whose gradients have to be summed
         self._sharded_loss = False
-        self.then = list[Callable[[nn.Module, nn.Module | None], None]]()
         if group is not None:
             self._unsplit = shapes_of(problem)
             kind: Any = partial(OverlappingGroup, pieces=pieces) if pieces else TensorGroup
@@ -115,12 +113,8 @@ class LayerSplit:
         Args:
             held: the modules of the model that this rank runs; None for all.
         """
-        if self._plan:
-            self._split_(model, parameters, held)
-        for change in self.then:
-            change(model, held)
-
-    def _split_(self, model: nn.Module, parameters: Sequence[LocalParameter], held: nn.Module | None) -> None:
+        if not self._plan:
+            return
         kept = set((model if held is None else held).modules())
         modules = {name: module for name, module in model.named_modules() if module in kept}
         summed = [name.rpartition(".") for name in partial_parameters(model, self._plan, self.sequence_layers, True)]

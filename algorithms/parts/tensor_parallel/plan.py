@@ -10,6 +10,7 @@ from torch import nn
 from torch.distributed.tensor import Replicate, Shard
 from torch.distributed.tensor.placement_types import Placement
 
+from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
 from algorithms.parts.split_models.trace import trace_of
 from harness.errors import Unfit, UserError, require
 from harness.problems.base import Problem
@@ -176,7 +177,7 @@ def shards_loss(problem: Layered) -> bool:
     return can and is_known and (problem.has_chunked_loss or not problem.loss_terms.is_weighted)
 
 
-def check_plan(problem: Problem, sequence_parallel: bool) -> Layered:
+def check_plan(problem: Problem, sequence_parallel: bool, names: SettingNames = ALGORITHM_NAMES) -> Layered:
     """Return the problem, and refuse it if its layers cannot be split.
 
     Raises:
@@ -185,11 +186,12 @@ def check_plan(problem: Problem, sequence_parallel: bool) -> Layered:
     plan = plan_of(problem) if isinstance(problem, Layered) else {}
     if not isinstance(problem, Layered) or not plan:
         raise Unfit("tensor parallelism needs a `tensor_plan` that says how to split the layers, and there is none")
+    setting = f"{names.prefix}.sequence_parallel=true"
     if sequence_parallel and SEQUENCE not in plan.values():
-        raise Unfit('algorithm.sequence_parallel=true needs "sequence" modules in the plan, and this one has none')
+        raise Unfit(f'{setting} needs "sequence" modules in the plan, and this one has none')
     if sequence_parallel and not _has_layers(problem):
         kinds = "an nn.Sequential or a Hugging Face decoder"
-        raise UserError(f"algorithm.sequence_parallel=true needs a model that is {kinds}: set it to false")
+        raise UserError(f"{setting} needs a model that is {kinds}: set it to false")
     return problem
 
 
@@ -209,7 +211,6 @@ def larger_degree(problem: Problem, degree: int, needed: int, sequence_parallel:
     return next((number for number in possible if number >= needed), possible[-1] if possible else 0)
 
 
-@cached_on_problem
 @cached_on_problem
 def allows_sequence_parallel(problem: Problem, degree: int) -> bool:
     """Return whether algorithm.sequence_parallel=true works for a problem whose layers `degree` workers split."""

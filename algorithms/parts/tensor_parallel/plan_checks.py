@@ -2,6 +2,7 @@
 
 from torch import nn
 
+from algorithms.parts.split_models.setting_names import ALGORITHM_NAMES, SettingNames
 from algorithms.parts.split_models.trace import trace_of
 from algorithms.parts.tensor_parallel.plan import (
     FUSED,
@@ -20,20 +21,24 @@ from harness.problems.layered import Layered
 from harness.problems.outline import model_to_look_at
 
 
-def check_tensor_parallel(problem: Problem, degree: int, field: str, sequence_parallel: bool) -> list[str]:
+def check_tensor_parallel(
+    problem: Problem, degree: int, field: str, sequence_parallel: bool, names: SettingNames = ALGORITHM_NAMES
+) -> list[str]:
     """Refuse a model that `degree` ranks cannot split, and return warnings.
 
     Args:
         field: the setting that gives the degree.
     """
-    problem = check_plan(problem, sequence_parallel)
+    problem = check_plan(problem, sequence_parallel, names)
     check_degree(problem, degree, field, sequence_parallel)
     if degree == 1 or problem.is_fake:
         return []
     inside = sequence_layers(problem) if sequence_parallel else set()
     _check_parameters(problem, model_to_look_at(problem), inside)
     if what := sequence_parallel and why_positions_stay_whole(problem):
-        raise UserError(f"algorithm.sequence_parallel=true would make {what} differ between ranks: set it to false")
+        raise UserError(
+            f"{names.prefix}.sequence_parallel=true would make {what} differ between ranks: set it to false"
+        )
     is_known = problem.is_large and not problem.runs_user_code  # the built-in plans are tested on small models instead
     if reason := "" if is_known else why_plan_is_wrong(problem, degree):
         raise UserError(f"the problem's tensor_plan does not work with {field}={degree}: {reason}")

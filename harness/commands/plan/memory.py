@@ -3,8 +3,9 @@
 from functools import cache
 from typing import NamedTuple
 
+from algorithms.parts.parallelize.settings import choose_sequence_parallel
 from algorithms.parts.pipeline.schedules import GPipe
-from algorithms.parts.split_models.mesh import Shape
+from algorithms.parts.split_models.mesh import MeshSizes
 from harness.commands.plan.layouts import Layout
 from harness.commands.plan.model import Model, Rank
 from harness.commands.plan.weights import Count
@@ -109,5 +110,5 @@ class Memory:
         return min(passes / stages, layout.micro_batches)
 
     def _uses_sequence_parallel(self, tensor: int, context: int) -> bool:
-        shape = Shape(tensor, 1, 1, context)
-        return self._algorithm.uses_sequence_parallel(self._model.question.setup.problem, shape)
+        sizes = MeshSizes(tensor=tensor, context=context)
+        return choose_sequence_parallel(self._algorithm.sequence_parallel, self._model.question.setup.problem, sizes)

@@ -6,7 +6,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from algorithms.parallel_3d import Parallel3D
+from algorithms.parts.parallelize.settings import SplitSettings
 from hardware.simulated.machine import Simulated
 from hardware.simulated.prediction.replay.run import can_replay
 from harness.errors import UserError, require
@@ -142,7 +142,8 @@ def _check(setup: Setup) -> None:
     has_gpus = isinstance(hardware, Simulated) and hardware.memory is None and all(map(can_replay, hardware.devices))
     require(has_gpus, "hardware", "must be simulated GPUs, such as sim_dgx or sim_pcie_l40s", choices["hardware"])
     rule = "must be megatron, nanotron, torchtitan or parallel_3d, whose layouts include those of DDP and FSDP"
-    require(isinstance(setup.algorithm, Parallel3D), "algorithm", rule, choices["algorithm"])
+    has_mesh = isinstance(setup.algorithm, SplitSettings) and setup.algorithm.describe_split(1).mesh is not None
+    require(has_mesh, "algorithm", rule, choices["algorithm"])
     require(setup.problem.is_fake, "problem.fake", "must be true for a plan, which computes no values", "false")
     assert isinstance(hardware, Simulated)
     for device in hardware.devices:

@@ -9,7 +9,7 @@ from cases import only
 from composed import unchecked
 from own_models import GLOBAL_BATCH, LEARNING_RATE, assert_equal, by_twinclock, checked, job
 from predicting import executed as predicted
-from split_models import CHECKPOINTING, PLAN, SHARD, Split, made, mesh
+from split_models import CHECKPOINTING, PLAN, SHARD, Split, made, mesh, pipeline
 from torch import nn
 from torch.nn.functional import cross_entropy
 
@@ -93,6 +93,7 @@ LAYOUTS = {  # and the parts of a batch
     "ddp": (Split(("algorithm=ddp",), 2, 2), 2),
     "fsdp": (Split(("algorithm=fsdp", "algorithm.checkpointing=selective"), 2, 2), 2),
     "hsdp": (Split(("algorithm=fsdp", "algorithm.shard_size=2", CHECKPOINTING), 4, 4), 4),
+    "pipeline": (pipeline("one_f_one_b"), 4),
     "cached": (mesh(1, 1, 1, "algorithm.float8_cache=true"), 2),
     "stages": (mesh(2, 1, 2, SHARD, "algorithm.micro_batches=3"), 6),
     "zero bubble": (mesh(1, 1, 2, ZERO_BUBBLE, "algorithm.float8_cache=true"), 2),
@@ -103,11 +104,18 @@ CASES = [(recipe, layout) for recipe in RECIPES for layout in ("ddp", "cached")]
 CASES += [("tensorwise", layout) for layout in LAYOUTS if layout not in ("ddp", "cached")]
 
 
-@pytest.mark.parametrize(("recipe", "layout"), only([("tensorwise", "fsdp")], CASES))
+@pytest.mark.parametrize(("recipe", "layout"), only([("tensorwise", "fsdp"), ("tensorwise", "pipeline")], CASES))
 def test_float8_training_gives_the_weights_of_a_plain_loop_that_rounds(recipe, layout):
     split, parts = LAYOUTS[layout]
     found = split(by_twinclock, PROBLEM, f"algorithm.float8={recipe}")
     assert_equal(found, by_plain_loop(recipe, parts))
+
+
+@pytest.mark.ci
+def test_tensor_parallel_in_float8_gives_the_weights_of_a_plain_loop_that_rounds():
+    # Each shard consists of whole blocks of mxfp8, so that the scales are those of the unsplit layers.
+    found = Split(("algorithm=tensor_parallel",))(by_twinclock, PROBLEM, "algorithm.float8=mxfp8")
+    assert_equal(found, by_plain_loop("mxfp8", 1))
 
 
 @pytest.mark.parametrize("recipe", RECIPES)

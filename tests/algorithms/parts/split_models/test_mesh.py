@@ -4,7 +4,10 @@ import copy
 
 import pytest
 
-from algorithms.parts.split_models.mesh import AXES, Mesh, Shape
+from algorithms.parts.split_models.mesh import Mesh, MeshSizes
+from algorithms.parts.worker_mesh import WorkerMesh
+from harness.deprecated import mesh_shape
+from harness.deprecated.mesh_shape import AXES, Shape
 from harness.errors import UserError
 
 
@@ -25,25 +28,28 @@ def test_each_worker_is_in_one_group_per_axis(axis):
 
 
 def test_the_context_axis_lies_between_tensor_and_data_and_expert_ranks_are_adjacent():
-    shape = Mesh(data=None, tensor=2, pipeline=2, context=2, expert=8).shape(32)
-    assert shape == Shape(tensor=2, data=4, pipeline=2, context=2, expert=8)
-    assert [shape.along(axis, 19) for axis in ("context", "data")] == [[17, 19], [19, 23, 27, 31]]
-    assert shape.along("expert", 19) == list(range(16, 24))
+    shape = Mesh(data=None, tensor=2, pipeline=2, context=2, expert=8).infer_sizes(32)
+    assert shape == MeshSizes(tensor=2, data=4, pipeline=2, context=2, expert=8)
+    assert [WorkerMesh(shape.list_axes(), 19).ranks(axis) for axis in ("context", "data")] == [
+        [17, 19],
+        [19, 23, 27, 31],
+    ]
+    assert WorkerMesh(shape.list_axes(), 19).of_experts(8).ranks("expert") == list(range(16, 24))
     with pytest.raises(UserError, match=r"expert .*6 workers.*got 4.*algorithm.mesh.expert=3"):
-        Mesh(data=None, tensor=2, pipeline=2, expert=4).shape(12)
+        Mesh(data=None, tensor=2, pipeline=2, expert=4).infer_sizes(12)
 
 
 def test_a_mesh_shape_acts_as_a_3_tuple_and_keeps_its_context_and_expert_sizes():
-    assert Mesh(data=None, tensor=2, pipeline=2).shape(16) == (2, 4, 2)
+    assert mesh_shape.shape(Mesh(data=None, tensor=2, pipeline=2), 16) == (2, 4, 2)
     shape = Shape(2, 4, 2, context=2, expert=8)
     assert shape != Shape(2, 4, 2) and copy.deepcopy(shape) == shape
     assert shape._replace(data=8) == Shape(2, 8, 2, context=2, expert=8)
 
 
 def test_a_null_axis_is_inferred_from_the_number_of_workers():
-    assert Mesh(data=None, tensor=2, pipeline=2).shape(16) == Shape(tensor=2, data=4, pipeline=2)
-    assert Mesh(data=2, tensor=2, pipeline=2).shape(8) == Shape(2, 2, 2)
-    assert Mesh(data=2, tensor=2, pipeline=2).shape(1) == Shape(1, 1, 1)  # alone, for comparison
+    assert Mesh(data=None, tensor=2, pipeline=2).infer_sizes(16) == MeshSizes(tensor=2, data=4, pipeline=2)
+    assert Mesh(data=2, tensor=2, pipeline=2).infer_sizes(8) == MeshSizes(2, 2, 2)
+    assert Mesh(data=2, tensor=2, pipeline=2).infer_sizes(1) == MeshSizes(1, 1, 1)  # alone, for comparison
 
 
 @pytest.mark.parametrize(
@@ -57,5 +63,5 @@ def test_a_null_axis_is_inferred_from_the_number_of_workers():
 )
 def test_a_mesh_that_does_not_match_the_workers_is_refused(sizes, workers, words):
     with pytest.raises(UserError) as refusal:
-        Mesh(*sizes).shape(workers)
+        Mesh(*sizes).infer_sizes(workers)
     assert words in str(refusal.value)
