@@ -16,49 +16,86 @@ from typing import TYPE_CHECKING, Any
 from twinclock_imports.shared_names import claim
 
 if TYPE_CHECKING:  # for editors and type checkers
-    from algorithms.base import Algorithm, Axis, Preflight
+    from algorithms.base import Algorithm, Axis, KnownSettings, Preflight
     from algorithms.flat import flatten_
-    from algorithms.parts.compression.compressor import Compression
+    from algorithms.parts.compression.averaging import Averaging
+    from algorithms.parts.compression.compressor import Compression, LossyCompressor
+    from algorithms.parts.mixing.matrices import Mixing
+    from algorithms.parts.mixing.neighbours import Neighbours
     from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
     from algorithms.parts.optimizers.schedules import Schedule
+    from algorithms.parts.replica.data_parallel import DataParallel
     from algorithms.parts.replica.outer import OuterAlgorithm
     from algorithms.parts.replica.replica import Replica
+    from algorithms.parts.servers.algorithm import ServerAlgorithm
+    from algorithms.parts.servers.client import ServerConnection
+    from algorithms.parts.servers.correspondence import Correspondence
+    from algorithms.parts.servers.server import Server
+    from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
+    from algorithms.parts.shared_memory.shared_replica import SharedReplica
     from algorithms.parts.step.flat_model import FlatModel
     from algorithms.parts.step.gradient import GradientAlgorithm
+    from hardware.base import Hardware
     from hardware.launcher.common.steps import mark_step
     from harness.api.comparison import Comparison, compare
     from harness.api.result import Result, load
     from harness.api.running import run
     from harness.api.tuning import tune
+    from harness.compare.plots.lines import Line, lines
+    from harness.compare.plots.style import Axis as PlotAxis
+    from harness.core.contract.headers import announce
+    from harness.core.contract.repeats import equal_step
     from harness.core.worker import Worker
     from harness.errors import Diverged, TwinclockError, Unfit, UserError, WorkerFailed, require
+    from harness.kernels.base import Kernel
     from harness.problems.base import Problem
     from harness.problems.batch import Samples
     from harness.problems.layered import Layered
-    from harness.rules import Count, Natural, Positive
+    from harness.problems.mlp import DigitsMLP
+    from harness.records.tracker import Tracker
+    from harness.rules import Count, Fraction, Natural, NonNegative, Positive, optional
 
 _NAMES = {
-    "algorithms.base": ("Algorithm", "Axis", "Preflight"),
-    "algorithms.parts.compression.compressor": ("Compression",),
+    "algorithms.base": ("Algorithm", "Axis", "KnownSettings", "Preflight"),
+    "algorithms.flat": ("flatten_",),
+    "algorithms.parts.compression.averaging": ("Averaging",),
+    "algorithms.parts.compression.compressor": ("Compression", "LossyCompressor"),
+    "algorithms.parts.mixing.matrices": ("Mixing",),
+    "algorithms.parts.mixing.neighbours": ("Neighbours",),
     "algorithms.parts.optimizers.built_in": ("FlatOptimizer", "Optimizer"),
     "algorithms.parts.optimizers.schedules": ("Schedule",),
+    "algorithms.parts.replica.data_parallel": ("DataParallel",),
     "algorithms.parts.replica.outer": ("OuterAlgorithm",),
     "algorithms.parts.replica.replica": ("Replica",),
+    "algorithms.parts.servers.algorithm": ("ServerAlgorithm",),
+    "algorithms.parts.servers.client": ("ServerConnection",),
+    "algorithms.parts.servers.correspondence": ("Correspondence",),
+    "algorithms.parts.servers.server": ("Server",),
+    "algorithms.parts.shared_memory.shared_model": ("SharedModelAlgorithm",),
+    "algorithms.parts.shared_memory.shared_replica": ("SharedReplica",),
     "algorithms.parts.step.flat_model": ("FlatModel",),
     "algorithms.parts.step.gradient": ("GradientAlgorithm",),
-    "algorithms.flat": ("flatten_",),
+    "hardware.base": ("Hardware",),
     "hardware.launcher.common.steps": ("mark_step",),
     "harness.api.comparison": ("Comparison", "compare"),
     "harness.api.result": ("Result", "load"),
     "harness.api.running": ("run",),
     "harness.api.tuning": ("tune",),
-    "harness.errors": ("Diverged", "TwinclockError", "Unfit", "UserError", "WorkerFailed", "require"),
-    "harness.problems.base": ("Problem",),
-    "harness.problems.layered": ("Layered",),
-    "harness.rules": ("Count", "Natural", "Positive"),
-    "harness.problems.batch": ("Samples",),
+    "harness.compare.plots.lines": ("Line", "lines"),
+    "harness.compare.plots.style": ("PlotAxis",),
+    "harness.core.contract.headers": ("announce",),
+    "harness.core.contract.repeats": ("equal_step",),
     "harness.core.worker": ("Worker",),
+    "harness.errors": ("Diverged", "TwinclockError", "Unfit", "UserError", "WorkerFailed", "require"),
+    "harness.kernels.base": ("Kernel",),
+    "harness.problems.base": ("Problem",),
+    "harness.problems.batch": ("Samples",),
+    "harness.problems.layered": ("Layered",),
+    "harness.problems.mlp": ("DigitsMLP",),
+    "harness.records.tracker": ("Tracker",),
+    "harness.rules": ("Count", "Fraction", "Natural", "NonNegative", "Positive", "optional"),
 }
+_DEFINED_AS = {"PlotAxis": "Axis"}  # `Axis` here is an axis of the mesh of workers
 _MODULES = {name: module for module, names in _NAMES.items() for name in names}
 __all__ = sorted(_MODULES)
 
@@ -69,7 +106,7 @@ def __getattr__(name: str) -> Any:
     state = random.getstate()  # importing rich draws a number
     try:
         claim(_MODULES[name].partition(".")[0])
-        return getattr(import_module(_MODULES[name]), name)
+        return getattr(import_module(_MODULES[name]), _DEFINED_AS.get(name, name))
     finally:
         random.setstate(state)
 

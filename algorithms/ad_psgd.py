@@ -10,6 +10,9 @@ Edges between two active or two passive workers are left out of the graph. Odd r
 if that would disconnect the graph, the parity of the distance from rank 0 decides. Gradients are taken at the model as
 it was after the worker's last step. Passive workers that have finished training continue to answer until all active
 ones have finished too.
+
+With `algorithm/inner` a group of workers takes the place of worker i. Its leader holds all of w_i and exchanges it, so
+that all shards see averages and steps in the same order.
 """
 
 from dataclasses import dataclass
@@ -21,19 +24,17 @@ import torch.distributed as dist
 from typing_extensions import override
 
 from algorithms.base import Preflight
-from algorithms.parts.mixing.matrices import Mixing, require_symmetric
+from algorithms.parts.mixing.matrices import Mixing
 from algorithms.parts.mixing.pairs import preflight_of_pairs, sides
-from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Constant, Schedule
+from algorithms.parts.replica.outer import OuterAlgorithm
 from algorithms.parts.servers.correspondence import read
-from algorithms.parts.step.flat_model import FlatModel
-from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.core.contract.headers import announce
 from harness.core.worker import Worker
 from harness.environment.torch_private import unset_fake_temporarily
 from harness.problems.base import Problem
 from harness.rules import optional
-from harness.state.watched_parameters import Kind
 
 # message tags
 REQUEST = 1
@@ -41,56 +42,50 @@ ANSWER = 2
 
 
 @dataclass(frozen=True)
-class ADPSGD(GradientAlgorithm):
+class ADPSGD(OuterAlgorithm):
     """Each worker averages its model with one neighbour at a time, without waiting for others that compute.
 
     Args:
-        mixing: the graph of workers. A neighbour is drawn with a probability proportional to its edge's weight.
-        optimizer: updates the model of each worker.
+        mixing: the graph of replicas. A neighbour is drawn with a probability proportional to its edge's weight.
+        optimizer: updates the model of each replica.
         schedule: the learning rate schedule, which advances with the samples of all workers together.
     """
 
     synchronous: ClassVar[bool] = False
     decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
-    supports_fake_tensors: ClassVar[bool] = True
+    updates_a_copy: ClassVar[bool] = True
+    saves_replica_as: ClassVar[str] = "known"
 
     mixing: Mixing
     optimizer: Optimizer
     schedule: Schedule = optional(Constant(warmup_epochs=0.0, warmup_start=0.1))
 
-    @property
-    @override
-    def loses_writes_to(self) -> tuple[Kind, ...]:
-        return ("trainable",)
-
-    @override
-    def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        problem.traits.refuse_constraints("algorithm=ad_psgd")
-        require_symmetric(self.mixing, num_workers)
-        return preflight_of_pairs(self.mixing, num_workers)
-
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed))
-        known = model.weights
-        gradient = model.gradient
-        pair = Averager(worker, known.clone(), self.mixing)
-        flat_optimizer = FlatOptimizer(self.optimizer, pair.weights, gradient, self.learning_rate)
-        worker.state.track(weights=pair.weights, known=known, optimizer=flat_optimizer)
-        for batch in worker.batches(problem, self.batch_size):
+        replica = self.replica(worker, problem, steps=False)
+        known = replica.gather(replica.weights.read())  # w_i after the last step, at which the gradient is taken
+        pair = Averager(worker, known.clone(), self.mixing, self.leaders(worker.num_workers))
+        optimizer = replica.optimizer_of(pair.weights, is_whole=True)
+        worker.state.track(weights=pair.weights)
+        for batch in replica.batches():
             pair.ask(known)  # an active worker sends w_i to a neighbour, and computes meanwhile
-            model.backward(batch)
-            model.clip()
+            replica.backward(batch)
+            optimizer.prepare_update()
             pair.wait()
             with worker.asynchronous.turn():  # a passive worker answers no neighbour during its own update
                 pair.move(known)  # w_i <- (w_i + w_j) / 2
-                model.update(flat_optimizer, self.learning_rate * self.schedule.at(worker))  # w_i <- w_i - eta g
-                known.copy_(pair.weights)
-            model.zero_grad()
-            worker.observe(known, samples=len(batch))
-        worker.observe(known, samples=0, updates=0)  # a worker that got no batch has not reported its model yet
+                optimizer.update_vector()  # w_i <- w_i - eta g, which a split model keeps in its shards too
+                known.copy_(pair.weights)  # a single worker's model is this vector
+            optimizer.finish_update()
+            replica.observe(batch)
+        replica.observe_weights()  # a worker that got no batch has not reported its model yet
         pair.leave()
+
+    @override
+    def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
+        self.mixing.require_symmetric(self.num_replicas(num_workers))
+        return preflight_of_pairs(self.mixing, self.num_replicas(num_workers))
 
 
 class Averager:
@@ -99,25 +94,36 @@ class Averager:
     Args:
         weights: this worker's weights, shape (parameters,).
         mixing: a symmetric graph.
+        ranks: the worker at each node of the graph; None for all workers. Other workers exchange nothing.
 
     Attributes:
         weights: may be read and changed only in a `worker.asynchronous.turn`.
     """
 
-    def __init__(self, worker: Worker, weights: torch.Tensor, mixing: Mixing) -> None:
+    def __init__(self, worker: Worker, weights: torch.Tensor, mixing: Mixing, ranks: range | None = None) -> None:
         self.weights = weights
         self._worker = worker
-        (matrix,) = mixing.matrices(worker.num_workers)
-        side = sides(matrix)
-        others = [int(rank) for rank in np.flatnonzero(matrix[worker.rank]) if side[rank] != side[worker.rank]]
-        passive = side[worker.rank] == 0
-        self._asked, self._asking = ([], others) if passive else (others, [])
-        with unset_fake_temporarily():
-            self._chances = torch.from_numpy(matrix[worker.rank, others])
+        self._asked: list[int] = []
+        self._asking: list[int] = []
+        ranks = ranks or range(worker.num_workers)
+        if worker.rank in ranks:
+            self._find_neighbours(mixing, ranks)
         self._answer = torch.empty_like(weights)
         self._works: list[dist.Work | None] = []
         if self._asking:
-            worker.asynchronous.background(self._serve)
+            worker.asynchronous.background(self._answer_requests)
+
+    def _find_neighbours(self, mixing: Mixing, ranks: range) -> None:
+        (matrix,) = mixing.matrices(len(ranks))
+        side = sides(matrix)
+        own = ranks.index(self._worker.rank)
+        others = [int(node) for node in np.flatnonzero(matrix[own]) if side[node] != side[own]]
+        if side[own] == 0:
+            self._asking = [ranks[node] for node in others]
+        else:
+            self._asked = [ranks[node] for node in others]
+        with unset_fake_temporarily():
+            self._chances = torch.from_numpy(matrix[own, others])
 
     def ask(self, known: torch.Tensor) -> None:
         """Send the weights to a random neighbour and start receiving its weights, if this worker is active."""
@@ -145,7 +151,7 @@ class Averager:
         for peer in self._asked:
             dist.send(goodbye, peer, tag=REQUEST)
 
-    def _serve(self) -> None:
+    def _answer_requests(self) -> None:
         """Answer requests until all active neighbours have finished."""
         request = self.weights.new_empty(len(self.weights) + 1)
         present = set(self._asking)

@@ -18,10 +18,7 @@ from typing import ClassVar
 import torch.distributed as dist
 from typing_extensions import override
 
-from algorithms.parts.compression.compressor import Uncompressed
-from algorithms.parts.step.data_parallel import DataParallel
-from harness.core.worker import Worker
-from harness.problems.base import Problem
+from twinclock import DataParallel, Problem, Worker
 
 
 @dataclass(frozen=True)
@@ -33,19 +30,16 @@ class AllReduce(DataParallel):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        if type(self).averaged is not DataParallel.averaged:  # a subclass averages in its own way
-            return super().train(worker, problem)
-        model, flat_optimizer = self.model_and_optimizer(worker, problem)
-        compressed = self.compression.averaging(model.module, worker)
-        learning_rate = self.scaled_learning_rate(worker)
-        model.track(worker, flat_optimizer)
+        replica = self.replica(worker, problem)
+        compressed = replica.averaging(self.compression)
         worker.state.track(averaging=compressed)
-        for batch in worker.batches(problem, self.batch_size):
-            model.backward(batch)
-            if type(self.compression) is Uncompressed:
-                dist.all_reduce(model.gradient)
-                model.gradient /= worker.num_workers
+        for batch in replica.batches():
+            replica.backward(batch)
+            gradient, _ = replica.gradient()
+            if self.compression.is_off:
+                dist.all_reduce(gradient)
+                gradient /= replica.count
             else:
-                compressed.average_(model.gradient)
-            model.step(flat_optimizer, learning_rate * self.schedule.at(worker))
-            worker.observe(model.weights, samples=len(batch))
+                compressed.average_(gradient)
+            replica.step()
+            replica.observe(batch)

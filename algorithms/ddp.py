@@ -23,13 +23,14 @@ from algorithms.base import Preflight
 from algorithms.parts.compression.ddp_hooks import WHOLE_STEPS, check_hook, register_hook
 from algorithms.parts.compression.power_sgd import PowerSGD
 from algorithms.parts.float8.settings import Float8Settings
+from algorithms.parts.replica.data_parallel import DataParallel, DataParallelReplica
 from algorithms.parts.step.averages import WithLoss, passes_then_average, passes_through
-from algorithms.parts.step.data_parallel import DataParallel
 from algorithms.parts.step.flat_model import Average
 from algorithms.parts.step.gradient import Block
 from harness.core.worker import Worker
 from harness.environment import torch_private
 from harness.problems.base import Problem
+from harness.problems.batch import Samples
 from harness.rules import Count
 
 
@@ -61,17 +62,14 @@ class DDP(DataParallel, Float8Settings):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        model, flat_optimizer = self.model_and_optimizer(worker, problem)
-        parallel = self.average_of(model, worker, problem)
-        learning_rate = self.scaled_learning_rate(worker)
-        model.track(worker, flat_optimizer)
-        for batch in worker.batches(problem, self.batch_size):
-            model.backward_by(parallel, batch)  # DDP all-reduces each gradient bucket as it fills
-            model.step(flat_optimizer, learning_rate * self.schedule.at(worker))
-            worker.observe(model.weights, samples=len(batch))
+        replica = DDPReplica(self, worker, problem)
+        replica.track_model()
+        for batch in replica.batches():
+            replica.backward(batch)  # DDP all-reduces each gradient bucket as it fills
+            replica.step()
+            replica.observe(batch)
 
-    @override
-    def averaged(
+    def wrap_model(
         self,
         model: nn.Module,
         gradient: torch.Tensor,
@@ -79,6 +77,11 @@ class DDP(DataParallel, Float8Settings):
         problem: Problem,
         first_forward: Block = nullcontext,
     ) -> Average:
+        """Wrap a model in DDP, and return a function of a batch that leaves the workers' mean gradient in `gradient`.
+
+        Args:
+            first_forward: returns a context manager for the first forward pass of a batch, which measures activations.
+        """
         if self.float8:
             with worker.clock.paused():
                 from algorithms.parts.float8.layers import Float8Layers  # noqa: PLC0415 - it imports FSDP, slowly
@@ -93,9 +96,23 @@ class DDP(DataParallel, Float8Settings):
         hook_state = register_hook(parallel, self.compression, worker.seed)
         average = passes_through(parallel, gradient, self, worker, problem, first_forward)
         worker.state.track(**hook_state)
-        if (start := worker.program.attempt.start) is not None and start.updates > 1:
+        start = worker.program.attempt.start
+        if start is not None and start.updates > 1:
             _agree_on_buckets_again(parallel, worker)
         return average
+
+
+class DDPReplica(DataParallelReplica):
+    """A replica whose passes go through torch's wrapper, so that `backward` gives the workers' mean gradient."""
+
+    def __init__(self, algorithm: DDP, worker: Worker, problem: Problem) -> None:
+        super().__init__(algorithm, worker, problem, is_compressed=not algorithm.compression.is_exact)
+        model = self._model
+        self._run_passes = algorithm.wrap_model(model.module, model.gradient, worker, problem, model.first_forward)
+
+    @override
+    def backward(self, batch: Samples) -> None:
+        self._model.marked = self._run_passes(batch) or ()
 
 
 def _agree_on_buckets_again(parallel: DistributedDataParallel, worker: Worker) -> None:

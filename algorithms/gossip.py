@@ -8,8 +8,7 @@ whose messages are in flight while the gradient is computed, or, as in Koloskova
 
     g <- gradient at w_i;  w_i <- w_i - eta g;        w_i <- sum_j W[i, j] w_j       overlap=false
 
-which on the complete graph with uniform weights is all-reduce SGD. W must be doubly stochastic. With
-`algorithm/inner` a group of workers takes the place of worker i, and each of them averages its shard.
+which on the complete graph with uniform weights is all-reduce SGD. W must be doubly stochastic.
 
 `StochasticGradientPush` needs only the columns of W to sum to 1, as any directed graph allows (Assran et al., ICML
 2019, Algorithm 1): it averages a sum x_i and its weight p_i together, and takes gradients at their ratio z_i:
@@ -19,32 +18,32 @@ which on the complete graph with uniform weights is all-reduce SGD. W must be do
 with overlap=true moving the gradient's step behind the averaging, as above. Messages delayed by whole steps (their
 tau-overlap) are not supported. With compression the sums are averaged by compressed differences, and the weights by the
 same W_gamma = (1 - gamma) I + gamma W (Taheri, Mokhtari, Hassani and Pedarsani, ICML 2020, Algorithm 2, where gamma =
-1; `compression/gossip.py`); models themselves must not be compressed, as averages of compressed models do not converge.
+1; `choco.py` has the rule). Models themselves must not be compressed, as averages of compressed models do not converge.
+
+With `algorithm/inner` a group of workers takes the place of worker i, and each of them averages its shard.
 """
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import ClassVar
+from functools import partial
+from typing import Any, ClassVar
 
 import torch
 from typing_extensions import override
 
-from algorithms.base import Preflight
-from algorithms.parts.compression.compressor import Compression
-from algorithms.parts.compression.differences import of_differences
-from algorithms.parts.compression.gossip import CompressedAveraging
-from algorithms.parts.mixing.matrices import Exchange, Mixing, Row, preflight_of, require_doubly_stochastic
-from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
-from algorithms.parts.optimizers.schedules import Schedule
-from algorithms.parts.replica.outer import OuterAlgorithm
-from algorithms.parts.step.flat_model import FlatModel
-from algorithms.parts.step.gradient import GradientAlgorithm
-from harness.core.worker import Worker
-from harness.errors import require
-from harness.problems.base import Problem
-from harness.rules import Fraction
-from harness.state.stateful import Stateful
-from harness.state.watched_parameters import Kind
+from twinclock import (
+    Compression,
+    Fraction,
+    Mixing,
+    Neighbours,
+    Optimizer,
+    OuterAlgorithm,
+    Preflight,
+    Problem,
+    Schedule,
+    Worker,
+    require,
+)
 
 
 @dataclass(frozen=True)
@@ -71,42 +70,43 @@ class Gossip(OuterAlgorithm):
     def train(self, worker: Worker, problem: Problem) -> None:
         replica = self.replica(worker, problem)
         weights = replica.weights
-        rows = _Rows([row.between(replica.peer) for row in self.mixing.rows(replica.count, replica.index)])
-        worker.state.track(rows=rows)
+        neighbours = Neighbours(self.mixing, replica)
+        worker.state.track(rows=neighbours)
         for batch in replica.batches():
             if self.overlap:
-                exchange = Exchange(weights.read(), rows.next())
+                exchange = neighbours.begin_average(weights.read())  # send w_i, and receive the w_j
                 replica.backward(batch)
-                weights.write(exchange.finish())
+                weights.write(exchange.finish())  # w_i <- sum_j W[i, j] w_j
                 replica.step()
             else:
                 replica.train(batch)
-                weights.write(Exchange(weights.read(), rows.next()).finish())
+                exchange = neighbours.begin_average(weights.read())
+                weights.write(exchange.finish())
             replica.observe(batch)
 
     @override
     def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        require_doubly_stochastic(self.mixing, self.num_replicas(num_workers))
-        return preflight_of(self.mixing, self.num_replicas(num_workers))
+        self.mixing.require_doubly_stochastic(self.num_replicas(num_workers))
+        return self.mixing.preflight(self.num_replicas(num_workers))
 
 
 @dataclass(frozen=True)
-class StochasticGradientPush(GradientAlgorithm):
+class StochasticGradientPush(OuterAlgorithm):
     """Push-sum: each worker mixes a weighted model and its push-sum weight with its neighbours'.
 
     Args:
         overlap: True to average while the gradient is computed and step afterwards; False to step and then average.
         consensus_step: the step size gamma of compressed averaging; stronger compression needs a smaller one.
         compression: how messages are compressed, by a contraction; its error feedback is not used.
-        mixing: the graph of workers, which must be the same at every step if messages are compressed.
-        optimizer: updates the model of each worker.
+        mixing: the graph of replicas, which must be the same at every step if messages are compressed.
+        optimizer: updates the model of each replica.
         schedule: the learning rate schedule.
     """
 
     synchronous: ClassVar[bool] = True
     decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
-    supports_fake_tensors: ClassVar[bool] = True
+    updates_a_copy: ClassVar[bool] = True
 
     overlap: bool
     consensus_step: Fraction
@@ -115,65 +115,50 @@ class StochasticGradientPush(GradientAlgorithm):
     optimizer: Optimizer
     schedule: Schedule
 
-    @property
-    @override
-    def loses_writes_to(self) -> tuple[Kind, ...]:
-        return ("trainable",)
-
-    @override
-    def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        of_differences(self.compression, "stochastic_gradient_push")
-        problem.traits.refuse_constraints("algorithm=stochastic_gradient_push")
-        rule = "must be the same at every step where messages are compressed: set algorithm/mixing=exponential, or ring"
-        constant = self.compression.is_exact or self.mixing.period(num_workers) == 1
-        require(constant, "algorithm/mixing", rule, self.mixing)
-        unused = {"consensus_step": "algorithm/compression=none"} if self.compression.is_exact else {}
-        return replace(preflight_of(self.mixing, num_workers), unused=unused)
-
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed))
-        ratio = model.weights
-        gradient = model.gradient
+        replica = self.replica(worker, problem, steps=False)
+        ratio = replica.weights.read()  # z_i
         pushed = torch.cat([ratio, ratio.new_ones(1)])
-        total = pushed[:-1]
-        weight = pushed[-1]
-        flat_optimizer = FlatOptimizer(self.optimizer, total, gradient, self.learning_rate)
-        begin_mixing = self._mixer(pushed, worker)
-        worker.state.track(weights=ratio, pushed=pushed, optimizer=flat_optimizer)
-        for batch in worker.batches(problem, self.batch_size):
-            exchange = begin_mixing() if self.overlap else None
-            model.backward(batch)
-            if exchange is not None:
+        total = pushed[:-1]  # x_i
+        weight = pushed[-1]  # p_i
+        optimizer = replica.optimizer_of(total)
+        begin_average = self._prepare_averages(pushed, Neighbours(self.mixing, replica), worker)
+        worker.state.track(pushed=pushed)
+        for batch in replica.batches():
+            if self.overlap:
+                exchange = begin_average()
+                replica.backward(batch)
                 exchange.finish()
-            model.step(flat_optimizer, self.learning_rate * self.schedule.at(worker))
-            if exchange is None:
-                begin_mixing().finish()
+                optimizer.step()
+            else:
+                replica.backward(batch)
+                optimizer.step()
+                begin_average().finish()
             torch.div(total, weight, out=ratio)
-            worker.observe(ratio, samples=len(batch))
+            replica.weights.write(ratio)
+            replica.observe(batch)
 
-    def _mixer(self, pushed: torch.Tensor, worker: Worker) -> Callable[[], Exchange | CompressedAveraging]:
-        """Return a function that begins the sends and receives of the next step."""
-        rows = _Rows(self.mixing.rows(worker.num_workers, worker.rank))
+    def _prepare_averages(self, pushed: torch.Tensor, neighbours: Neighbours, worker: Worker) -> Callable[[], Any]:
+        """Return a function that begins the next average of (x_i, p_i)."""
         if self.compression.is_exact:
-            worker.state.track(rows=rows)
-            return lambda: Exchange(pushed, rows.next())
-        compressor = of_differences(self.compression, "stochastic_gradient_push")
-        gossip = rows.next(), compressor, self.consensus_step, worker.generator
-        averaging = CompressedAveraging(pushed[:-1], *gossip, whole=pushed[-1:])
+            worker.state.track(rows=neighbours)
+            return partial(neighbours.begin_average, pushed)
+        averaging = neighbours.average_by_differences(
+            pushed[:-1],
+            self.compression.require_contraction("stochastic_gradient_push"),
+            consensus_step=self.consensus_step,
+            generator=worker.generator,
+            uncompressed=pushed[-1:],
+        )
         worker.state.track(averaging=averaging)
         return averaging.begin
 
-
-class _Rows(Stateful):
-    """Provides a worker's row of the mixing matrix for each step."""
-
-    stateful = ("_step",)
-
-    def __init__(self, rows: list[Row]) -> None:
-        self._rows = rows
-        self._step = -1
-
-    def next(self) -> Row:
-        self._step += 1
-        return self._rows[self._step % len(self._rows)]
+    @override
+    def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
+        count = self.num_replicas(num_workers)
+        self.compression.require_contraction("stochastic_gradient_push")
+        rule = "must be the same at every step where messages are compressed: set algorithm/mixing=exponential, or ring"
+        require(self.compression.is_exact or self.mixing.period(count) == 1, "algorithm/mixing", rule, self.mixing)
+        unused = {"consensus_step": "algorithm/compression=none"} if self.compression.is_exact else {}
+        return replace(self.mixing.preflight(count), unused=unused)

@@ -31,16 +31,24 @@ import torch
 import torch.distributed as dist
 from typing_extensions import override
 
-from algorithms.base import Axis, Preflight
-from algorithms.parts.compression.compressor import Compression
-from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
-from algorithms.parts.optimizers.schedules import Schedule
-from algorithms.parts.replica.outer import OuterAlgorithm
-from algorithms.parts.replica.replica import Replica
-from harness.core.worker import Worker
-from harness.errors import require
-from harness.problems.base import Problem
-from harness.rules import Count, Natural, NonNegative, Positive, optional
+from twinclock import (
+    Axis,
+    Compression,
+    Count,
+    FlatOptimizer,
+    Natural,
+    NonNegative,
+    Optimizer,
+    OuterAlgorithm,
+    Positive,
+    Preflight,
+    Problem,
+    Replica,
+    Schedule,
+    Worker,
+    optional,
+    require,
+)
 
 
 @dataclass(frozen=True)
@@ -98,8 +106,8 @@ class LocalSGD(OuterAlgorithm):
     def train(self, worker: Worker, problem: Problem) -> None:
         replica = self.replica(worker, problem)
         weights = replica.weights
-        group = self._group(replica)
-        common = weights.read().clone()
+        group = self._join_group(replica)
+        common = weights.read().clone()  # x
         pseudogradient = torch.zeros_like(common)
         outer = FlatOptimizer(self.outer, common, pseudogradient, self.outer_learning_rate, weights.layout)
         averaging = replica.averaging(self.compression)
@@ -110,18 +118,20 @@ class LocalSGD(OuterAlgorithm):
             done["local_steps"] += 1
             if done["local_steps"] == self.steps(done["rounds"], worker.sampler.elapsed_epochs):
                 done["local_steps"] = 0
-                done["rounds"] += worker.sampler.elapsed_epochs >= self.all_reduce_epochs
+                if worker.sampler.elapsed_epochs >= self.all_reduce_epochs:
+                    done["rounds"] += 1
                 if group is None or done["rounds"] % self.group_rounds == 0:
                     torch.sub(common, weights.read(), out=pseudogradient)
                     averaging.average_(pseudogradient)  # an all-reduce, unless compression is on
                     outer.step()
                     weights.write(common)
                 else:
-                    dist.all_reduce(total := weights.read(), group=group)
+                    total = weights.read()
+                    dist.all_reduce(total, group=group)
                     weights.write(total.div_(group.size()))
             replica.observe(batch, common if self.evaluate == "outer" else None)
 
-    def _group(self, replica: Replica) -> dist.ProcessGroup | None:
+    def _join_group(self, replica: Replica) -> dist.ProcessGroup | None:
         """Return the process group of this shard's holders in the replica's group; None if `group_size` is 1."""
         if self.group_size == 1:
             return None
@@ -135,10 +145,10 @@ class LocalSGD(OuterAlgorithm):
             self._require_one_period()
         unused = {"group_rounds": "algorithm.group_size=1"} if self.group_size == 1 else {}
         period = self.period * (self.group_rounds if self.group_size > 1 else 1)
-        notes = self._notes(problem, num_workers, epochs) if num_workers > 1 else []
-        return Preflight(self._axes(self.num_replicas(num_workers)), notes=notes, unused=unused, period=period)
+        notes = self._list_warnings(problem, num_workers, epochs) if num_workers > 1 else []
+        return Preflight(self._describe_mesh(self.num_replicas(num_workers)), notes=notes, unused=unused, period=period)
 
-    def _notes(self, problem: Problem, num_workers: int, epochs: float) -> list[str]:
+    def _list_warnings(self, problem: Problem, num_workers: int, epochs: float) -> list[str]:
         """Return warnings about uneven groups, and about a budget that ends before the first average."""
         notes = []
         size = f"algorithm.group_size={self.group_size}"
@@ -146,8 +156,8 @@ class LocalSGD(OuterAlgorithm):
         members = f"{count} {'workers' if count == num_workers else 'replicas'}"
         if self.group_size >= count > 1:
             notes.append(f"{size} makes one group of all {members}")
-        elif count > 1 and (left := count % self.group_size):
-            notes.append(f"{size} does not divide {members}: the last group has {left}")
+        elif count > 1 and count % self.group_size:
+            notes.append(f"{size} does not divide {members}: the last group has {count % self.group_size}")
         rounds = self.group_rounds if 1 < self.group_size < count else 1
         first = rounds * self.period + self.growth * rounds * (rounds - 1) // 2
         steps = self.steps_of_replica(problem, num_workers, epochs)
@@ -167,7 +177,7 @@ class LocalSGD(OuterAlgorithm):
         rule = "must be 0 for a prediction, which is the mean over one period: predict them with algorithm.period=1"
         require(not self.all_reduce_epochs, "algorithm.all_reduce_epochs", rule, self.all_reduce_epochs)
 
-    def _axes(self, num_replicas: int) -> list[Axis]:
+    def _describe_mesh(self, num_replicas: int) -> list[Axis]:
         """Return the mesh of the replicas. They are symmetric unless the last group is smaller."""
         size = min(self.group_size, num_replicas)
         if num_replicas % size:

@@ -21,42 +21,21 @@ With `algorithm/inner` a group of workers takes the place of worker r. Its leade
 pushes and pulls, and scatters the weights.
 """
 
-from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import pairwise
 from typing import ClassVar, Literal
 
 from typing_extensions import override
 
-from algorithms.base import Preflight
-from algorithms.flat import flat_parameters
-from algorithms.parts.compression.compressor import Compression, messages
-from algorithms.parts.optimizers.built_in import Optimizer
-from algorithms.parts.optimizers.coupling import notes_of_coupling, takes_whole_model
-from algorithms.parts.optimizers.schedules import Constant, Schedule
-from algorithms.parts.replica.inner import SingleWorker
-from algorithms.parts.replica.outer import OuterAlgorithm
-from algorithms.parts.servers.client import Client, wait
-from algorithms.parts.servers.server import Server
-from algorithms.parts.step.gradient import clip_flat_
-from harness.core.worker import Worker
-from harness.errors import require
-from harness.problems.base import Problem
-from harness.problems.outline import whole_layout
-from harness.rules import Count, Natural, optional
-from harness.state.parameters import Slot, layout_of, layout_of_shard, whole_parameter_shards
-from harness.state.watched_parameters import Kind
+from twinclock import Compression, Natural, Optimizer, Preflight, Problem, Server, ServerAlgorithm, Worker, require
 
 Consistency = Literal["synchronous", "backup_workers", "asynchronous", "bounded_staleness"]
 
 
 @dataclass(frozen=True)
-class ParameterServer(OuterAlgorithm):
+class ParameterServer(ServerAlgorithm):
     """Workers push gradients to servers, each of which holds a shard of the model.
 
     Args:
-        num_servers: the number of servers, each with an equal shard of the weights. Shards consist of whole parameters
-            if the optimizer is not elementwise.
         consistency: when servers update the weights and answer workers.
         staleness: with bounded_staleness, the number of pushes s that a worker may be ahead of the slowest.
         backups: with backup_workers, the number of late pushes b that a round drops; less than the number of workers.
@@ -64,19 +43,16 @@ class ParameterServer(OuterAlgorithm):
             Gupta, Lian and Liu, IJCAI 2016, equation 6). Pushes in rounds are never stale.
         compression: how pushes are compressed.
         optimizer: updates the weights on the servers.
-        schedule: the learning rate schedule, which advances with the samples of the pushes that a server has received.
     """
 
     tracks_state: ClassVar[bool] = True
 
-    num_servers: Count
     consistency: Consistency
     staleness: Natural
     backups: Natural
     staleness_aware: bool
     compression: Compression
     optimizer: Optimizer
-    schedule: Schedule = optional(Constant(warmup_epochs=0.0, warmup_start=0.1))
 
     @property
     @override
@@ -88,28 +64,65 @@ class ParameterServer(OuterAlgorithm):
         """Whether servers take one step along the average of several pushes."""
         return self.consistency in ("synchronous", "backup_workers")
 
-    @property
     @override
-    def loses_writes_to(self) -> tuple[Kind, ...]:
-        return ("trainable",) if isinstance(self.inner, SingleWorker) else super().loses_writes_to
+    def train(self, worker: Worker, problem: Problem) -> None:
+        replica = self.replica(worker, problem, steps=False)
+        servers = self.connect(worker, replica)
+        for _ in worker.state.intervals():
+            for batch in replica.batches():
+                replica.backward(batch)
+                gradient, unused = replica.gradient()
+                if not self.by_rounds:
+                    self.clip_(gradient)
+                servers.send_gradient(gradient, unused)  # push
+                replica.zero_grad()
+                weights = servers.receive_weights()  # pull
+                replica.weights.write(replica.scatter(weights))
+                if replica.is_leader:
+                    samples = len(batch) if self.synchronous else replica.samples(batch)
+                    worker.observe(weights, samples, updates=int(self.synchronous))
+            servers.disconnect()
 
     @override
-    def servers(self) -> int:
-        return self.num_servers
+    def serve(self, worker: Worker, problem: Problem) -> None:
+        server = self.build_server(worker, problem)
+        if server is None:
+            return
+        for _ in worker.state.intervals():
+            if self.by_rounds:
+                self._serve_rounds(server, worker)
+            else:
+                self._serve_each_push(server)
+
+    def _serve_each_push(self, server: Server) -> None:
+        """Take a step along every push, and answer the workers that are not too far ahead."""
+        is_unbounded = self.consistency == "asynchronous"
+        for sender in server.receive_pushes():
+            if sender is not None:  # otherwise a worker has left, for which others may have waited
+                divisor = max(1, server.staleness(sender)) if self.staleness_aware else 1
+                server.apply_push(self.learning_rate / divisor)
+            server.answer([rank for rank in server.waiting if is_unbounded or server.lead(rank) <= self.staleness])
+
+    def _serve_rounds(self, server: Server, worker: Worker) -> None:
+        """Take a step along the mean of enough fresh pushes, and answer the workers whose weights are out of date."""
+        has_backups = self.consistency == "backup_workers"
+        enough = self.num_replicas(worker.num_workers) - (self.backups if has_backups else 0)
+        for sender in server.receive_pushes():
+            if sender is not None:
+                is_late = server.staleness(sender) > 0
+                if has_backups:
+                    worker.measure("async/dropped", int(is_late))
+                if not is_late:
+                    server.collect_push()
+            if server.num_collected >= min(enough, len(server.present)):
+                server.apply_mean(self.learning_rate)
+            server.answer([rank for rank in server.waiting if server.staleness(rank) > 0])
 
     @override
     def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        messages(self.compression, "parameter_server")
-        problem.traits.refuse_constraints("algorithm=parameter_server")
-        has_residual = self.consistency == "backup_workers" and self.compression.remembers
-        rule = "must be false with algorithm.consistency=backup_workers: feedback would be lost with late pushes"
-        require(not has_residual, "algorithm.compression.error_feedback", rule, has_residual)
-        if self.consistency == "backup_workers" and num_workers > 1:
-            count = self.num_replicas(num_workers)
-            rule = f"must be less than the {count} replicas"
-            rule = f"must be less than hardware.num_workers={count}" if count == num_workers else rule
-            require(self.backups < count, "algorithm.backups", rule, self.backups)
-        notes = self._check_shards(problem) if self.num_servers > 1 else []
+        notes = self.check_servers(problem)
+        if self.consistency == "backup_workers":
+            self._check_backups(num_workers)
         used = {"staleness": "bounded_staleness", "backups": "backup_workers"}
         unused = [name for name, policy in used.items() if self.consistency != policy]
         if self.by_rounds:
@@ -117,72 +130,13 @@ class ParameterServer(OuterAlgorithm):
         because = f"algorithm.consistency={self.consistency}"
         return Preflight(notes=notes, unused=dict.fromkeys(unused, because), period=1)
 
-    def _check_shards(self, problem: Problem) -> list[str]:
-        """Refuse settings that need a single server, and return a warning if some servers get no shard."""
-        clips_apart = self.consistency == "backup_workers" and self.max_grad_norm is not None
+    def _check_backups(self, num_workers: int) -> None:
+        """Refuse settings that cannot work if late pushes are dropped."""
+        rule = "must be false with algorithm.consistency=backup_workers: feedback would be lost with late pushes"
+        require(not self.compression.remembers, "algorithm.compression.error_feedback", rule, True)
+        if num_workers > 1:
+            count = self.num_replicas(num_workers)
+            limit = f"hardware.num_workers={count}" if count == num_workers else f"the {count} replicas"
+            require(self.backups < count, "algorithm.backups", f"must be less than {limit}", self.backups)
         rule = "must be 1 with backup_workers and algorithm.max_grad_norm, as servers would average different pushes"
-        require(not clips_apart, "algorithm.num_servers", rule, self.num_servers)
-        layout = whole_layout(problem)
-        size = sum(slot.shape.numel() for slot in layout)
-        rule = f"must be at most {size}, the number of parameters"
-        require(self.num_servers <= size, "algorithm.num_servers", rule, self.num_servers)
-        if notes := notes_of_coupling(self.optimizer, self.num_servers, "one server has the whole model"):
-            return notes
-        busy = len(self._shards(layout))
-        idle = f"algorithm.num_servers={self.num_servers}: the optimizer needs unsplit tensors, so {busy} are used"
-        return [idle] if busy < self.num_servers else []
-
-    @override
-    def train(self, worker: Worker, problem: Problem) -> None:
-        replica = self.replica(worker, problem, steps=False)
-        compressor = messages(self.compression, "parameter_server")
-        weights = replica.gather(replica.weights.read())
-        layout = replica.whole_layout
-        shards = self._shards_in_run(layout, worker)
-        servers = Client(worker, compressor, weights, layout, shards if replica.is_leader else [])
-        for _ in worker.state.intervals():
-            for batch in replica.batches():
-                replica.backward(batch)
-                gradient, unused = replica.gradient()
-                if not self.by_rounds:
-                    clip_flat_(gradient, self.max_grad_norm)
-                pulls = servers.pull()
-                pushes = servers.push(gradient, unused)
-                replica.zero_grad()
-                wait(pushes + pulls)
-                replica.weights.write(replica.scatter(weights))
-                if replica.is_leader:
-                    samples = len(batch) if self.synchronous else replica.samples(batch)
-                    worker.observe(weights, samples, updates=int(self.synchronous))
-            wait(servers.leave())
-
-    @override
-    def serve(self, worker: Worker, problem: Problem) -> None:
-        model = problem.build_model(worker.device, worker.seed)
-        number = worker.rank - worker.num_workers
-        shards = self._shards_in_run(layout_of(model), worker)
-        if number < len(shards):
-            weights = flat_parameters(model)[shards[number]].clone()
-            layout = layout_of_shard(layout_of(model), shards[number].start, shards[number].stop)
-            del model
-            push_epochs = self.step_samples(worker.num_workers) / problem.num_samples
-            server = Server(self, worker, weights, layout, len(shards), push_epochs)
-            worker.state.track(server=server)
-            for _ in worker.state.intervals():
-                server.run()
-
-    def _shards_in_run(self, layout: Sequence[Slot], worker: Worker) -> list[slice]:
-        """Return the result of `_shards`, or a single shard if the optimizer needs all parameters."""
-        is_whole = self.num_servers > 1 and takes_whole_model(self.optimizer, worker)
-        return [slice(0, layout[-1].stop)] if is_whole else self._shards(layout)
-
-    def _shards(self, layout: Sequence[Slot]) -> list[slice]:
-        """Return each server's slice of the flat weights, leaving out servers that get none."""
-        if self.optimizer.is_elementwise:
-            return self._parts(layout[-1].stop)
-        return [shard for shard in whole_parameter_shards(layout, self.num_servers) if shard.start < shard.stop]
-
-    def _parts(self, num_parameters: int) -> list[slice]:
-        """Return equal shards of the flat weights, one for each server."""
-        ends = [num_parameters * server // self.num_servers for server in range(self.num_servers + 1)]
-        return [slice(begin, end) for begin, end in pairwise(ends)]
+        require(self.num_servers == 1 or self.max_grad_norm is None, "algorithm.num_servers", rule, self.num_servers)

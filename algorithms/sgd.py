@@ -14,11 +14,11 @@ from typing_extensions import override
 
 from algorithms.base import Takes
 from algorithms.flat import flat_parameters
-from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.replica.flat import FlatReplica
 from algorithms.parts.shared_memory.kernel_loop import run_kernel
 from algorithms.parts.shared_memory.replicas import Alone
-from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.core.worker import Worker
 from harness.problems.base import Problem
@@ -52,20 +52,19 @@ class SGD(GradientAlgorithm):
     def train(self, worker: Worker, problem: Problem) -> None:
         if self.releases_gil(problem):
             return self._train_by_kernel(worker, problem)
-        model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed))
-        flat_optimizer = FlatOptimizer(self.optimizer, model.weights, model.gradient, self.learning_rate)
-        model.track(worker, flat_optimizer)
-        for batch in worker.batches(problem, self.batch_size or problem.num_samples):
-            model.backward(batch)
-            model.step(flat_optimizer, self.learning_rate * self.schedule.at(worker))
-            worker.observe(model.weights, samples=len(batch))
+        replica = FlatReplica(self, worker, problem)
+        replica.track_model()
+        for batch in replica.batches():
+            replica.backward(batch)
+            replica.step()
+            replica.observe(batch)
 
     def _train_by_kernel(self, worker: Worker, problem: Problem) -> None:
         """Run the SGD loop in a native kernel, for batches of one sample."""
         assert problem.kernel is not None
-        replica = Alone(worker, flat_parameters(problem.build_model(worker.device, worker.seed)))
-        worker.state.track(weights=replica.model)
-        run_kernel(problem.kernel, worker, replica, lambda: self.learning_rate * self.schedule.at(worker))
+        own = Alone(worker, flat_parameters(problem.build_model(worker.device, worker.seed)))
+        worker.state.track(weights=own.model)
+        run_kernel(problem.kernel, worker, own, lambda: self.learning_rate * self.schedule.at(worker))
 
     @override
     def warm_up(self, problem: Problem) -> None:

@@ -25,8 +25,7 @@ from typing_extensions import override
 
 from algorithms.base import Preflight
 from algorithms.parts.optimizers.coupling import takes_whole_model
-from algorithms.parts.step.data_parallel import ShardedOptimizerState
-from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.replica.data_parallel import DataParallelReplica, ShardedOptimizerState
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.state.parameters import trainable
@@ -61,22 +60,38 @@ class Zero1(ShardedOptimizerState):
     def train(self, worker: Worker, problem: Problem) -> None:
         if takes_whole_model(self.optimizer, worker):
             return self.train_unsharded(worker, problem)
-        model = FlatModel(self, problem, problem.build_model(worker.device, worker.seed), worker=worker)
-        parameters = trainable(model.module)
-        learning_rate = self.scaled_learning_rate(worker)
+        replica = _Zero1Replica(self, worker, problem)
+        replica.track_model()
+        for batch in replica.batches():
+            replica.backward(batch)
+            gradient, _ = replica.gradient()
+            dist.all_reduce(gradient)
+            gradient /= replica.count
+            replica.step()  # torch updates this worker's tensors, then broadcasts them all
+            replica.observe(batch)
 
-        def local_optimizer(groups: list[dict[str, Any]]) -> SimpleNamespace:
+
+class _Zero1Replica(DataParallelReplica):
+    """A replica whose steps torch's ZeroRedundancyOptimizer takes."""
+
+    def __init__(self, algorithm: Zero1, worker: Worker, problem: Problem) -> None:
+        super().__init__(algorithm, worker, problem)
+        parameters = trainable(self._model.module)
+        learning_rate = self.base_learning_rate
+
+        def bind_optimizer(groups: list[dict[str, Any]]) -> SimpleNamespace:
             """Return this worker's optimizer, in the minimal form that `ZeroRedundancyOptimizer` needs."""
             own = {parameter for group in groups for parameter in group["params"]}
-            bound = self.optimizer.bind({name: p for name, p in parameters.items() if p in own}, learning_rate)
+            bound = algorithm.optimizer.bind({name: p for name, p in parameters.items() if p in own}, learning_rate)
             return SimpleNamespace(param_groups=[{}], step=bound.step, bound=bound)
 
-        sharded: Any = ZeroRedundancyOptimizer([*parameters.values()], local_optimizer)  # type: ignore[arg-type]
-        model.track(worker, sharded.optim.bound)
-        for batch in worker.batches(problem, self.batch_size):
-            model.backward(batch)
-            dist.all_reduce(model.gradient)
-            model.gradient /= worker.num_workers
-            with model.stepping(sharded.optim.bound):  # torch updates this worker's tensors, then broadcasts them all
-                sharded.step(learning_rate=learning_rate * self.schedule.at(worker))
-            worker.observe(model.weights, samples=len(batch))
+        self._sharded: Any = ZeroRedundancyOptimizer([*parameters.values()], bind_optimizer)  # type: ignore[arg-type]
+
+    @override
+    def track_model(self) -> None:
+        self._model.track(self._worker, self._sharded.optim.bound)
+
+    @override
+    def step(self) -> None:
+        with self._model.stepping(self._sharded.optim.bound):
+            self._sharded.step(learning_rate=self._learning_rate())

@@ -86,6 +86,25 @@ def gossip(replicas, batches, matrix, overlap):
     return mean([each.weights for each in replicas])
 
 
+def ad_psgd(replicas, batches, turns):
+    """Return the mean of a passive and an active replica, given the first one's steps (0) and answers (1) in order."""
+    passive, active = replicas
+    left = [iter(each) for each in batches]
+    shared = passive.copy()
+    for is_answer in turns:
+        if is_answer:
+            active.backward(*next(left[1]))
+            shared = mean([shared, active.weights])
+            active.load(shared)
+            active.step()
+        else:
+            passive.backward(*next(left[0]))
+            passive.load(shared)
+            passive.step()
+            shared = passive.copy()
+    return mean([each.weights for each in replicas])
+
+
 def async_diloco(replicas, batches, arrivals, period, rate, size, momentum=0.9):
     """Return the server's weights, given each replica's batches and the order in which their messages arrive."""
     outer, left, buffer = replicas[0].copy(), [[*each] for each in batches], []

@@ -2,6 +2,7 @@
 # no compression: published methods for pairs need a bound on the distance between models; use algorithm=choco_sgd
 defaults:
   - mixing: ring
+  - inner: none
   - optimizer: sgd
   - schedule: constant
   - _self_

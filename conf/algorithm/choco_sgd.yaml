@@ -2,6 +2,7 @@
 defaults:
   - compression: top_k
   - mixing: ring
+  - inner: none
   - optimizer: sgd
   - schedule: constant
   - _self_

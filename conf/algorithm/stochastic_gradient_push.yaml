@@ -2,6 +2,7 @@
 defaults:
   - compression: none
   - mixing: one_peer_exponential
+  - inner: none
   - optimizer: sgd
   - schedule: constant
   - _self_

@@ -6,7 +6,7 @@ from torch import nn
 
 from algorithms.parts.optimizers.built_in import PlainSGD
 from algorithms.parts.optimizers.schedules import Constant
-from algorithms.parts.shared_memory.replicas import Replica
+from algorithms.parts.shared_memory.replicas import SharedModelCopy
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.sgd import SGD
@@ -18,7 +18,7 @@ def descend(
     worker: Worker,
     problem: Problem,
     model: nn.Module,
-    replica: Replica,
+    replica: SharedModelCopy,
     batch_size: int,
     step: Callable[[], float],
     settings: GradientAlgorithm | None = None,

@@ -30,9 +30,13 @@ from harness.data_files.stamps import UNKNOWN, file_stamp, joined, listing_stamp
 from harness.environment.hidden import scrubbed, unscrubbed
 from harness.records.mentions import existing, texts_in, texts_in_source
 from harness.records.record import Record
+from twinclock_imports import HOME
 
 FILE = "dependencies.json.gz"
-_PROJECT = tuple(f"{Path(__file__).parents[2] / name}/" for name in (*reads.OWN, "hydra_plugins", "twinclock_imports"))
+_PROJECT = (
+    *(f"{Path(__file__).parents[2] / name}/" for name in (*reads.OWN, "hydra_plugins", "twinclock_imports")),
+    os.path.join(HOME, "twinclock.py"),
+)
 _loaded_stamp = cache(file_stamp)  # cached, since a process keeps the code that it has loaded
 
 

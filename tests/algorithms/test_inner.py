@@ -110,6 +110,48 @@ def test_gossip_mixes_each_shard_with_the_same_shard_of_neighbouring_replicas(in
     assert_equal(trained(problem, inner, *chosen, replicas=3)[1], plain_outer.gossip(*plain(problem, 3), star, overlap))
 
 
+NEIGHBOURS = {  # on a star the weights of push-sum differ from 1; `half` rounds a shard as it does the whole model
+    "push": "algorithm=stochastic_gradient_push",
+    "overlapped_push": "algorithm=stochastic_gradient_push algorithm.overlap=true algorithm/compression=half",
+    "choco": "algorithm=choco_sgd algorithm/compression=half",
+}
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("name", "inner"),
+    only(
+        [("push", "pipeline"), ("overlapped_push", "tensor"), ("choco", "fsdp")],
+        [*product(NEIGHBOURS, ["fsdp", "tensor"]), *product(["push"], ["pipeline", "3d", "3d_sharded", "zero1"])],
+    ),
+)
+def test_replicas_push_and_compress_as_single_workers_with_their_whole_batches(name, inner):
+    problem = made(hard_chain, PLAN)
+    chosen = *NEIGHBOURS[name].split(), "algorithm/mixing=star"
+    assert_equal(*(trained(problem, each, *chosen, replicas=3)[1] for each in (inner, "none")))
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("inner", "hardware"),
+    only([("none", "sim_ethernet"), ("fsdp", "sim_ethernet")], [*product(INNER, ["sim_ethernet"]), ("fsdp", "cpu")]),
+)
+def test_replicas_average_in_pairs_as_a_plain_loop_does_in_the_same_order(inner, hardware):
+    problem = made(hard_chain, PLAN)
+    execution, found = trained(problem, inner, "algorithm=ad_psgd", "budget.epochs=2", f"hardware={hardware}")
+    leaders = execution.interleavings[:: INNER[inner][1]]
+    turns = leaders[0].turns
+    assert {*turns} == {0, 1} or hardware == "cpu"
+    assert_equal(found, plain_outer.ad_psgd(plain(problem)[0], list_claimed_batches(problem, leaders), turns))
+    last = averaged(execution.observations, len(execution.workers))[0][-1]
+    assert (last.samples, last.updates) == (120, 20)
+
+
+def list_claimed_batches(problem, leaders):
+    rows = [[slice(start % 60, start % 60 + GLOBAL_BATCH // 2) for start in each.claims] for each in leaders]
+    return [[[column[each] for column in problem.data] for each in own] for own in rows]
+
+
 @pytest.mark.slow
 def test_groups_of_replicas_average_as_groups_of_workers_do():
     problem = made(hard_chain, PLAN)
@@ -150,8 +192,7 @@ def test_asynchronous_replicas_match_a_reference_applied_in_message_order(name, 
     chosen = f"algorithm={name}", "algorithm.period=2", "budget.epochs=2", f"hardware={hardware}", *slow
     execution, found = trained(problem, inner, *chosen)
     *workers, server = execution.interleavings
-    rows = [[slice(start % 60, start % 60 + GLOBAL_BATCH // 2) for start in each.claims] for each in workers[::size]]
-    batches = [[[column[each] for column in problem.data] for each in own] for own in rows]
+    batches = list_claimed_batches(problem, workers[::size])
     assert sum(map(len, batches)) == 20
     assert len(batches[0]) < len(batches[1]) or not slow
     given = plain(problem)[0], batches, [source // size for source in server.sources], 2

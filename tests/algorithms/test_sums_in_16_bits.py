@@ -8,7 +8,7 @@ import torch
 from own_models import Architecture, Own, executed, problem_of
 from torch import nn
 
-from algorithms.parts.servers.buffers import SentBuffers
+from algorithms.parts.replica.buffers import SentBuffers
 from harness.state.stateful import load_
 
 MANY = 300  # in bfloat16, a sum stops growing at 256 equal terms

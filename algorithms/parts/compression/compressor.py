@@ -80,6 +80,25 @@ class Compression(Component, ABC):
         """Whether a message depends on the messages before it."""
         return False
 
+    @property
+    def is_off(self) -> bool:
+        """Whether this is `algorithm/compression=none`. Any other compression must be called, even a lossless one."""
+        return type(self) is Uncompressed
+
+    def require_contraction(self, algorithm: str) -> "Compressor":
+        """Return this compression as a `Compressor`, for an algorithm that sends differences.
+
+        Args:
+            algorithm: the name of that algorithm, for messages.
+
+        Raises:
+            UserError: if the compression can only average over all workers, or if its errors would grow.
+        """
+        compressor = messages(self, algorithm)
+        rule = f"must be false in {algorithm}, whose errors would add up: set algorithm.compression.unbiased=false"
+        require(compressor.is_contraction, "algorithm.compression.unbiased", rule, True)
+        return compressor
+
 
 @dataclass(frozen=True)
 class Compressor(Compression):

@@ -13,8 +13,7 @@ from abc import ABC, abstractmethod
 import torch
 from typing_extensions import override
 
-from algorithms.parts.compression.compressor import Compression, Compressor, messages
-from harness.errors import require
+from algorithms.parts.compression.compressor import Compressor
 from harness.state.stateful import Stateful
 
 
@@ -99,15 +98,3 @@ class KnownWhole(Known):
 def known(compressor: Compressor, vector: torch.Tensor) -> Known:
     """Return the initial estimate of a vector, which is equal on the sender and its receivers."""
     return (KnownWhole if compressor.is_exact else KnownByDifferences)(compressor, vector)
-
-
-def of_differences(compression: Compression, algorithm: str) -> Compressor:
-    """Return the compression as a `Compressor`, for an algorithm that sends differences.
-
-    Raises:
-        UserError: if the compression can only average over all workers, or if its errors would grow.
-    """
-    compressor = messages(compression, algorithm)
-    rule = f"must be false in {algorithm}, whose errors would add up: set algorithm.compression.unbiased=false"
-    require(compressor.is_contraction, "algorithm.compression.unbiased", rule, True)
-    return compressor

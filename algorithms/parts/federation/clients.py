@@ -26,7 +26,7 @@ from algorithms.parts.federation.devices import Devices
 from algorithms.parts.federation.tasks import Task, do_tasks
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
-from algorithms.parts.servers.buffers import SentBuffers
+from algorithms.parts.replica.buffers import SentBuffers
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.core.contract.repeats import equal_step
@@ -79,6 +79,11 @@ class WithClients(GradientAlgorithm, ABC):
     @override
     def servers(self) -> int:
         return 1
+
+    @property
+    def wanted_workers(self) -> int | None:
+        """The number of workers that a simulated cluster should have so that no client queues; None for any number."""
+        return None
 
     @property
     def compressor(self) -> Compressor:
@@ -155,7 +160,7 @@ class ClientTrainer:
         self._worker = worker
         self._problem = problem
         self._clients = clients
-        self._model = FlatModel(algorithm, problem, problem.build_model(worker.device, worker.seed))
+        self._model = FlatModel(algorithm, problem, problem.build_model(worker.device, worker.seed), guard=False)
         self.weights = self._model.weights
         self.buffers = SentBuffers(self._model.module)
         self._noise = torch.Generator()

@@ -91,44 +91,41 @@ class Mixing(Component, ABC):
         matrix, *others = self.matrices(num_workers)
         return not others and np.allclose(matrix, matrix.T)
 
+    def preflight(self, num_workers: int) -> Preflight:
+        """Return a `Preflight` with the graph's spectral gap, warnings, edges and period."""
+        matrices = self.matrices(num_workers)
+        gap = spectral_gap(matrices)
+        edges = frozenset((i, j) for i, j in np.argwhere(sum(matrices)).tolist() if i != j)
+        metrics = {"mixing/spectral_gap": gap}
+        notes = self.notices(num_workers)
+        return Preflight(metrics=metrics, notes=notes, direct_pairs=edges, period=len(matrices))
+
+    def require_symmetric(self, num_workers: int) -> None:
+        """Refuse a matrix that is not symmetric, or that changes from step to step.
+
+        Raises:
+            UserError: if the matrix is unsuitable. The message names graphs that work.
+        """
+        if not self.is_symmetric(num_workers):
+            rule = f"must be symmetric and the same at every step, got {self}"
+            fix = "algorithm/mixing=ring|torus|random_regular|complete|star algorithm.mixing.weighting=metropolis"
+            raise UserError(f"algorithm/mixing {rule}: use {fix}", "algorithm/mixing")
+
+    def require_doubly_stochastic(self, num_workers: int) -> None:
+        """Refuse weights whose rows do not sum to 1.
+
+        Raises:
+            UserError: if W is not doubly stochastic. The message names settings that work.
+        """
+        rule = f"must be metropolis on this graph of {num_workers} workers, or use algorithm=stochastic_gradient_push"
+        require(self.is_doubly_stochastic(num_workers), "algorithm.mixing.weighting", rule, self.weighting)
+
 
 def spectral_gap(matrices: Sequence[np.ndarray]) -> float:
     """Return 1 - |lambda_2|, per step, of the product of a period's matrices; 1 for a single worker."""
     moduli = np.sort(np.abs(np.linalg.eigvals(reduce(lambda product, matrix: matrix @ product, matrices))))
     second = moduli[-2] if len(moduli) > 1 and moduli[-2] > ZERO else 0.0
     return float(1 - second ** (1 / len(matrices)))
-
-
-def preflight_of(mixing: Mixing, num_workers: int) -> Preflight:
-    """Return a `Preflight` with the graph's spectral gap, warnings, edges and period."""
-    matrices = mixing.matrices(num_workers)
-    gap = spectral_gap(matrices)
-    edges = frozenset((i, j) for i, j in np.argwhere(sum(matrices)).tolist() if i != j)
-    metrics = {"mixing/spectral_gap": gap}
-    notes = mixing.notices(num_workers)
-    return Preflight(metrics=metrics, notes=notes, direct_pairs=edges, period=len(matrices))
-
-
-def require_symmetric(mixing: Mixing, num_workers: int) -> None:
-    """Refuse a matrix that is not symmetric, or that changes from step to step.
-
-    Raises:
-        UserError: if the matrix is unsuitable. The message names graphs that work.
-    """
-    if not mixing.is_symmetric(num_workers):
-        rule = f"must be symmetric and the same at every step, got {mixing}"
-        fix = "algorithm/mixing=ring|torus|random_regular|complete|star algorithm.mixing.weighting=metropolis"
-        raise UserError(f"algorithm/mixing {rule}: use {fix}", "algorithm/mixing")
-
-
-def require_doubly_stochastic(mixing: Mixing, num_workers: int) -> None:
-    """Refuse weights whose rows do not sum to 1.
-
-    Raises:
-        UserError: if W is not doubly stochastic. The message names settings that work.
-    """
-    rule = f"must be metropolis on this graph of {num_workers} workers, or use algorithm=stochastic_gradient_push"
-    require(mixing.is_doubly_stochastic(num_workers), "algorithm.mixing.weighting", rule, mixing.weighting)
 
 
 class Exchange:

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from typing_extensions import override
 
 from algorithms.base import Axis, Preflight
-from algorithms.parts.replica.replica import Replica, SingleReplica
+from algorithms.parts.replica.flat import SingleReplica
+from algorithms.parts.replica.replica import Replica
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker

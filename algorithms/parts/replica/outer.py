@@ -26,22 +26,22 @@ Fields named `optimizer` and `schedule` configure the inner step. The default is
 from abc import ABC
 from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass, replace
+from inspect import isabstract
 from typing import ClassVar
 
 from torch import nn
 from typing_extensions import override
 
 from algorithms.base import Axis, KnownSettings, Preflight
+from algorithms.parts.replica.buffers import SentBuffers
 from algorithms.parts.replica.inner import Inner, SingleWorker
 from algorithms.parts.replica.replica import Replica
-from algorithms.parts.servers.buffers import SentBuffers
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.rules import optional, shared_settings
 from harness.state.watched_parameters import Kind
-from twinclock_imports.users_modules import is_ours
 
 
 @dataclass(frozen=True)
@@ -53,6 +53,8 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
     """
 
     supports_fake_tensors: ClassVar[bool] = True
+    # whether the optimizer updates a copy of the weights, so that a forward pass must not change parameters
+    updates_a_copy: ClassVar[bool] = False
 
     _: KW_ONLY
     inner: Inner = optional(SingleWorker())
@@ -73,13 +75,15 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
     @property
     @override
     def loses_writes_to(self) -> tuple[Kind, ...]:
-        return super().loses_writes_to if isinstance(self.inner, SingleWorker) else ("trainable", "frozen")
+        if not isinstance(self.inner, SingleWorker):
+            return "trainable", "frozen"
+        return ("trainable",) if self.updates_a_copy else super().loses_writes_to
 
     def replica(self, worker: Worker, problem: Problem, steps: bool = True) -> Replica:
         """Build this worker's part of its replica, and track its weights and optimizer for checkpoints.
 
         Args:
-            steps: False if servers update the weights, so that the replica needs no optimizer.
+            steps: False if `replica.step` is not called, since servers or `replica.optimizer_of` make the updates.
         """
         size = self.inner.size(worker.num_workers)
         axes = [Axis(worker.num_workers // size, name="replica"), *self.inner.axes(self, size)]
@@ -105,14 +109,15 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
         return -(-round(epochs * problem.num_samples) // of_all)
 
     def buffers_at_server(self, model: nn.Module, num_workers: int) -> SentBuffers:
-        """Return the server's side of `SentBuffers(replica.module)`. The leader of a pipeline sends no buffers."""
+        """Return the server's side of `replica.sent_buffers()`. The leader of a pipeline sends no buffers."""
         return SentBuffers(nn.Module() if self.inner.has_stages(self, self.inner.size(num_workers)) else model)
 
     def outer_preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         """Check the outer algorithm's own settings, and describe it as if each replica were one worker.
 
         The result's `axes` and `direct_pairs` refer to replicas, not workers. `Axis(replicas, alike=True)` lets a
-        prediction simulate one replica for all, if they communicate only by collectives.
+        prediction simulate one replica for all, if they communicate only by collectives. A subclass of a complete
+        algorithm may exchange at other steps, so it gets `axes` and `period` only if it overrides this method.
         """
         return Preflight()
 
@@ -120,9 +125,11 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         size = self.inner.size(num_workers)
         outer = self.outer_preflight(problem, num_workers, epochs)
+        if self.updates_a_copy:
+            problem.traits.refuse_constraints("this algorithm")
         inner = self.inner.preflight(self, problem, size, epochs)
-        if is_ours(type(self).outer_preflight.__module__) and not is_ours(type(self).__module__):
-            outer = replace(outer, axes=(), period=None)  # a user's subclass may exchange at other steps
+        if self._inherits_preflight():
+            outer = replace(outer, axes=(), period=None)
         across = [replace(axis, name="replica") for axis in outer.axes or [Axis(num_workers // size)]]
         inside = [replace(axis, alike=axis.alike and not self.servers()) for axis in inner.axes]
         return replace(
@@ -134,6 +141,13 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
             float8=inner.float8,
             direct_pairs=_pairs_of_workers(outer, inner, size, self.leaders(num_workers)),
         )
+
+    def _inherits_preflight(self) -> bool:
+        """Return whether `outer_preflight` describes another complete algorithm, from which this one derives."""
+        complete = [
+            base for base in type(self).__mro__[1:] if issubclass(base, OuterAlgorithm) and not isabstract(base)
+        ]
+        return any(base.outer_preflight is type(self).outer_preflight for base in complete)
 
     def _notes_of_size(self, size: int, num_workers: int) -> list[str]:
         if size < num_workers or size == 1 or self.servers():

@@ -2,7 +2,6 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator
-from functools import cached_property
 
 import torch
 import torch.distributed as dist
@@ -11,10 +10,8 @@ from typing_extensions import override
 
 from algorithms.parts.compression.averaging import Averaging
 from algorithms.parts.compression.compressor import Compression
-from algorithms.parts.optimizers.built_in import FlatOptimizer, PlainSGD
-from algorithms.parts.replica.weights import Piece, Weights
-from algorithms.parts.split_models.local_parameters import local_parameters
-from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.replica.buffers import SentBuffers
+from algorithms.parts.replica.weights import Weights
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.contract.inner_work import inner_work
@@ -40,6 +37,7 @@ class Replica(ABC):
         weights: this worker's shard of the weights. A replica of one worker has all weights here.
         module: the model, which gives access to its buffers.
         whole_layout: where each parameter lies in the vector of the unsplit model.
+        base_learning_rate: the learning rate that the schedule scales.
     """
 
     weights: Weights
@@ -52,6 +50,7 @@ class Replica(ABC):
         self._worker = worker
         self._problem = problem
         self._schedule = algorithm.known_settings.schedule
+        self.base_learning_rate = algorithm.learning_rate
         self.mesh = mesh
         self.index = mesh.index("replica")
         self.count = mesh.size("replica")
@@ -60,7 +59,7 @@ class Replica(ABC):
 
     def batches(self) -> Iterator[Samples]:
         """Yield this worker's batches until the budget is spent. All workers of a replica get equally many."""
-        return self._worker.batches(self._problem, self._algorithm.batch_size)
+        return self._worker.batches(self._problem, self._algorithm.batch_size or self._problem.num_samples)
 
     @inner_work
     def train(self, batch: Samples) -> None:
@@ -79,6 +78,8 @@ class Replica(ABC):
     def gradient(self) -> tuple[torch.Tensor, Collection[str]]:
         """Return the mean gradient of the whole model to the leader, in place of `step`. Call `zero_grad` afterwards.
 
+        Without `algorithm/inner` this is always the same vector, which may also be changed in place before `step`.
+
         Returns:
             the gradient, in `whole_layout`; and the names of the parameters that no sample has used.
         """
@@ -87,7 +88,6 @@ class Replica(ABC):
     def zero_grad(self) -> None:
         """Clear the gradient."""
 
-    @abstractmethod
     def observe(self, batch: Samples, weights: Vector | None = None) -> None:
         """Report a step, as `worker.observe` does. The mean of all replicas is evaluated.
 
@@ -95,11 +95,35 @@ class Replica(ABC):
             weights: a vector shaped like `weights.read()` to evaluate instead of the replica's weights, such as the
                 outer weights.
         """
+        if self.size == 1 or self._algorithm.synchronous:
+            self._report(weights, samples=len(batch), updates=1)
+        elif self.is_leader:  # the counts of asynchronous workers add up, so one of them counts for the replica
+            self._report(weights, samples=self.samples(batch), updates=1)
+        else:
+            self._report(weights, samples=0, updates=0)
+
+    def observe_weights(self) -> None:
+        """Report the weights without counting a step."""
+        self._report(None, samples=0, updates=0)
+
+    def optimizer_of(self, vector: torch.Tensor, is_whole: bool = False) -> "VectorOptimizer":
+        """Return an optimizer that updates another vector along the replica's gradient, in place of `step`.
+
+        Call it once, on a replica that was built with `steps=False`. Checkpoints save the optimizer, not the vector.
+
+        Args:
+            vector: a vector like `weights.read()` or, with `is_whole`, like the result of `gather`.
+        """
+        return _ThroughModel(self, vector, is_whole)
+
+    def sent_buffers(self) -> SentBuffers:
+        """Return an object that appends the model's buffers to messages for a server."""
+        return SentBuffers(self._peek_at_module())
 
     def averaging(self, compression: Compression) -> Averaging:
         """Return an object that averages vectors like `weights.read()` over the replicas, in compressed messages."""
         if self.size == 1:  # a user's compression may look at the model's names and dtypes
-            return compression.averaging(self.module, self._worker)
+            return compression.averaging(self._peek_at_module(), self._worker)
         return compression.averaging_of(self.weights.shapes, self._worker, self.group)
 
     def gather(self, vector: torch.Tensor) -> torch.Tensor:
@@ -120,47 +144,56 @@ class Replica(ABC):
 
     def _learning_rate(self) -> float:
         factor = 1.0 if self._schedule is None else self._schedule.at(self._worker)
-        return self._algorithm.learning_rate * factor
+        return self.base_learning_rate * factor
+
+    def _report(self, weights: Vector | None, samples: int, updates: int) -> None:
+        """Call `worker.observe` with these weights, or with the replica's own."""
+        self._worker.observe(self.weights.read() if weights is None else weights, samples, updates)
+
+    def _peek_at_module(self) -> nn.Module:
+        """Return the model, for code that leaves its trainable parameters and their gradients alone."""
+        return self.module
 
 
-class SingleReplica(Replica):
-    """A replica that one worker holds, with its parameters in one flat vector."""
+class VectorOptimizer(ABC):
+    """Updates a vector along a replica's gradient. An update may overwrite the replica's weights with its result."""
 
-    def __init__(
-        self, algorithm: GradientAlgorithm, mesh: WorkerMesh, worker: Worker, problem: Problem, steps: bool
-    ) -> None:
-        super().__init__(algorithm, mesh, worker, problem)
-        model = self._model = FlatModel(algorithm, problem, problem.build_model(worker.device, worker.seed), mesh=mesh)
-        self.module = model.module
-        self.whole_layout = [*model.layout]
-        with worker.clock.paused():
-            pieces = [Piece(each, each.tensor.detach()) for each in local_parameters(model.module)]
-            self.weights = Weights(pieces, model.weights.new_empty(0), flat=model.weights)
-        worker.state.track(weights=model.weights)
-        if steps:
-            worker.state.track(optimizer=self._optimizer)
-
-    @cached_property
-    def _optimizer(self) -> FlatOptimizer:
-        optimizer = self._algorithm.known_settings.optimizer or PlainSGD(0.0)
-        return FlatOptimizer(optimizer, self._model.weights, self._model.gradient, self._algorithm.learning_rate)
-
-    @override
-    def backward(self, batch: Samples) -> None:
-        self._model.backward(batch)
-
-    @override
     def step(self) -> None:
-        self._model.step(self._optimizer, self._learning_rate())
+        """Clip the gradient, update the vector at the scheduled rate, and zero the gradient."""
+        self.prepare_update()
+        self.update_vector()
+        self.finish_update()
+
+    def prepare_update(self) -> None:  # noqa: B027 - there may be nothing to do
+        """Do the first part of `step`, which does not touch the vector."""
+
+    @abstractmethod
+    def update_vector(self) -> None:
+        """Do the part of `step` that reads and writes the vector."""
+
+    def finish_update(self) -> None:  # noqa: B027
+        """Do the last part of `step`, which does not touch the vector."""
+
+
+class _ThroughModel(VectorOptimizer):
+    """Loads the vector into the model for each step, since the optimizer of a split model is bound to its shards."""
+
+    def __init__(self, replica: Replica, vector: torch.Tensor, is_whole: bool) -> None:
+        self._replica = replica
+        self._vector = vector
+        self._is_whole = is_whole
 
     @override
-    def gradient(self) -> tuple[torch.Tensor, Collection[str]]:
-        return self._model.gradient, self._model.unused.names()
+    def update_vector(self) -> None:
+        replica = self._replica
+        replica.weights.write(self._scatter_vector() if self._is_whole else self._vector)
+        replica.step()
+        shard = replica.weights.read()
+        self._vector.copy_(replica.gather(shard) if self._is_whole else shard)
 
-    @override
-    def zero_grad(self) -> None:
-        self._model.zero_grad()
-
-    @override
-    def observe(self, batch: Samples, weights: Vector | None = None) -> None:
-        self._worker.observe(self._model.weights if weights is None else weights, len(batch))
+    def _scatter_vector(self) -> torch.Tensor:
+        shard = self._replica.scatter(self._vector)
+        if shard.dtype != self._vector.dtype:  # master weights keep the digits that `gather` has rounded off
+            master = self._replica.weights.read()
+            shard += master - master.to(self._vector.dtype)
+        return shard

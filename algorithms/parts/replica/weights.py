@@ -99,6 +99,11 @@ class Weights:
         """Return the weights, shape (elements,). The result may be the model's own vector: clone it to keep it."""
         return self.join([piece.held for piece in self.pieces]) if self._flat is None else self._flat
 
+    def read_into(self, vector: torch.Tensor) -> None:
+        """Bring an earlier result of `read` up to date."""
+        if vector is not self._flat:
+            vector.copy_(self.read())
+
     @inner_work
     def write(self, vector: torch.Tensor) -> None:
         """Write weights into the model. All workers of the replica call this, also after editing `read()` in place."""

@@ -2,22 +2,20 @@
 
 from collections.abc import Iterator
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Any, Protocol, cast
 
 import numpy as np
 import torch
 
-from algorithms.parts.optimizers.built_in import FlatOptimizer
-from algorithms.parts.servers.buffers import SentBuffers
+from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
+from algorithms.parts.replica.buffers import SentBuffers
 from algorithms.parts.step.flat_model import FlatModel
+from algorithms.parts.step.gradient import GradientAlgorithm
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.inspection.losses.whole_set import whole_loss
 from harness.problems.base import Problem
 from harness.state.random_streams import RandomStream
-
-if TYPE_CHECKING:
-    from algorithms.hyperparameter_search import HyperparameterSearch
 
 VALIDATED_AT_ONCE = 4096  # the batch size of validation
 # salts that separate these random streams from others of the same seed
@@ -25,14 +23,29 @@ _ORDER = 2_750_159
 _HELD_OUT = 6_291_469
 
 
+class Search(Protocol):
+    """What a trainer needs of its algorithm, beyond the settings of a `GradientAlgorithm`."""
+
+    @property
+    def validation_fraction(self) -> float:
+        """The fraction of the training set that is held out."""
+
+    def settings(self, seed: int, trial: int, /) -> dict[str, Any]:
+        """Return the searched settings of a trial."""
+
+    def of(self, settings: dict[str, Any], /) -> tuple[Optimizer, float, int]:
+        """Return the optimizer, the learning rate and the batch size of a trial with these settings."""
+
+
 class Trainer:
     """Trains and validates trials on one worker, which has one model for all of them."""
 
-    def __init__(self, search: "HyperparameterSearch", worker: Worker, problem: Problem) -> None:
+    def __init__(self, search: Search, worker: Worker, problem: Problem) -> None:
         self._search = search
         self._worker = worker
         self._problem = problem
-        self._model = FlatModel(search, problem, problem.build_model(worker.device, worker.seed))
+        module = problem.build_model(worker.device, worker.seed)
+        self._model = FlatModel(cast(GradientAlgorithm, search), problem, module, guard=False)
         self.weights = self._model.weights
         self._buffers = SentBuffers(self._model.module)
         self._initial = self.state().clone()

@@ -15,8 +15,8 @@ from harness.state.parameters import Slot, layout_of_shard
 Works = list[dist.Work | None]
 
 
-class Client:
-    """Starts one worker's pushes and pulls. A push also tells the servers which parameters got no gradient.
+class ServerConnection:
+    """One worker's messages to and from all servers. A push also tells the servers which parameters got no gradient.
 
     Args:
         weights: the vector into which the servers' answers are written.
@@ -38,10 +38,26 @@ class Client:
         self._senders = {server: compressor.sender(worker.generator) for server in self._shards}
         self._headers = {code: weights.new_full((1,), code) for code in (LEAVES, GOES_ON, LISTS_UNUSED)}
         self._sent: dict[str, list[str]] = {}  # after the first push, "unused" has the last list of unused parameters
-        # the last gradient, and its view for each server
-        self._gradient = weights
-        self._parts = self._weights
+        self._whole = weights
+        self._gradient = weights  # the last gradient
+        self._parts = self._weights  # its view for each server
+        self._in_flight: Works = []
         worker.state.track(sent=self._sent, **{f"sender{server}": each for server, each in self._senders.items()})
+
+    def send_gradient(self, gradient: torch.Tensor, unused: Collection[str] = ()) -> None:
+        """Begin to push a copy of what `Replica.gradient` has returned. Call `receive_weights` before the next pass."""
+        pulls = self.pull()
+        self._in_flight = self.push(gradient, unused) + pulls
+
+    def receive_weights(self) -> torch.Tensor:
+        """Wait until all servers have answered the last push, and return their weights, for `Replica.scatter`."""
+        wait(self._in_flight)
+        self._in_flight = []
+        return self._whole
+
+    def disconnect(self) -> None:
+        """Tell the servers that this worker pushes no more in this interval of `worker.state.intervals()`."""
+        wait(self.leave())
 
     def pull(self) -> Works:
         """Start receiving each server's shard. Call this before `push`: gloo sends only once a receive is posted."""
@@ -54,27 +70,30 @@ class Client:
             self._parts = {server: gradient[each] for server, each in self._shards.items()}
         listed = self._sent.get("unused", [])
         is_delayed = bool(self._sent) and not self._compressor.is_exact  # compression delays parts of earlier gradients
-        self._sent["unused"] = unused = [name for name in unused if name in listed or not is_delayed]
+        unused = [name for name in unused if name in listed or not is_delayed]
+        self._sent["unused"] = unused
         code = GOES_ON if unused == listed else LISTS_UNUSED
-        works = [self._send(code, self._senders[server].encode(part), server) for server, part in self._parts.items()]
-        return works if unused == listed else works + self._list(unused)
+        works = [
+            self._send_push(code, self._senders[server].encode(part), server) for server, part in self._parts.items()
+        ]
+        return works if unused == listed else works + self._send_unused(unused)
 
     def leave(self) -> Works:
         """Start the final push, which tells the servers that this worker is done. It has the size of any other push.
 
         This push bypasses the `Sender`s, so that error feedback is unchanged.
         """
-        return [self._send(LEAVES, self._filler(part), server) for server, part in self._weights.items()]
+        return [self._send_push(LEAVES, self._make_filler(part), server) for server, part in self._weights.items()]
 
-    def _send(self, code: int, payload: torch.Tensor, server: int) -> dist.Work | None:
+    def _send_push(self, code: int, payload: torch.Tensor, server: int) -> dist.Work | None:
         return dist.isend(announce(joined(self._headers[code], payload), code), server)
 
-    def _filler(self, part: torch.Tensor) -> torch.Tensor:
+    def _make_filler(self, part: torch.Tensor) -> torch.Tensor:
         return (
             part if self._compressor.is_exact else part.new_zeros(self._compressor.num_bytes(part), dtype=torch.uint8)
         )
 
-    def _list(self, unused: Collection[str]) -> Works:
+    def _send_unused(self, unused: Collection[str]) -> Works:
         """Start sending each server one flag per parameter of its shard, which is set if the parameter was unused."""
         works = []
         for server, shard in self._shards.items():

@@ -57,7 +57,8 @@ class Correspondence:
         if self._last_inbox is not None:
             self._spare.append(self._last_inbox)
         message, wait = self._coming.popleft()
-        self._last_inbox, source = message, wait()
+        source = wait()
+        self._last_inbox = message
         self._arrived += self._sent.pop(source, [])
         return source, message
 

@@ -1,15 +1,15 @@
-"""A parameter server, which applies pushes and answers them as its policy says (`parameter_server.py`)."""
+"""A parameter server's weights and messages. Its algorithm decides when to update, and whom to answer."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import cached_property
 from itertools import compress
 from typing import TYPE_CHECKING
 
 import torch
 import torch.distributed as dist
 
-from algorithms.parts.compression.compressor import messages
 from algorithms.parts.optimizers.built_in import FlatOptimizer
 from algorithms.parts.servers.correspondence import Correspondence
 from algorithms.parts.step.gradient import clip_, squared_norm
@@ -19,7 +19,7 @@ from harness.state.parameters import Slot
 from harness.state.stateful import Stateful
 
 if TYPE_CHECKING:
-    from algorithms.parameter_server import ParameterServer
+    from algorithms.parts.servers.algorithm import ServerAlgorithm
 
 # The header values of a push; LISTS_UNUSED announces a new list of unused parameters.
 LEAVES = 0
@@ -37,13 +37,18 @@ class Server(Stateful):
         layout: where each parameter lies in `weights`.
         num_shards: the number of servers that have a shard.
         push_epochs: the fraction of an epoch that one push covers, for the learning rate schedule.
+
+    Attributes:
+        present: the ranks that have not disconnected.
+        waiting: the ranks that wait for an answer, in the order of their pushes.
+        num_collected: the number of pushes that `collect_push` has added up since the last step.
     """
 
     stateful = ("_weights", "_flat_optimizer", "_unused_by", "_version", "_pulled", "_pushes")
 
     def __init__(
         self,
-        algorithm: ParameterServer,
+        algorithm: ServerAlgorithm,
         worker: Worker,
         weights: torch.Tensor,
         layout: Sequence[Slot] | None = None,
@@ -53,14 +58,13 @@ class Server(Stateful):
         self._algorithm = algorithm
         self._worker = worker
         self._weights = weights
-        # the workers that push
-        self._ranks = algorithm.leaders(worker.num_workers)
+        self._ranks = algorithm.leaders(worker.num_workers)  # the workers that push
         self._push_epochs = push_epochs
-        self._compressor = messages(algorithm.compression, "parameter_server")
+        self._compressor = algorithm.find_compressor()
         self._gradient = torch.zeros_like(weights)
-        self._sum = widened(self._gradient) if algorithm.by_rounds else self._gradient
+        self._has_old_gradient = False
         self._flat_optimizer = FlatOptimizer(
-            algorithm.optimizer, weights, self._gradient, algorithm.learning_rate, layout
+            algorithm.find_optimizer(), weights, self._gradient, algorithm.learning_rate, layout
         )
         self._names = [slot.name for slot in layout or ()]
         self._servers = range(worker.num_workers, worker.num_workers + num_shards)
@@ -69,45 +73,112 @@ class Server(Stateful):
         self._unused = set[str]()  # the parameters that the next step skips, since none of its pushes has used them
         size = weights.element_size() + self._compressor.num_bytes(weights)
         self._workers = Correspondence(worker, weights.new_empty(size, dtype=torch.uint8))
-        # Cached views of each receive buffer; see `_read`.
+        # Cached views of each receive buffer; see `_split_push`.
         self._parts: dict[torch.Tensor, tuple[torch.Tensor, torch.Tensor]] = {}
-        self._present = set(self._ranks)
+        self.present = set(self._ranks)
         self._version = 0  # the number of updates so far
-        self._pulled = dict.fromkeys(self._present, 0)  # version of the weights that each worker has
-        self._pushes = dict.fromkeys(self._present, 0)
-        self._waiting: dict[int, None] = {}  # workers that wait for an answer, in order of arrival
-        self._round = 0  # the number of pushes collected in this round
+        self._pulled = dict.fromkeys(self.present, 0)  # version of the weights that each worker has
+        self._pushes = dict.fromkeys(self.present, 0)
+        self._fewest_pushes = 0  # of the workers that are present
+        self.waiting: list[int] = []
+        self.num_collected = 0
         self._counts = worker.rank == worker.num_workers  # only the first server counts updates
 
-    def run(self) -> None:
-        """Serve until all workers have left."""
-        by_rounds = self._algorithm.by_rounds
-        self._present = set(self._ranks)
-        for _ in self._present:
+    def receive_pushes(self) -> Iterator[int | None]:
+        """Yield the sender of each push as it arrives, and None when a worker disconnects, until all have done so.
+
+        A push that the loop's body neither applies nor collects is dropped. Its sender still waits for an answer.
+        """
+        self.present = set(self._ranks)
+        for _ in self.present:
             self._workers.expect()
         while self._workers.expected:
-            source, push = self._workers.receive()
             version = self._version
-            header, payload = self._read(push)
-            (code,) = self._workers.read(header)
-            if code == LISTS_UNUSED:
-                self._receive_unused(source)
-            if leaves := code == LEAVES:
-                self._present.remove(source)
-            else:
-                self._waiting[source] = None
-                (self._collect if by_rounds else self._apply)(source, payload)
-            if by_rounds:
-                self._end_round()
-            if ranks := list(self._answerable(by_rounds)):
-                self._answer(ranks)
+            sender = self._receive_push()
+            self._fewest_pushes = min((self._pushes[rank] for rank in self.present), default=0)
+            yield sender
             if self._counts and self._version > version:  # done after the answers, so that no worker has to wait for it
                 self._worker.observe(self._weights, samples=0)
-            if not leaves:
+            if sender is not None:
                 self._workers.expect()
         self._workers.close()
 
-    def _read(self, push: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+    def staleness(self, rank: int) -> int:
+        """Return the number of steps since a worker was last answered."""
+        return self._version - self._pulled[rank]
+
+    def lead(self, rank: int) -> int:
+        """Return the number of pushes by which a worker is ahead of the slowest one that is present."""
+        return self._pushes[rank] - self._fewest_pushes
+
+    def apply_push(self, learning_rate: float) -> None:
+        """Take a step along the latest push, at `learning_rate` times the schedule. No push may be collected now."""
+        assert not self.num_collected, "call apply_mean before apply_push"
+        self._gradient.copy_(self._decode_push())
+        self._unused = self._unused_by[self._sender]
+        self._take_step(learning_rate, pushes=1)
+        self._has_old_gradient = True
+
+    def collect_push(self) -> None:
+        """Add the latest push to those that `apply_mean` will average."""
+        if self._has_old_gradient:  # `apply_push` does not clear the memory that it may share with the sum
+            self._sum.zero_()
+            self._has_old_gradient = False
+        self._sum += self._decode_push()
+        unused = self._unused_by[self._sender]
+        self._unused = self._unused & unused if self.num_collected else unused
+        self.num_collected += 1
+
+    def apply_mean(self, learning_rate: float) -> None:
+        """Take a step along the mean of the collected pushes, if any, at `learning_rate` times the schedule.
+
+        With `max_grad_norm` all servers clip the mean together, so they must have collected the same pushes.
+        """
+        if not self.num_collected:
+            return
+        self._sum /= self.num_collected
+        round_into_(self._gradient, self._sum)
+        if self._algorithm.max_grad_norm is not None:
+            clip_([self._gradient], self._algorithm.max_grad_norm, self._compute_total_norm())
+        self._take_step(learning_rate, self.num_collected)
+        self._sum.zero_()
+        self.num_collected = 0
+
+    def answer(self, ranks: Sequence[int]) -> None:
+        """Begin to send the current weights to these waiting workers."""
+        if not ranks:
+            return
+        weights = self._weights.clone()
+        for rank in [*ranks]:
+            self.waiting.remove(rank)
+            self._pulled[rank] = self._version
+            self._workers.send(rank, weights)
+
+    @cached_property
+    def _sum(self) -> torch.Tensor:
+        """The sum of the collected pushes, in float32 at least. Only servers that collect need its memory."""
+        return widened(self._gradient)
+
+    def _receive_push(self) -> int | None:
+        """Wait for the next message, and return its sender; None if that worker has disconnected."""
+        self._sender, push = self._workers.receive()
+        header, self._payload = self._split_push(push)
+        (code,) = self._workers.read(header)
+        if code == LEAVES:
+            self.present.remove(self._sender)
+            return None
+        if code == LISTS_UNUSED:
+            self._receive_unused(self._sender)
+        self.waiting.append(self._sender)
+        self._pushes[self._sender] += 1
+        return self._sender
+
+    def _decode_push(self) -> torch.Tensor:
+        """Return the gradient of the latest push, and record its staleness."""
+        self._worker.measure("async/staleness", self.staleness(self._sender))
+        return self._compressor.decode(self._payload, self._weights)
+
+    def _split_push(self, push: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         """Return views of a push's header and of its compressed gradient, cached for each receive buffer."""
         if push not in self._parts:
             size = self._weights.element_size()
@@ -119,42 +190,7 @@ class Server(Stateful):
         dist.recv(flags, source, tag=UNUSED_TAG)
         self._unused_by[source] = set(compress(self._names, self._workers.read(flags, flags)))
 
-    def _apply(self, source: int, payload: torch.Tensor) -> None:
-        """Take a step along the gradient of one push."""
-        staleness = self._version - self._pulled[source]
-        self._worker.measure("async/staleness", staleness)
-        self._pushes[source] += 1
-        self._gradient.copy_(self._compressor.decode(payload, self._weights))
-        self._unused = self._unused_by[source]
-        divisor = max(1, staleness) if self._algorithm.staleness_aware else 1
-        self._step(self._algorithm.learning_rate / divisor, pushes=1)
-
-    def _collect(self, source: int, payload: torch.Tensor) -> None:
-        """Add a push to its round, or drop one that comes too late."""
-        staleness = self._version - self._pulled[source]
-        self._pushes[source] += 1
-        if self._algorithm.consistency == "backup_workers":
-            self._worker.measure("async/dropped", int(staleness > 0))
-        if staleness == 0:
-            self._worker.measure("async/staleness", staleness)
-            self._sum += self._compressor.decode(payload, self._weights)
-            self._unused = self._unused & self._unused_by[source] if self._round else self._unused_by[source]
-            self._round += 1
-
-    def _end_round(self) -> None:
-        """Take a step along the average gradient of the round, if enough workers have pushed."""
-        backups = self._algorithm.backups if self._algorithm.consistency == "backup_workers" else 0
-        enough = min(len(self._ranks) - backups, len(self._present))
-        if self._round and self._round >= enough:
-            self._sum /= self._round
-            round_into_(self._gradient, self._sum)
-            pushes, self._round = self._round, 0
-            if self._algorithm.max_grad_norm is not None:
-                clip_([self._gradient], self._algorithm.max_grad_norm, self._total_norm())
-            self._step(self._algorithm.learning_rate, pushes)
-            self._sum.zero_()
-
-    def _total_norm(self) -> torch.Tensor:
+    def _compute_total_norm(self) -> torch.Tensor:
         """Return the norm of the whole gradient. Each server sends the square of its shard's norm to the others."""
         own = squared_norm(self._gradient).reshape(1)
         squares = {rank: own.clone() for rank in self._servers}
@@ -165,27 +201,9 @@ class Server(Stateful):
             work.wait()
         return torch.cat([*squares.values()]).sum().sqrt()
 
-    def _step(self, learning_rate: float, pushes: int) -> None:
+    def _take_step(self, learning_rate: float, pushes: int) -> None:
         """Take a step along the gradient of the last `pushes` pushes, with the schedule's rate from before them."""
         epochs = (sum(self._pushes.values()) - pushes) * self._push_epochs
         factor = self._algorithm.schedule.after(self._worker, epochs, self._worker.sampler.total_epochs)
         self._flat_optimizer.step(learning_rate * factor, self._unused)
         self._version += 1
-
-    def _answerable(self, by_rounds: bool) -> Iterator[int]:
-        """Yield the waiting workers that the consistency policy allows to continue."""
-        slowest = min((self._pushes[rank] for rank in self._present), default=0)
-        bounded = self._algorithm.consistency == "bounded_staleness"
-        for rank in self._waiting:
-            behind = self._pulled[rank] < self._version
-            ahead = self._pushes[rank] - slowest > self._algorithm.staleness
-            if behind if by_rounds else not (bounded and ahead):
-                yield rank
-
-    def _answer(self, ranks: list[int]) -> None:
-        """Start sending the current weights to these workers."""
-        weights = self._weights.clone()
-        for rank in ranks:
-            del self._waiting[rank]
-            self._pulled[rank] = self._version
-            self._workers.send(rank, weights)

@@ -5,7 +5,7 @@ from abc import ABC, abstractmethod
 import torch
 from typing_extensions import override
 
-from algorithms.parts.shared_memory.replicas import Replica
+from algorithms.parts.shared_memory.replicas import SharedModelCopy
 from algorithms.parts.shared_memory.vector import SharedVector
 from algorithms.parts.sums import widened
 from harness.core.worker import Worker
@@ -24,7 +24,7 @@ class Gradients(Stateful, ABC):
         mean: the full gradient, as the worker's device sees it.
     """
 
-    def __init__(self, worker: Worker, problem: Problem, replica: Replica, start: torch.Tensor) -> None:
+    def __init__(self, worker: Worker, problem: Problem, replica: SharedModelCopy, start: torch.Tensor) -> None:
         self.worker = worker
         self.problem = problem
         self.replica = replica
@@ -58,7 +58,7 @@ class Gradients(Stateful, ABC):
 class ByKernel(Gradients):
     """Computes SVRG's gradients with native kernels, which touch only the nonzeros of a sample."""
 
-    def __init__(self, worker: Worker, problem: Problem, replica: Replica, start: torch.Tensor) -> None:
+    def __init__(self, worker: Worker, problem: Problem, replica: SharedModelCopy, start: torch.Tensor) -> None:
         super().__init__(worker, problem, replica, start)
         self.linear = linear_kernel(problem)
         self.slopes = worker.memory.shared("slopes at the snapshot", torch.zeros_like(self.linear.labels))

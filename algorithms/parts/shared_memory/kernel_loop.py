@@ -2,12 +2,12 @@
 
 from collections.abc import Callable
 
-from algorithms.parts.shared_memory.replicas import Replica
+from algorithms.parts.shared_memory.replicas import SharedModelCopy
 from harness.core.worker import Worker
 from harness.kernels.base import Kernel
 
 
-def chunk_of(worker: Worker, replica: Replica) -> int:
+def chunk_of(worker: Worker, replica: SharedModelCopy) -> int:
     """Return the number of samples per kernel call, limited by the replica and to 1 s of artificial delays."""
     chunk = worker.kernels.chunk_size
     if delay_s := replica.access.delay_s:
@@ -15,7 +15,7 @@ def chunk_of(worker: Worker, replica: Replica) -> int:
     return chunk.divide_period(replica.max_chunk) if replica.max_chunk else chunk
 
 
-def run_kernel(kernel: Kernel, worker: Worker, replica: Replica, step: Callable[[], float]) -> None:
+def run_kernel(kernel: Kernel, worker: Worker, replica: SharedModelCopy, step: Callable[[], float]) -> None:
     """Take a step per sample by a native kernel until the budget is spent.
 
     Args:

@@ -18,8 +18,8 @@ Samples count as processed once their updates are merged into the common model, 
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Literal, get_args
 
 import torch
@@ -44,7 +44,7 @@ def as_it_is(model: torch.Tensor) -> torch.Tensor:
     return model
 
 
-class Replica(Stateful, ABC):
+class SharedModelCopy(Stateful, ABC):
     """A worker's access to its model, which may be private, shared, or merged with others.
 
     Attributes:
@@ -78,17 +78,12 @@ class Replica(Stateful, ABC):
         assert isinstance(self.model, torch.Tensor)
         return SharedVector(self.model, worker.device, None if self.is_private else worker.memory.host)
 
-    @contextmanager
-    def locked(self, worker: Worker) -> Iterator[None]:
-        """Hold the lock that the settings ask for while torch updates the model in this block."""
-        if self.access.locking == "none":
-            yield
-        else:
-            with worker.lock("model"):
-                yield
+    def locked(self, worker: Worker) -> AbstractContextManager[object]:
+        """Return a context that holds the lock that the settings ask for, while torch updates the model."""
+        return nullcontext() if self.access.locking == "none" else worker.lock("model")
 
 
-class Alone(Replica):
+class Alone(SharedModelCopy):
     """A model that a single worker uses, without sharing."""
 
     is_private = True
@@ -107,7 +102,7 @@ class Alone(Replica):
         self._worker.observe(self.model, samples, updates)
 
 
-class Shared(Replica):
+class Shared(SharedModelCopy):
     """One model for all workers.
 
     Args:
@@ -140,7 +135,7 @@ class Shared(Replica):
         return self._restore(decode(self.model, self._precision, self.access.quantum))
 
 
-class Merged(Replica):
+class Merged(SharedModelCopy):
     """A replica that is merged into a common model.
 
     Args:
@@ -236,12 +231,15 @@ class Merged(Replica):
             self._turn.fill_(next((member for member in round_trip if self._workers[member] > 0), self._member))
 
     def _observe(self) -> None:
-        samples, updates, self._samples, self._updates = self._samples, self._updates, 0, 0
+        samples = self._samples
+        updates = self._updates
+        self._samples = 0
+        self._updates = 0
         if samples:
             self._worker.observe(self.whole, samples, updates)
 
 
-class HotReplica(Replica):
+class HotReplica(SharedModelCopy):
     """A shared model whose most often updated coordinates are replicated on each worker.
 
     Args:

@@ -4,6 +4,7 @@ These settings can be combined with every method: SGD, SVRG, coordinate descent 
 """
 
 from dataclasses import dataclass
+from functools import partial
 from typing import ClassVar
 
 import torch
@@ -12,9 +13,18 @@ from typing_extensions import override
 from algorithms.base import Algorithm, Preflight, Takes
 from algorithms.flat import flat_parameters
 from algorithms.parts.optimizers.schedules import Schedule
+from algorithms.parts.shared_memory.kernel_loop import run_kernel
 from algorithms.parts.shared_memory.layout import Layout, LayoutName, hottest, laid_out, parameters_of
 from algorithms.parts.shared_memory.precision import Precision, encode
-from algorithms.parts.shared_memory.replicas import HotReplica, Merged, Merging, Replica, Shared, Sharing, as_it_is
+from algorithms.parts.shared_memory.replicas import (
+    HotReplica,
+    Merged,
+    Merging,
+    Shared,
+    SharedModelCopy,
+    Sharing,
+    as_it_is,
+)
 from harness.core.worker import Worker
 from harness.errors import UserError, require
 from harness.kernels.access import Access, Locking, lock_words, open_mutex
@@ -93,10 +103,20 @@ class SharedModelAlgorithm(Algorithm):
             "locking": ("none", "global_mutex"),
         }
         for name, able in without_kernel.items():
-            if (value := getattr(self, name)) not in able:
+            value = getattr(self, name)
+            if value not in able:
                 field = f"algorithm.{name}"
                 raise UserError(f"{field}={value} {rule}: set {field}={'|'.join(map(str, able))}", field)
         return Preflight(unused=self._unused())
+
+    @override
+    def suggest_steadier_settings(self) -> list[str]:
+        smaller_rate = super().suggest_steadier_settings()
+        if self.sharing == "shared" or self.merge == "average":
+            return smaller_rate
+        # Merging sums the replicas' changes, so the model moves by the steps of all replicas at once.
+        average = [] if self.why_summed else ["algorithm.merge=average"]
+        return [*average, "a smaller algorithm.merge_every", *smaller_rate]
 
     def _can_renumber(self, kernel: Kernel) -> bool:
         return self.takes == "rows" and kernel.row_data is not None
@@ -115,6 +135,28 @@ class SharedModelAlgorithm(Algorithm):
             found |= dict.fromkeys(("merge", "merge_every"), sharing)
         return found if self.sharing == "hot_replica" else found | {"hot_coordinates": sharing}
 
+    def train_by_kernel(self, worker: Worker, problem: Problem) -> None:
+        """Take a step for each sample in the problem's native kernel, until the budget is spent.
+
+        Call it only if `releases_gil(problem)`. It tracks the shared model for checkpoints.
+        """
+        module = problem.build_model(worker.device, worker.seed)
+        layout = self.laid_out(worker, problem)
+        assert layout is not None
+        shared = self.replica(worker, problem, flat_parameters(module), layout)
+        worker.state.track(replica=shared)
+        run_kernel(self.adapt_kernel(layout.kernel), worker, shared, partial(self.step, worker))
+
+    def warm_up_kernel(self, problem: Problem) -> None:
+        """Compile the kernel of `train_by_kernel`, if this run can use it."""
+        if self.releases_gil(problem):
+            assert problem.kernel is not None
+            self.adapt_kernel(problem.kernel).warm_up(*self.example(problem))
+
+    def adapt_kernel(self, kernel: Kernel) -> Kernel:
+        """Return the kernel that takes this algorithm's steps, given the problem's kernel of SGD."""
+        return kernel
+
     def laid_out(self, worker: Worker, problem: Problem) -> Layout | None:
         """Return the problem's kernel with the memory layout that `layout` selects, or None. This is not timed."""
         if not self.releases_gil(problem):
@@ -125,7 +167,9 @@ class SharedModelAlgorithm(Algorithm):
             moves_hot = self.sharing == "hot_replica" and self._can_renumber(problem.kernel)
             return laid_out(problem.kernel, self.layout, number_bytes, worker.seed, self.hot_coordinates * moves_hot)
 
-    def replica(self, worker: Worker, problem: Problem, weights: torch.Tensor, layout: Layout | None = None) -> Replica:
+    def replica(
+        self, worker: Worker, problem: Problem, weights: torch.Tensor, layout: Layout | None = None
+    ) -> SharedModelCopy:
         """Return the model that this worker updates. Every worker must call this.
 
         Args:
@@ -154,9 +198,8 @@ class SharedModelAlgorithm(Algorithm):
             places = hot if layout is None or layout.places is None else layout.places[hot]
             return HotReplica(worker, weights, access, places, self.merge, self.merge_every, restore)
         per_worker = self.sharing == "replica_per_worker"
-        member, members = (
-            (worker.rank, worker.num_workers) if per_worker else (worker.memory.node, worker.memory.num_nodes)
-        )
+        member = worker.rank if per_worker else worker.memory.node
+        members = worker.num_workers if per_worker else worker.memory.num_nodes
         return Merged(worker, weights, access, member, members, self.merge, self.merge_every, restore=restore)
 
     def step(self, worker: Worker) -> float:

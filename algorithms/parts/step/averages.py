@@ -1,4 +1,4 @@
-"""Builds the functions that `DataParallel.averaged` returns, which compute the workers' mean gradient for a batch.
+"""Builds the functions by which `ddp` computes the workers' mean gradient for a batch.
 
 These functions accumulate over micro-batches, and return the names of the parameters that they marked as unused.
 """

@@ -27,6 +27,7 @@ from algorithms.parts.optimizers.built_in import FlatOptimizer, PlainSGD
 from algorithms.parts.optimizers.named_state import ModelAndOptimizer, held_in
 from algorithms.parts.step.footprint import Footprint
 from algorithms.parts.step.gradient import Block, GradientAlgorithm, backward, clip_flat_
+from algorithms.parts.step.guard import guard_
 from algorithms.parts.step.unused import NeverUsed, UnusedParameters, still_marked
 from algorithms.parts.step.weighing import weighing_of
 from algorithms.parts.worker_mesh import WorkerMesh
@@ -36,7 +37,6 @@ from harness.problems.base import Problem
 from harness.problems.batch import Samples
 from harness.problems.native_loss import NativeLoss
 from harness.state.parameters import Slot, trainable
-from twinclock_imports.users_modules import is_ours
 
 Average = Callable[[Samples], Collection[str] | None]
 
@@ -49,12 +49,14 @@ class FlatModel:
         worker: a data parallel worker, which then reports the memory of its first step (`footprint.py`).
         is_compressed: whether the workers average compressed gradients. This needs `worker`.
         mesh: decides which workers average their gradients. By default all workers do, if they train one model.
+        guard: whether to guard the gradients against code that uses the module's parameters; see `flatten_`.
 
     Attributes:
         weights: the trainable parameters, shape (parameters,).
         gradient: the flat gradient, shape (parameters,).
         layout: where each parameter lies in both vectors.
         unused: finds the parameters that have got no gradient since the last step.
+        marked: the unused parameters that this worker has marked for a sum over workers; None if it decides alone.
         first_forward: returns the context in which a forward pass is measured.
     """
 
@@ -69,19 +71,20 @@ class FlatModel:
         worker: Worker | None = None,
         is_compressed: bool = False,
         mesh: WorkerMesh | None = None,
+        guard: bool = True,
     ) -> None:
         self.module = module
         self._algorithm = algorithm
         self._problem = problem
-        self._is_guarded = not is_ours(type(algorithm).__module__)
-        self.weights, self.gradient = flatten_(module, weights, layout=layout, guard=self._is_guarded)
+        self._is_guarded = guard
+        self.weights, self.gradient = flatten_(module, weights, layout=layout, guard=guard)
         self.layout = layout_behind(self.gradient)
         self.unused = UnusedParameters(module)
         self._loss = algorithm.loss_of(problem, module)
         self._is_data_parallel = bool(worker) or _has_one_model(algorithm)
         mesh = mesh or (WorkerMesh.of_all_ranks() if self._is_data_parallel else None)
         self._weighing = weighing_of(problem, module, mesh)
-        self._marked: Collection[str] | None = None  # None if only this worker's use decides what is skipped
+        self.marked: Collection[str] | None = None
         self._zeroed = self.gradient._version
         self._footprint = Footprint(worker) if worker else None
         self.first_forward: Block = partial(self._footprint.forward, [self.weights]) if self._footprint else nullcontext
@@ -97,11 +100,14 @@ class FlatModel:
         if not (passes == 1 and self._add_gradient_natively(batch)):
             backward(self._loss, batch, passes, nullcontext, first_forward or self.first_forward, self._weighing)
         if self._is_data_parallel:  # the -0.0 marks must not overwrite what the algorithm has written into the gradient
-            self._marked = self.unused.mark() if self.gradient._version == self._zeroed else self.unused.names()
+            self.marked = self.unused.mark() if self.gradient._version == self._zeroed else self.unused.names()
 
-    def backward_by(self, average: Average, batch: Samples) -> None:
-        """Get the workers' mean gradient from a function that `DataParallel.averaged` has returned."""
-        self._marked = average(batch) or ()
+    def guard_gradients(self) -> None:
+        """Begin to guard a model that was made with `guard=False`."""
+        self._is_guarded = True
+        if self.gradient._version == self._zeroed and len(self.unused.names()) == len(self.layout):
+            self.unused.mark()  # a guarded gradient begins with marks, so that torch's optimizers skip what is unused
+        guard_(self.module, [*self._parameters.values()], self.gradient, self.layout)
 
     def clip(self) -> None:
         """Clip the gradient by its global norm, if `max_grad_norm` is set."""
@@ -111,13 +117,13 @@ class FlatModel:
         """Set the gradient to zero, and count all parameters as unused."""
         self.gradient.zero_()
         self.unused.reset()
-        self._marked = None
+        self.marked = None
         self._zeroed = self.gradient._version
 
     @inner_work
     def step(self, flat_optimizer: FlatOptimizer, learning_rate: float | None = None) -> None:
         """Clip the gradient, take an optimizer step, and zero the gradient."""
-        if flat_optimizer.is_plain and self._marked is None:  # zeros change nothing, so no parameter needs skipping
+        if flat_optimizer.is_plain and self.marked is None:  # zeros change nothing, so no parameter needs skipping
             self.clip()
             flat_optimizer.step(learning_rate)
             self.gradient.zero_()
@@ -161,11 +167,11 @@ class FlatModel:
             shard: this worker's shard of the averaged gradient, described by `layout`, if the worker lacks the whole
                 gradient.
         """
-        if self._marked is None:
+        if self.marked is None:
             return self.unused.names()
         if self._never_used is not None:
-            return self._never_used.after_step(self._marked)
-        return still_marked(self._marked, *((self.gradient, self.layout) if shard is None else (shard, layout)))
+            return self._never_used.after_step(self.marked)
+        return still_marked(self.marked, *((self.gradient, self.layout) if shard is None else (shard, layout)))
 
     def record_memory(self, optimizer: FlatOptimizer | BoundOptimizer) -> None:
         """Report the memory of the first step, if the model was given a worker. `step` calls it."""

@@ -10,10 +10,10 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
 import torch
-from typing_extensions import override
 
 from harness.core.worker import Worker
-from harness.environment.torch_private import TorchDispatchMode, tree_leaves
+from harness.environment.dispatch_mode import DispatchMode
+from harness.environment.torch_private import tree_leaves
 from harness.inspection.eager import eager
 
 _UNMEASURED = nullcontext()
@@ -76,17 +76,12 @@ def _nbytes(tensors: Iterable[torch.Tensor | None]) -> int:
     return sum(tensor.nbytes for tensor in tensors if tensor is not None)
 
 
-class _Allocations(TorchDispatchMode):
+class _Allocations(DispatchMode):
     """Tracks the memory that operators allocate within this context, for as long as it is in use."""
 
     def __init__(self) -> None:
         super().__init__()
         self.storages: weakref.WeakSet[torch.UntypedStorage] = weakref.WeakSet()
-
-    @classmethod
-    @override
-    def _should_skip_dynamo(cls) -> bool:
-        return False  # this mode is never compiled; torch's default would import its compiler, which takes a second
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         output = func(*args, **(kwargs or {}))

@@ -5,13 +5,13 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import KW_ONLY, Field, dataclass
 from functools import partial
-from typing import Any, Literal
+from typing import Any, ClassVar, Literal
 
 import torch
 from torch import nn
 
 from algorithms.base import Algorithm
-from algorithms.parts.step.weighing import Weighing, weighing_of
+from algorithms.parts.step.weighing import Weighing
 from harness.core.contract.repeats import equal_passes
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
@@ -31,6 +31,8 @@ class GradientAlgorithm(Algorithm, ABC):
             `torch.nn.utils.clip_grad_norm_`; None for no clipping.
         autocast: the dtype of `torch.autocast` around forward passes and the loss; None for no mixed precision.
     """
+
+    saves_replica_as: ClassVar[str] = "weights"  # the key of a single worker's replica in checkpoints
 
     _: KW_ONLY
     accumulate: Count = optional(1)
@@ -65,6 +67,10 @@ class GradientAlgorithm(Algorithm, ABC):
 
         return loss
 
+    def clip_(self, gradient: torch.Tensor) -> None:
+        """Clip the flat gradient of a whole model in place, if `max_grad_norm` is set. `Replica.step` also clips."""
+        clip_flat_(gradient, self.max_grad_norm)
+
     def micro_batches_of(self, problem: Problem, batch: Samples) -> int:
         """Return the number of micro-batches in a batch; 0 for a final single sample that BatchNorm would refuse."""
         return min(self.accumulate, len(batch) // problem.traits.min_batch_size)
@@ -95,20 +101,6 @@ def backward(
             with first_forward() if micro_batch is micro_batches[0] else nullcontext():
                 loss = loss_of(micro_batch) if passes == 1 else loss_of(micro_batch) * (len(micro_batch) / len(batch))
             loss.backward()
-
-
-def add_gradient(
-    problem: Problem,
-    model: nn.Module,
-    batch: Samples,
-    passes: int = 1,
-    before_last: Block = nullcontext,
-    first_forward: Block = nullcontext,
-) -> None:
-    """Call `backward` with the problem's loss, for algorithms that do not derive from `GradientAlgorithm`."""
-    loss_of = partial(problem.loss, model)
-    weighing = weighing_of(problem, model)
-    backward(loss_of, batch, min(passes, len(batch)), before_last, first_forward, weighing)
 
 
 def squared_norm(gradient: torch.Tensor) -> torch.Tensor:

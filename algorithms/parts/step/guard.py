@@ -1,4 +1,4 @@
-"""Keeps the parameters of a user's algorithm bound to the flat vectors of `flatten_`.
+"""Keeps parameters bound to the flat vectors of `flatten_`, for algorithms that use the module themselves.
 
 `zero_grad()` sets `grad` to None. The next backward pass would then allocate new gradients, and the algorithm would go
 on to average a flat gradient that nothing writes to. So a hook on each parameter binds such gradients again, zeroed,
@@ -124,7 +124,7 @@ def _replaced(name: str, attribute: str, vector: str) -> UserError:
 
 @cache
 def _hook_optimizers() -> None:
-    """Register step hooks for all torch optimizers, once per process that runs a user's algorithm."""
+    """Register step hooks for all torch optimizers, once per process that has a guarded model."""
 
     def guarded(optimizer: torch.optim.Optimizer) -> Iterator[tuple[_Guard, int, Any]]:
         return filter(None, (_guarded.get(each) for group in optimizer.param_groups for each in group["params"]))

@@ -12,6 +12,7 @@ a checkpoint has only the files of the ranks, with all of their state.
 """
 
 import json
+import re
 import shutil
 import zipfile
 from collections.abc import Collection, Sequence
@@ -59,6 +60,15 @@ class Checkpoint:
     is_last: bool = False
     follows_last_step: bool = False
     format: int = FORMAT
+
+    def has_layout(self, layout: str, device: str = "") -> bool:
+        """Return whether ranks in this `Program.layout` saved the checkpoint, on this type of device if one is given.
+
+        An algorithm that declared no mesh had all its workers along one axis.
+        """
+        saved, _, saved_on = (self.layout or "").rpartition(" on ")
+        without_axis = re.sub(r" ranks, \d+$", " ranks", layout)
+        return saved in (layout, without_axis) and device in ("", saved_on)
 
 
 def described(path: Path) -> Checkpoint:

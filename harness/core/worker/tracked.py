@@ -27,7 +27,8 @@ from harness.state.contents import plain_name
 from harness.state.random_streams import seed_generators
 from harness.state.stateful import load_, plain, state_of
 
-EARLIER_NAMES = {"optimizer": "inner"}  # maps a name to its old name in earlier checkpoints of local SGD
+# These are the names that objects had in earlier checkpoints of local SGD and of pipelines.
+EARLIER_NAMES = {"optimizer": "inner", "shards": "stages"}
 MODELS = "the models' buffers"
 OWN_GENERATOR = "worker.generator"
 GENERATORS = "the global generators"
@@ -169,7 +170,9 @@ class Tracked:
 
     @cached_property
     def _is_moved(self) -> bool:
-        return self._start is not None and self._start.layout not in (None, self._layout)
+        if self._start is None or self._start.layout is None:
+            return False
+        return not self._start.has_layout(self._program.layout(self._place.num_workers), self._place.device.type)
 
     @cached_property
     def _saver(self) -> ModelSaver:

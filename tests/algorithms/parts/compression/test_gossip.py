@@ -7,9 +7,9 @@ import torch
 from simulated_ranks import results
 
 from algorithms.parts.compression.compressor import Uncompressed
-from algorithms.parts.compression.gossip import CompressedAveraging
 from algorithms.parts.compression.quantization import QSGD, Half, Sign
 from algorithms.parts.compression.sparsification import RandomK, TopK
+from algorithms.parts.mixing.compressed import CompressedAveraging
 from algorithms.parts.mixing.graphs import Exponential, Ring, Star
 
 WORKERS, SIZE = 5, 40

@@ -7,7 +7,7 @@ from torch.nn.functional import pad
 
 from algorithms.parts.optimizers.built_in import FlatOptimizer, Optimizer
 from algorithms.parts.optimizers.named_state import ModelAndOptimizer, held_in
-from algorithms.parts.step.data_parallel import ShardedOptimizerState
+from algorithms.parts.replica.data_parallel import ShardedOptimizerState
 from algorithms.parts.step.flat_model import FlatModel
 from algorithms.parts.step.gradient import clip_, squared_norm
 from algorithms.parts.step.shards import shard_of

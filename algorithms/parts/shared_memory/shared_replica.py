@@ -1,0 +1,71 @@
+"""The replica of a worker that computes gradients with autograd, and updates weights in shared memory."""
+
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
+
+import torch
+from typing_extensions import override
+
+from algorithms.flat import flat_parameters
+from algorithms.parts.replica.flat import FlatReplica
+from algorithms.parts.replica.replica import Vector
+from algorithms.parts.shared_memory.shared_model import SharedModelAlgorithm
+from algorithms.parts.step.gradient import GradientAlgorithm
+from harness.core.worker import Worker
+from harness.errors import UserError
+from harness.problems.base import Problem
+from harness.problems.batch import Samples
+
+
+class SharedReplica(FlatReplica):
+    """A replica whose weights other workers update at the same time. It tracks them for checkpoints.
+
+    On a CPU its parameters are the shared memory. On a GPU they are a copy, so change them only by `add_` or `step`.
+
+    Args:
+        algorithm: an algorithm that also derives from `GradientAlgorithm`.
+    """
+
+    def __init__(self, algorithm: SharedModelAlgorithm, worker: Worker, problem: Problem) -> None:
+        name = type(algorithm).__name__
+        if not isinstance(algorithm, GradientAlgorithm):
+            raise UserError(f"a SharedReplica computes gradients: derive {name} from GradientAlgorithm too")
+        if algorithm.releases_gil(problem):
+            raise UserError(f"a SharedReplica runs no native kernel: let {name}.releases_gil return False")
+        module = problem.build_model(worker.device, worker.seed)
+        self._shared = algorithm.replica(worker, problem, flat_parameters(module))
+        worker.state.track(replica=self._shared)
+        self._vector = self._shared.vector(worker)
+        super().__init__(algorithm, worker, problem, module=module, weights=self._vector.local)
+
+    def locked(self) -> AbstractContextManager[object]:
+        """Return a context that holds the lock which `algorithm.locking` asks for, if any."""
+        return self._shared.locked(self._worker)
+
+    def pull(self) -> None:
+        """Copy the shared weights to this worker's GPU. On a CPU there is nothing to do."""
+        self._vector.pull()
+
+    def add_(self, update: torch.Tensor, alpha: float = 1.0) -> None:
+        """Add `alpha` times a vector like the gradient to the shared weights."""
+        self._vector.add_(update, alpha)
+
+    @override
+    def batches(self) -> Iterator[Samples]:
+        """Yield this worker's batches. After the last one, merge the updates that only this replica has."""
+        yield from super().batches()
+        self._shared.finish()
+
+    @override
+    def step(self) -> None:
+        """Clip the gradient, take a step of plain SGD on the shared weights, and zero the gradient."""
+        self._model.clip()
+        self.add_(self._model.gradient, alpha=-self._learning_rate())
+        self.zero_grad()
+
+    @override
+    def observe(self, batch: Samples, weights: Vector | None = None) -> None:
+        """Report a step, and merge this replica into the common model if that is due."""
+        if weights is not None:
+            raise UserError("the shared weights are evaluated: call replica.observe(batch) without weights")
+        self._shared.processed(len(batch))
