@@ -93,7 +93,7 @@ class Execution:
     interleavings: list[Interleaving] = field(default_factory=list)
     failure: BaseException | None = None
     measures: list[Measures] = field(default_factory=list)
-    may_hold_locks: bool = False
+    may_hold_locks: bool = field(default=False, kw_only=True)
 
     @property
     def run_s(self) -> float:

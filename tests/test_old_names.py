@@ -1,7 +1,7 @@
 """The names and YAML files of earlier versions still work. If one is missing, add a row to harness/deprecated/moved.py.
 
-`old_versions/names.txt` lists each module with its public names. `conf_*.json` hold the YAML files that each version
-added or changed. `interrupted_run` has a checkpoint.
+`old_versions/names.txt` lists each module with its names and signatures. `conf_*.json` hold the YAML files that each
+version added or changed. `interrupted_run` has a checkpoint.
 """
 
 import gzip
@@ -14,6 +14,7 @@ import sys
 from functools import reduce
 from importlib import import_module
 from importlib.util import find_spec
+from inspect import signature
 from pathlib import Path
 
 import composed
@@ -21,9 +22,10 @@ import pytest
 import torch
 from commands import ROOT, command, python
 from hydra import compose, initialize_config_dir
+from released import accepts_calls_of, list_faults, parse_parameters
 
 from harness.deprecated.moved import MOVED
-from harness.deprecated.old_names import OldNameFinder, Table
+from harness.deprecated.old_names import OldNameFinder
 from harness.errors import UserError
 from harness.runner.setup import run_info
 from harness.settings.build import build
@@ -38,16 +40,30 @@ def look_up(path):
 
 
 def test_every_public_name_of_earlier_versions_imports():
-    missing = []
-    table = Table(MOVED)
-    for module, *names in map(str.split, (OLD / "names.txt").read_text().splitlines()):
-        if not find_spec(module):
-            missing.append(module)
-            continue
-        rows = table.names.get(table.current(module), {})
-        kept = [name for name in names if name not in rows or " " not in rows[name][1]]
-        missing += [f"{module}:{name}" for name in kept if not hasattr(import_module(module), name)]
-    assert not missing
+    """It also takes every call that it took then."""
+    faults = list_faults()
+    assert not faults, "\n".join(faults)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "fits"),
+    [
+        ("(a, b=)", "(a, b=, c=, *, d=)", True),
+        ("(a, *, b)", "(a, b)", True),
+        ("(a, /)", "(b)", True),
+        ("(a, b)", "(b, a)", False),
+        ("(a, b=)", "(a, c=, b=)", False),
+        ("(a, b=)", "(a, b)", False),
+        ("(a, b=)", "(a)", False),
+        ("(a, b)", "(a, *, b)", False),
+        ("(a)", "(a, /)", False),
+        ("(a)", "(a, *, b)", False),
+        ("(*more)", "(a=, *more)", False),
+        ("(**options)", "(a=)", False),
+    ],
+)
+def test_the_check_of_signatures_allows_only_additions(old, new, fits):
+    assert accepts_calls_of(parse_parameters(new), parse_parameters(old)) == fits
 
 
 def test_every_old_name_in_the_table_leads_to_an_existing_one():
@@ -58,20 +74,42 @@ def test_every_old_name_in_the_table_leads_to_an_existing_one():
             assert not (path.with_suffix(".py").exists() or (path / "__init__.py").exists()), f"{old} hides a file"
         elif old.endswith(":*"):
             assert find_spec(new)
+        elif old.endswith("()"):
+            assert look_up(old.removesuffix("()")) and look_up(new)
         elif " " in new:
-            with pytest.raises(ImportError, match="was removed: "):
+            with pytest.raises((ImportError, AttributeError), match="was removed: "):
                 look_up(old)
         else:
             look_up(old)
+
+
+TOY = """
+from harness.deprecated.old_calls import only_if
+
+class Sampler:
+    def draw(self):
+        return 7
+
+def count(self):
+    return 1
+
+def repeat(text, times):
+    return text * times
+
+@only_if(lambda times: isinstance(times, int))
+def old_repeat(times, text="-"):
+    return ",".join([text] * times)
+"""
 
 
 @pytest.fixture
 def toy(tmp_path, monkeypatch):
     """A package whose module moved twice, and whose class and method were renamed."""
     (tmp_path / "toy").mkdir()
-    (tmp_path / "toy/new.py").write_text("class Sampler:\n    def draw(self):\n        return 7\n")
+    (tmp_path / "toy/new.py").write_text(TOY)
     table = {"toy.old": "toy.later", "toy.later": "toy.new"}
     table |= {"toy.old:Dealer": "toy.new:Sampler", "toy.new:Sampler.deal": "draw"}
+    table |= {"toy.new:Sampler.count": "toy.new:count", "toy.new:repeat()": "toy.new:old_repeat"}
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(sys, "meta_path", [OldNameFinder(table, str(tmp_path), {"toy"}), *sys.meta_path])
     yield
@@ -91,6 +129,53 @@ def test_old_names_are_the_new_objects_and_warn_where_they_are_used(toy):
     ]
     assert {each.filename for each in caught} == {__file__}
     assert new.__spec__.name == "toy.new" and not hasattr(new, "Nothing")
+
+
+def test_old_arguments_reach_their_adapter_and_warn_where_they_are_used(toy):
+    from toy.new import repeat
+
+    with pytest.warns(DeprecationWarning, match=r"use repeat\(text, times\)") as caught:
+        assert [repeat("a", 2), repeat(2, "a"), repeat(times=2)] == ["aa", "a,a", "-,-"]
+    assert [each.filename for each in caught] == [__file__] * 2
+    assert str(signature(repeat)) == "(text, times)" and signature(repeat).bind(2).arguments == {"times": 2}
+    with pytest.raises(TypeError, match=r"^repeat\(\) missing 2"):
+        repeat()
+
+
+def test_overrides_of_a_renamed_method_are_called_under_its_new_name(toy):
+    from toy.new import Sampler
+
+    class Doubling:
+        def deal(self):
+            return 2 * super().deal()
+
+    class Mixed(Doubling, Sampler):
+        pass
+
+    class Later(Mixed):
+        def deal(self):
+            return 1 + super().deal()
+
+    class Newest(Later):
+        def draw(self):
+            return -super().draw()
+
+    class Unchanged(Newest):
+        pass
+
+    assert [each().draw() for each in (Sampler, Mixed, Later, Newest, Unchanged)] == [7, 14, 15, -15, -15]
+
+
+def test_an_override_that_nothing_calls_any_more_gets_a_warning(toy):
+    from toy.new import Sampler
+
+    with pytest.warns(UserWarning, match=r"Mine\.count overrides .* see toy\.new\.count") as caught:
+
+        class Mine(Sampler):
+            def count(self):
+                return 1 + super().count()
+
+    assert caught[0].filename == __file__ and Mine().count() == 2
 
 
 def test_old_module_runs_as_a_script_and_old_pickles_load(toy):

@@ -211,3 +211,8 @@ def savings_of(algorithm: Algorithm, problem: Problem, num_workers: int, use: Me
 def smallest_batch(algorithm: Algorithm) -> int:
     """Return the smallest `batch_size` that the other settings allow."""
     return algorithm.least_batch
+
+
+def list_savings(self: Any, problem: Problem, num_workers: int, lacks: MemoryUse) -> list[Saving]:
+    """Pass the `lacks` of `frees_memory` on as `use`."""
+    return EarlierHooks.frees_memory(self, problem, num_workers, lacks)

@@ -1,13 +1,13 @@
 """Lets a function, method or constructor that still exists take the arguments of earlier versions too.
 
 The row `"module:name()": "other.module:adapter"` names an adapter, or a tuple of them. An adapter has the old
-signature, and gets the calls that do not fit today's. Twinclock's own calls are passed on at once, and import no adapter.
+signature, and gets the calls that do not fit today's. Twinclock's own calls never reach or import one.
 """
 
 import os
 import sys
 from collections.abc import Callable
-from functools import cache, wraps
+from functools import cache, partial, wraps
 from inspect import BoundArguments, Parameter, Signature, signature
 from pkgutil import resolve_name
 from typing import Any
@@ -99,6 +99,14 @@ def accept_old_calls(function: Function, adapters_path: str, warn: Callable[[str
     return call
 
 
+def accept_old_calls_of_kernel(kernel: Any, adapters_path: str, warn: Callable[[str], None]) -> None:
+    """Let a function of numba take old calls from Python. It stays the same object, which compiled code can call."""
+    compiled = wraps(kernel.py_func)(partial(type(kernel).__call__, kernel))
+    call: Any = accept_old_calls(compiled, adapters_path, warn)
+    kernel.__class__ = type(type(kernel).__name__, (type(kernel),), {"__call__": staticmethod(call)})
+    kernel.list_adapters = call.list_adapters
+
+
 @cache
 def _fits(function: Function, count: int, keywords: tuple[str, ...]) -> bool:
     """Return whether a function takes this many arguments by position together with these keywords."""
@@ -110,7 +118,7 @@ def _fits(function: Function, count: int, keywords: tuple[str, ...]) -> bool:
 
 
 def _widen_signature(today: Signature, list_adapters: Callable[[], tuple[Any, ...]]) -> Signature:
-    """Return a signature that shows today's parameters and binds old calls too, for code that checks before it calls."""
+    """Return a signature that shows today's parameters and binds old calls too, for code that checks its calls."""
 
     class WithOldCalls(Signature):
         def bind(self, /, *arguments: Any, **options: Any) -> BoundArguments:

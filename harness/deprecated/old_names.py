@@ -183,7 +183,7 @@ class OldMember:
         if ":" in self.new:
             found = _successor(self._old, self.new)
             return found.__get__(instance, owner) if hasattr(found, "__get__") else found
-        if instance is None and "." in self.new:  # the attribute has moved to a member of the instance
+        if instance is None and not hasattr(owner, self.new):  # only an instance has it, or a member of one
             return self
         _warn(self._old, self.new)
         subject = owner if instance is None else instance
@@ -239,7 +239,7 @@ def _watch_subclasses(owner: Any, members: list[OldMember]) -> None:
 
 def _accept_old_calls(module: ModuleType, path: str, adapters_path: str) -> None:
     """Replace a function, a method or the constructor of a class by one that takes its old arguments too."""
-    from harness.deprecated.old_calls import accept_old_calls  # noqa: PLC0415 - it imports inspect, which is slow
+    from harness.deprecated import old_calls  # noqa: PLC0415 - it imports inspect, which is slow
 
     def warn(parameters: str) -> None:
         _warn(f"{module.__name__}.{path} with these arguments", f"{path}({parameters})")
@@ -250,10 +250,12 @@ def _accept_old_calls(module: ModuleType, path: str, adapters_path: str) -> None
         owner = getattr(owner, name)
         name = "__new__" if issubclass(owner, tuple) else "__init__"
     stored = vars(owner).get(name) or getattr(owner, name)
-    if isinstance(stored, staticmethod | classmethod):
-        setattr(owner, name, type(stored)(accept_old_calls(stored.__func__, adapters_path, warn)))
+    if hasattr(stored, "py_func"):
+        old_calls.accept_old_calls_of_kernel(stored, adapters_path, warn)
+    elif isinstance(stored, staticmethod | classmethod):
+        setattr(owner, name, type(stored)(old_calls.accept_old_calls(stored.__func__, adapters_path, warn)))
     else:
-        setattr(owner, name, accept_old_calls(stored, adapters_path, warn))
+        setattr(owner, name, old_calls.accept_old_calls(stored, adapters_path, warn))
 
 
 def _successor(old: str, new: str) -> Any:
