@@ -58,6 +58,7 @@ class AsyncDiLoCo(OuterAlgorithm):
     synchronous: ClassVar[bool] = False
     is_sgd: ClassVar[bool] = False
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
 
     period: Count
     outer_learning_rate: Positive

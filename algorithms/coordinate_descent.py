@@ -42,6 +42,7 @@ class DualCoordinateDescent(SharedModelAlgorithm):
     why_full: ClassVar[str] = "errors of rounding would never be corrected"
     why_summed: ClassVar[str] = "dual variables are not averaged"
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
@@ -82,6 +83,7 @@ class CoordinateDescent(SharedModelAlgorithm):
     instead_on_gpus: ClassVar[str] = "svrg"
     why_full: ClassVar[str] = "errors of rounding would never be corrected"
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

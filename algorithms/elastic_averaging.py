@@ -60,6 +60,7 @@ class ElasticAveraging(OuterAlgorithm):
     synchronous: ClassVar[bool] = False
     is_sgd: ClassVar[bool] = False
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
 
     period: Count
     elasticity: Fraction

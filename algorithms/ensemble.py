@@ -44,6 +44,7 @@ class Ensemble(GradientAlgorithm):
     takes: ClassVar[Takes] = "own"
     compared_with: ClassVar[Baseline] = "itself"
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
     observes_optimizer: ClassVar[bool] = True
     why_no_fake_tensors: ClassVar[str] = "each member's step is that of all_reduce on one worker"
 

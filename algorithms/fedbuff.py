@@ -45,6 +45,7 @@ class FedBuff(WithClients):
     """
 
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
     supports_fake_tensors: ClassVar[bool] = True
 
     buffer_size: Count

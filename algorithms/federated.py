@@ -55,6 +55,7 @@ class Federated(WithClients):
     """
 
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
     supports_fake_tensors: ClassVar[bool] = True
 
     participation: Fraction
@@ -66,6 +67,11 @@ class Federated(WithClients):
     def sampled(self) -> int:
         """The number of clients that are sampled in a round, if enough are available."""
         return max(1, round(self.participation * self.num_clients))
+
+    @property
+    @override
+    def wanted_workers(self) -> int | None:
+        return None if self.queue_clients else self.sampled
 
     def sample(self, available: np.ndarray, number: int, seed: int) -> list[int]:
         """Return the clients that take part in a round, at least one.

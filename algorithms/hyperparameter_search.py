@@ -71,6 +71,7 @@ class HyperparameterSearch(GradientAlgorithm):
     takes: ClassVar[Takes] = "own"
     compared_with: ClassVar[Baseline] = "itself"
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
     plans_by_budget: ClassVar[bool] = True
     why_no_fake_tensors: ClassVar[str] = "it chooses its trials by their losses"
 

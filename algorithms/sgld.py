@@ -48,6 +48,7 @@ class SGLD(SharedModelAlgorithm, GradientAlgorithm):
     why_full: ClassVar[str] = "rounding would add noise of its own"
     why_summed: ClassVar[str] = "an average has less noise than the samples of a posterior"
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
 
     temperature: Positive
 

@@ -64,6 +64,7 @@ class StreamingDiLoCo(OuterAlgorithm):
     is_sgd: ClassVar[bool] = False
     decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
 
     period: Count
     fragments: Count

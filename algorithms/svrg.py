@@ -41,6 +41,7 @@ class SVRG(SharedModelAlgorithm, GradientAlgorithm):
 
     is_sgd: ClassVar[bool] = False
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
 
     inner_epochs: Count
 

@@ -28,6 +28,7 @@ class PlainZero1(ShardedOptimizerState):
     """ZeRO-1 with equal shards of the flat model, by reduce-scatter and all-gather."""
 
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
     reshards: ClassVar[bool] = True
 
     @property
