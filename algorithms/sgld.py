@@ -64,6 +64,7 @@ class SGLD(SharedModelAlgorithm, GradientAlgorithm):
     def train(self, worker: Worker, problem: Problem) -> None:
         if self.releases_gil(problem):  # the same loop in native code, which touches only the nonzeros of each sample
             return self.train_by_kernel(worker, problem)
+        problem.build_model(worker.device, worker.seed)  # checkpoints have the buffers of a worker's second model
         replica = SharedReplica(self, worker, problem)
         gradient, _ = replica.gradient()  # every backward pass fills this vector
         for batch in replica.batches():
