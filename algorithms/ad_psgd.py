@@ -54,6 +54,7 @@ class ADPSGD(OuterAlgorithm):
     synchronous: ClassVar[bool] = False
     decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
     updates_a_copy: ClassVar[bool] = True
     saves_replica_as: ClassVar[str] = "known"
 

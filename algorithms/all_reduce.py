@@ -26,6 +26,7 @@ class AllReduce(DataParallel):
     """Average the gradients of all workers at every step, in one buffer."""
 
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
     reshards: ClassVar[bool] = True
 
     @override

@@ -47,6 +47,7 @@ class ChocoSGD(OuterAlgorithm):
     synchronous: ClassVar[bool] = True
     decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
 
     consensus_step: Fraction
     compression: Compression

@@ -43,6 +43,7 @@ class DDP(DataParallel, Float8Settings):
     """
 
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
     reshards: ClassVar[bool] = True
 
     bucket_bytes: Count

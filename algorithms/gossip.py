@@ -60,6 +60,7 @@ class Gossip(OuterAlgorithm):
     synchronous: ClassVar[bool] = True
     decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
 
     overlap: bool
     mixing: Mixing
@@ -106,6 +107,7 @@ class StochasticGradientPush(OuterAlgorithm):
     synchronous: ClassVar[bool] = True
     decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
     updates_a_copy: ClassVar[bool] = True
 
     overlap: bool

@@ -25,6 +25,7 @@ class Hogwild(SharedModelAlgorithm, GradientAlgorithm):
 
     takes = "rows"  # the kernel's data may be copied near the worker
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

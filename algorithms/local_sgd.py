@@ -73,6 +73,7 @@ class LocalSGD(OuterAlgorithm):
     synchronous: ClassVar[bool] = True
     decentralised: ClassVar[bool] = True
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
 
     period: Count
     growth: Natural

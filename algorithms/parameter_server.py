@@ -46,6 +46,7 @@ class ParameterServer(ServerAlgorithm):
     """
 
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
 
     consistency: Consistency
     staleness: Natural

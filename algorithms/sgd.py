@@ -39,6 +39,7 @@ class SGD(GradientAlgorithm):
     max_workers: ClassVar[int | None] = 1
     takes: ClassVar[Takes] = "rows"
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
     reshards: ClassVar[bool] = True
     observes_optimizer: ClassVar[bool] = True
     why_no_fake_tensors: ClassVar[str] = "its step is that of all_reduce on one worker"

@@ -36,6 +36,7 @@ class Zero1(ShardedOptimizerState):
     """ZeRO-1 by torch's ZeroRedundancyOptimizer, which assigns each tensor to one worker."""
 
     tracks_state: ClassVar[bool] = True
+    uses_standard_step: ClassVar[bool] = True
     reshards: ClassVar[bool] = True
 
     @override

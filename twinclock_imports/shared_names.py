@@ -107,6 +107,8 @@ class SharedFinder:
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         """Return the spec of such a module, or None."""
+        if name == "twinclock":  # built-in algorithms import it, so a folder of this name must not hide it
+            return PathFinder.find_spec(name, [HOME])
         package, _, child = name.partition(".")
         if package not in claimed or not child or "." in child:
             return None

@@ -78,6 +78,8 @@ class DataParallel(GradientAlgorithm, Replicated, ABC):
         schedule: the learning rate schedule.
     """
 
+    uses_standard_step: ClassVar[bool] = True
+
     accumulate: Count
     compression: Compression
     optimizer: Optimizer

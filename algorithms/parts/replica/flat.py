@@ -67,6 +67,8 @@ class FlatReplica(Replica):
         """The model. An algorithm that asks for it may call `zero_grad()`, so its gradients are guarded from now on."""
         with self._worker.clock.paused():
             self._model.guard_gradients()
+        if not self._algorithm.uses_standard_step:  # its own writes to parameters would be taken for the model's
+            self._worker.watch.switch_off()
         return self._model.module
 
     @cached_property

@@ -56,6 +56,7 @@ class Replica(ABC):
         self.count = mesh.size("replica")
         self.size = worker.num_workers // self.count
         self.is_leader = worker.rank % self.size == 0
+        worker.watch.switch_on()
 
     def batches(self) -> Iterator[Samples]:
         """Yield this worker's batches until the budget is spent. All workers of a replica get equally many."""
