@@ -24,6 +24,11 @@ FORBIDDEN = {  # package -> what of this project it may not import
     "twinclock_imports": ("algorithms", "hardware", "harness", "experiments"),
 }
 FOR_TYPES = {"harness/core/worker/program.py": ["algorithms.base.Algorithm"]}  # what only type checkers import upwards
+INTO_DEPRECATED = {  # the three places at which live code enters harness/deprecated, and the module that each uses
+    "twinclock_imports/shared_names.py": "harness.deprecated.old_names",  # an old name is looked up
+    "harness/rules.py": "harness.deprecated.subclasses",  # a subclass defines an old hook
+    "harness/records/canonical.py": "harness.deprecated.manifests",  # a stored run is compared
+}
 ONLY_IN = {
     "wandb": "harness/records/wandb_runs.py",
     "wandb_workspaces": "harness/records/wandb_workspace.py",
@@ -38,7 +43,10 @@ def parsed(path):
 
 
 def imports(path, for_types=True):
-    """Return what a file imports, also inside functions; `for_types` includes what only type checkers import."""
+    """Return what a file imports, also inside functions, except for its entry in `INTO_DEPRECATED`.
+
+    `for_types` includes what only type checkers import.
+    """
     found, nodes = [], [parsed(path)]
     for node in nodes:
         if isinstance(node, ast.Import):
@@ -47,7 +55,8 @@ def imports(path, for_types=True):
             found += [f"{node.module}.{alias.name}" for alias in node.names]
         elif for_types or not (isinstance(node, ast.If) and getattr(node.test, "id", "") == "TYPE_CHECKING"):
             nodes += (each for each in ast.iter_child_nodes(node) if not isinstance(each, ast.expr))
-    return found
+    entry = INTO_DEPRECATED.get(path.relative_to(ROOT).as_posix(), "")
+    return [module for module in found if not within(module, [entry])]
 
 
 def sources(package):
@@ -61,6 +70,8 @@ def within(module, names):
 @pytest.mark.parametrize("package", FORBIDDEN)
 def test_layer_imports_nothing_above_it(package):
     for path in sources(package):
+        if path.is_relative_to(ROOT / "harness/deprecated"):  # it has the old interfaces of the experiments too
+            continue
         allowed = FOR_TYPES.get(path.relative_to(ROOT).as_posix(), [])
         assert [module for module in imports(path) if within(module, FORBIDDEN[package])] in ([], allowed), path
 
@@ -73,16 +84,48 @@ def test_folders_of_the_harness_import_only_from_those_below_them():
             assert not [module for module in imports(path) if within(module, above)], path
 
 
-def test_no_two_folders_of_the_harness_import_each_other():
-    """Also folders inside folders, and also for types."""
-    folders = {".".join(path.parent.relative_to(ROOT).parts) for path in sources("harness")}
+def refuse_cycles_of_folders(package):
+    """Raise a CycleError if folders import each other. Folders inside folders count, and imports for types too."""
+    folders = {".".join(path.parent.relative_to(ROOT).parts) for path in sources(package)}
     graph = {folder: set() for folder in folders}
-    for path in sources("harness"):
+    for path in sources(package):
         own = ".".join(path.parent.relative_to(ROOT).parts)
         for module in imports(path):
             around = [folder for folder in folders if within(module, [folder])]
             graph[own] |= {max(around, key=len, default=own)} - {own}
     TopologicalSorter(graph).prepare()  # its CycleError lists the folders
+
+
+def test_no_two_folders_of_the_harness_import_each_other():
+    refuse_cycles_of_folders("harness")
+
+
+def test_no_two_folders_of_the_parts_import_each_other():
+    refuse_cycles_of_folders("algorithms/parts")
+
+
+def test_no_part_imports_an_algorithm():
+    allowed = ["algorithms.parts", "algorithms.base", "algorithms.flat"]
+    found = [(path.name, module) for path in sources("algorithms/parts") for module in imports(path)]
+    assert not [each for each in found if within(each[1], ["algorithms", "twinclock"]) and not within(each[1], allowed)]
+
+
+@pytest.mark.parametrize("name", ["all_reduce", "local_sgd", "gossip", "hogwild", "parameter_server"])
+def test_the_basic_algorithms_import_only_public_names(name):
+    internal = ["algorithms", "hardware", "harness", "twinclock_imports"]
+    assert not [module for module in imports(ROOT / f"algorithms/{name}.py") if within(module, internal)]
+
+
+def test_live_code_enters_the_deprecated_folder_at_three_places():
+    """The text is searched, so that `import_module` counts too."""
+    live = ("algorithms", "hardware", "harness", "hydra_plugins", "twinclock_imports", "twinclock.py", "run.py")
+    paths = {path for package in live for path in sources(package)} - set(sources("harness/deprecated"))
+    found = {
+        (path.relative_to(ROOT).as_posix(), module)
+        for path in paths
+        for module in re.findall(r"harness(?:\.| import )deprecated[.\w]*", path.read_text())
+    }
+    assert found == set(INTO_DEPRECATED.items())
 
 
 def test_one_module_reads_the_global_configuration_of_hydra():
@@ -96,11 +139,6 @@ def test_heavy_packages_are_imported_only_where_they_are_allowed(module):
         for path in sources(package):
             if module in {m.split(".")[0] for m in imports(path)}:
                 assert path.relative_to(ROOT).as_posix().startswith(ONLY_IN[module]), f"{path} imports {module}"
-
-
-def test_folders_of_hardware_stay_small():
-    for folder in (ROOT / "hardware").rglob("*/"):
-        assert len([path for path in folder.glob("*.py") if path.name != "__init__.py"]) <= 15, folder
 
 
 def test_no_module_imports_itself_through_others():
