@@ -33,7 +33,7 @@ from algorithms.parts.pipeline.stashing import InFlight, StashingStage
 from algorithms.parts.split_models.checks import check_no_hooks, notes_of_stages
 from algorithms.parts.split_models.flat_parameters import FlatParameters
 from algorithms.parts.split_models.local_parameters import observed_part
-from algorithms.parts.step.gradient import GradientAlgorithm
+from algorithms.parts.split_models.split_algorithm import SplitAlgorithm
 from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.contract.preflight import ring_pairs
 from harness.core.worker import Worker
@@ -45,7 +45,7 @@ Batch = TypeVar("Batch")
 
 
 @dataclass(frozen=True)
-class PipeDream(GradientAlgorithm):
+class PipeDream(SplitAlgorithm):
     """Each worker holds one stage, and batches follow each other without a flush, using weight stashing.
 
     Args:
@@ -55,10 +55,9 @@ class PipeDream(GradientAlgorithm):
     """
 
     synchronous: ClassVar[bool] = True  # all stages see the same batches in the same order, though with stale weights
-    splits_model: ClassVar[bool] = True
+    supports_fake_tensors: ClassVar[bool] = False
     why_no_fake_tensors: ClassVar[str] = "its batches overlap, so that a step has no end that could be timed"
-    tracks_state: ClassVar[bool] = True
-    observes_optimizer: ClassVar[bool] = True
+    reshards: ClassVar[bool] = False
 
     balance: Balance
     optimizer: Optimizer

@@ -26,7 +26,8 @@ def savings_of(algorithm: Algorithm, problem: Problem, num_workers: int, use: Me
         activations_too = algorithm.known_settings.param_dtype in (None, problem.dtype)
         times = 4.0 if problem.dtype == "float64" else 2.0
         found.append(use.kept_less("problem.dtype=bfloat16", times, passing_too=activations_too))
-    if isinstance(optimizer := algorithm.known_settings.optimizer, Optimizer) and not optimizer.is_stateless:
+    optimizer = algorithm.known_settings.optimizer
+    if isinstance(optimizer, Optimizer) and not optimizer.is_stateless:
         found.append(Saving("algorithm/optimizer=sgd", use.state_bytes, use.state_bytes))
     if not algorithm.splits_model and num_workers > 1:
         # FSDP shards gradients too, which `kept_bytes` does not include

@@ -28,11 +28,13 @@ def check_experts(problem: Problem, size: int, names: SettingNames = ALGORITHM_N
     trace = trace_of(problem)
     around = {name[:end] for name in found for end in range(len(name)) if name[end] == "."} | {""}
     for stack in sorted(trace.branches):
-        if (where := "".join(stack[-1:])) in around:
+        where = "".join(stack[-1:])
+        if where in around:
             why = (
                 f"{where or 'the loss or the model'} reads tensor values or random numbers in Python, and may skip them"
             )
             raise UserError(f"{field}={size} needs all workers to call the same experts, but {why}: set {field}=1")
     for name, stacks in trace.readers.items():
-        if (owner := name.rpartition(".")[0]) in found and any(owner not in stack for stack in stacks):
+        owner = name.rpartition(".")[0]
+        if owner in found and any(owner not in stack for stack in stacks):
             raise UserError(f"{field}={size} divides {name}, which is read outside of its module: set {field}=1")

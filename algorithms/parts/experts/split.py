@@ -45,7 +45,8 @@ class ExpertSplit:
         skew: float,
         sequence_layers: Collection[str],
     ) -> None:
-        tensor, mesh = mesh.group_or_none("tensor"), mesh.of_experts(size)
+        tensor = mesh.group_or_none("tensor")
+        mesh = mesh.of_experts(size)
         self._sequence_layers = sequence_layers
         self._sharing = TensorGroup(tensor, False) if tensor else None
         self._once = dispatch == "per_token"

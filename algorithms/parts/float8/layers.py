@@ -152,7 +152,8 @@ def _is_in(name: str, pattern: str) -> bool:
 
 def _forward_of(weight: Float8Weight) -> Callable[..., Any]:
     """Return the float8 form of a layer's `forward`, which tensor parallelism may have replaced."""
-    if (split := vars(weight.module).get("forward")) is None:
+    split = vars(weight.module).get("forward")
+    if split is None:
         return weight.linear
     in_float8 = {column_parallel_linear: weight.column, row_parallel_linear: weight.row}
     return partial(in_float8[split.func], split.args[1])

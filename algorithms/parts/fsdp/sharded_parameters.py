@@ -68,7 +68,8 @@ class ShardedParameters(LocalWeights):
         self, learning_rate: float, sum_partial: Callable[[], None] = lambda: None, footprint: Footprint | None = None
     ) -> None:
         self._optimizer.update(learning_rate, *self.reduce(sum_partial))
-        if (footprint := footprint or self._footprint) is not None:
+        footprint = footprint or self._footprint
+        if footprint is not None:
             footprint.record([*self._optimizer.updated.values(), *self._frozen], self._optimizer.state)
         self.zero_grad()
 

@@ -95,7 +95,10 @@ class WholeModel(LocalModel):
 
     @override
     def group_blocks(self) -> list[BlockGroup]:
-        called, blocks = in_blocks(self.model, self.problem) if self.settings.needs_blocks else (self.model, [])
+        called = self.model
+        blocks = list[nn.Module]()
+        if self.settings.needs_blocks:
+            called, blocks = in_blocks(self.model, self.problem)
         self._loss = self.tensors.loss_of(self.algorithm, called)
         if self.settings.uses_fsdp:
             root = LossRoot(called, self._loss)

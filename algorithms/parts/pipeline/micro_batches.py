@@ -132,7 +132,8 @@ class Passes:
         for stage in stages:
             stage.unpadded = self._unpadded(stage, counts) if is_padded and self._hides_padding else []
             stage.passes = StagePasses() if is_padded else self._passes[self._size, stage.stage_index]
-            if (weighing := self._weighing) and weighing.terms.in_model:
+            weighing = self._weighing
+            if weighing and weighing.terms.in_model:
                 stage.watching = lambda chunk, weighing=weighing: weighing.layers(first + chunk)  # type: ignore[misc]
         if self._is_last and self._problem.has_chunked_loss:
             stages[-1].expecting = partial(self._expecting, stages[-1].submod, rows[1].split(self._size))

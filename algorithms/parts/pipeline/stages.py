@@ -75,7 +75,10 @@ def check_stages(
 @cached_on_problem
 def most_stages(problem: Problem) -> int:
     """Return the largest number of stages into which the model can be cut; 0 if it is not a chain."""
-    return len(units(chain_of(model))) if isinstance(problem, Layered) and is_chain(model := shapes_of(problem)) else 0
+    if not isinstance(problem, Layered):
+        return 0
+    model = shapes_of(problem)
+    return len(units(chain_of(model))) if is_chain(model) else 0
 
 
 def units(model: nn.Sequential) -> list[nn.Sequential]:

@@ -19,6 +19,7 @@ from algorithms.parts.worker_mesh import WorkerMesh
 from harness.core.contract.inner_work import inner_work
 from harness.core.worker import Worker
 from harness.core.worker.shards import Part
+from harness.errors import UserError
 from harness.problems.base import Problem
 from harness.problems.batch import Samples
 from harness.problems.outline import whole_layout
@@ -43,6 +44,7 @@ class SplitReplica(Replica):
         self._inner_axes = [axis.name for axis in mesh.axes if axis.name != "replica"]
         self._batches = prod(axis.size for axis in mesh.axes if axis.own_batches and axis.name != "replica")
         self._stream: RandomStream | None = None
+        self._has_given_gradient = False
         self._join_run()
 
     def _join_run(self) -> None:
@@ -97,11 +99,15 @@ class SplitReplica(Replica):
     @override
     @inner_work
     def step(self) -> None:
+        if self._has_given_gradient:
+            fix = "call replica.zero_grad(), and update the model with replica.weights.write(...)"
+            raise UserError(f"replica.step() cannot follow replica.gradient(), which copies a split gradient: {fix}")
         self._local.step(self._learning_rate(), self._step.sum_partial)
 
     @override
     @inner_work
     def gradient(self) -> tuple[torch.Tensor, Collection[str]]:
+        self._has_given_gradient = True
         gradients, marked = self._local.reduce(self._step.sum_partial)
         pairs = zip(self.weights.layout, gradients, strict=True)
         whole = self.gather(self.weights.join([each if slot.name in marked else each + 0.0 for slot, each in pairs]))
@@ -112,6 +118,7 @@ class SplitReplica(Replica):
     @override
     @inner_work
     def zero_grad(self) -> None:
+        self._has_given_gradient = False
         self._local.zero_grad()
 
     @override

@@ -1,1 +1,1 @@
-"""What FSDP, tensor parallelism and pipelines share: the mesh, a rank's parameters and their optimizer, and checks."""
+"""What all techniques that split a model build on: traces, shards and their optimizer. `parallelize/` combines them."""

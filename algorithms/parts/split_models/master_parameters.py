@@ -143,7 +143,8 @@ class _Bucket:
         self._replicas = replicas if replicas and replicas.size() > 1 else None
         self.shards = self._replicas if distributed else None
         self.layout = slots_of(parameters)
-        rank, size = (0, 1) if self.shards is None else (self.shards.rank(), self.shards.size())
+        rank = 0 if self.shards is None else self.shards.rank()
+        size = 1 if self.shards is None else self.shards.size()
         length = -(-self.layout[-1].stop // size)
         self._own = slice(rank * length, (rank + 1) * length)
         self.length = size * length
@@ -160,7 +161,8 @@ class _Bucket:
         """Make the parameters and their gradients views into these vectors."""
         self._weights = weights
         self._gradient = gradient
-        for each in (listed := nn.ParameterList(each.tensor for each in self._parameters)):
+        listed = nn.ParameterList(each.tensor for each in self._parameters)
+        for each in listed:
             each.grad_dtype = None  # so that autograd adds to a gradient of another dtype
         flatten_(listed, weights, gradient, self.layout, guard=False)
         self.master = weights[self._own].to(master_dtype)

@@ -11,7 +11,8 @@ from algorithms.parts.step.gradient import GradientAlgorithm
 class SplitAlgorithm(GradientAlgorithm, ABC):
     """An algorithm whose workers each hold a part of one model, and take every optimizer step together.
 
-    A class that derives directly from this one declares `tracks_state` and `reshards`, unless it sets them itself.
+    A class that derives directly from this one also declares `tracks_state`, `reshards` and `uses_standard_step`,
+    unless it sets them itself.
     """
 
     synchronous: ClassVar[bool] = True
@@ -20,7 +21,7 @@ class SplitAlgorithm(GradientAlgorithm, ABC):
     observes_optimizer: ClassVar[bool] = True
 
     def __init_subclass__(cls, **options: Any) -> None:
-        if SplitAlgorithm in cls.__bases__:  # `Algorithm` does not let these two flags be inherited
-            cls.tracks_state = vars(cls).get("tracks_state", True)
-            cls.reshards = vars(cls).get("reshards", True)
+        if SplitAlgorithm in cls.__bases__:  # `Algorithm` does not let these flags be inherited
+            for flag in ("tracks_state", "reshards", "uses_standard_step"):
+                setattr(cls, flag, vars(cls).get(flag, True))
         super().__init_subclass__(**options)

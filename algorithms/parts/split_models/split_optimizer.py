@@ -115,7 +115,8 @@ class SplitOptimizer:
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Restore the result of `state_dict`."""
-        if state["weights"].keys() != (weights := self._named_weights()).keys():
+        weights = self._named_weights()
+        if state["weights"].keys() != weights.keys():
             raise ValueError("this rank had other parameters when the state was saved")
         for name, weight in weights.items():
             load_(weight, state["weights"][name])

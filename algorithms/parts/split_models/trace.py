@@ -77,7 +77,8 @@ def trace_of(problem: Problem) -> Trace:
     assert problem.traits and problem.loss_terms
     with trial_model(problem) as model:
         skipped = skip_equal_blocks_(model) if problem.is_fake else {}
-        fill_in_(trace := record(problem, model), skipped)
+        trace = record(problem, model)
+        fill_in_(trace, skipped)
         return trace
 
 
@@ -175,7 +176,8 @@ class _Recorder(DispatchMode):
             self.trace.trains_masks.add(self._stack)
 
     def check_generators(self) -> None:
-        before, self._generators = self._generators, _python_states()
+        before = self._generators
+        self._generators = _python_states()
         if before != self._generators:
             self.branch()
 

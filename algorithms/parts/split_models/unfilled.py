@@ -25,6 +25,7 @@ class Unfilled:
     """
 
     def __init__(self, problem: Problem, worker: Worker) -> None:
+        worker.watch.switch_on()
         self._device = worker.device
         self.slots = list[LocalParameter]()
         self._built: OnMeta | None = None
@@ -52,8 +53,10 @@ class Unfilled:
         if any(isinstance(each.tensor, DTensor) for each in slots):  # `to_empty` would also empty the buffers
             held._apply(lambda each: torch.empty_like(each, device=self._device) if each.is_meta else each)
         for each in slots:
-            if isinstance(tensor := each.tensor.data, DTensor):
-                each, tensor = replace(each, shards=[*each.shards, *shards_of_dtensor(tensor)]), tensor.to_local()
+            tensor = each.tensor.data
+            if isinstance(tensor, DTensor):
+                each = replace(each, shards=[*each.shards, *shards_of_dtensor(tensor)])
+                tensor = tensor.to_local()
             self.fill_shards_([each], [tensor])
 
     def fill_shards_(self, parameters: Sequence[LocalParameter], shards: Sequence[torch.Tensor]) -> None:

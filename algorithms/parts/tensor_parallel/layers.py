@@ -211,7 +211,9 @@ class LayerSplit:
         shards = {}
         for name, module in modules.items():
             for key, full in module.named_parameters(recurse=False):
-                if isinstance(where := module_placement(style := self._plan.get(name, ""), module, key), Shard):
+                style = self._plan.get(name, "")
+                where = module_placement(style, module, key)
+                if isinstance(where, Shard):
                     ratios = fused_ratios(self._problem, style)
                     shards[full] = shard_of(self._group.group, where.dim, full.shape[where.dim], ratios)
         for each in noted:

@@ -50,7 +50,8 @@ def plan_of(problem: Layered) -> dict[str, str]:
     plan = dict[str, str]()
     for pattern, style in problem.tensor_plan().items():
         require(style in STYLES, f"tensor_plan[{pattern!r}]", f"must be one of {', '.join(STYLES)}", style)
-        if not (names := matching(modules, str(pattern))):
+        names = matching(modules, str(pattern))
+        if not names:
             raise UserError(
                 f"the tensor_plan has {pattern!r}, which matches no module: use a name of `named_modules()`"
             )
@@ -124,7 +125,8 @@ def sequence_parallel_layers(plan: Mapping[str, str]) -> set[str]:
 def sequence_layers(problem: Layered) -> set[str]:
     """Return the sequence-parallel layers of a problem. In a decoder these may be its blocks, final norm and head."""
     plan = plan_of(problem)
-    if (names := decoder_names(shapes_of(problem))) is None:
+    names = decoder_names(shapes_of(problem))
+    if names is None:
         return sequence_parallel_layers(plan)
     inside = {name for name in (*names.blocks, names.norm) if plan.get(name) == SEQUENCE}
     return inside | {names.head} if names.norm in inside else inside
@@ -196,7 +198,8 @@ def check_plan(problem: Problem, sequence_parallel: bool, names: SettingNames = 
 
 
 def _has_layers(problem: Layered) -> bool:
-    return isinstance(model := shapes_of(problem), nn.Sequential) or decoder_names(model) is not None
+    model = shapes_of(problem)
+    return isinstance(model, nn.Sequential) or decoder_names(model) is not None
 
 
 def larger_degree(problem: Problem, degree: int, needed: int, sequence_parallel: bool) -> int:
@@ -234,7 +237,8 @@ def check_degree(problem: Problem, degree: int, field: str, sequence_parallel: b
         if size % degree:
             raise UserError(f"{field} must divide {name}={size}, which it splits, got {degree}: set {field}={fewer}")
     for name in _vocabularies(problem):
-        if (degree - 1) * -(-(rows := len(shapes_of(problem).get_submodule(name).weight)) // degree) >= rows:
+        rows = len(shapes_of(problem).get_submodule(name).weight)
+        if (degree - 1) * -(-rows // degree) >= rows:
             raise UserError(f"{field}={degree} leaves a rank none of the {rows} tokens of {name}: set a smaller one")
 
 

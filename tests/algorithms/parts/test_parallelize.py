@@ -11,6 +11,7 @@ from torch.distributed.fsdp import FSDPModule
 
 from algorithms.fsdp import FSDP
 from algorithms.parallel_3d import Parallel3D
+from algorithms.parts.parallelize.parallelize import parallelize
 from algorithms.parts.pipeline.micro_batches import Passes
 from algorithms.parts.split_models.flat_parameters import FlatParameters
 from algorithms.pipeline import Pipeline
@@ -115,6 +116,23 @@ def test_the_identity_of_an_inner_step_keeps_its_settings():
     identity = given_settings(INNER(checked, made(short_chain))[0].algorithm.inner)
     assert "shard_frozen" in identity
     assert "shard_size" not in identity
+
+
+@dataclass(frozen=True)
+class ChangesGradient(Parallel3D):
+    def train(self, worker, problem):
+        replica = parallelize(self, problem, worker, self.describe_split(worker.num_workers))
+        for batch in replica.batches():
+            replica.backward(batch)
+            replica.gradient()[0].sign_()
+            replica.step()
+
+
+def test_a_step_that_would_ignore_a_changed_gradient_is_refused():
+    setup, _ = mesh(2, 1, 1)(checked, made(short_chain))
+    setup = replace(setup, algorithm=ChangesGradient(**vars(setup.algorithm)))
+    failure = setup.machine.execute(setup.program(), lambda samples: None).failure
+    assert "replica.step() cannot follow replica.gradient()" in str(failure)
 
 
 def train_subclass(split, subclass, *settings):

@@ -56,6 +56,7 @@ BUILT_IN = {
     "all_to_all of repeated keys": ci(split(4, EXCHANGE, "checkpointing=attention")),
     "megatron": ci(split(2, SEQUENCE, "distributed_optimizer=true", "tensor_overlap=all", tensor=2, pipeline=2)),
     "torchtitan": slow(split(2, "shard_data=true", "checkpointing=selective", data=2, more=["hardware=sim_dgx"])),
+    "hsdp": slow(split(2, "shard_data=true", "shard_size=2", "prefetch=1", data=4)),
     "zero bubble": slow(split(2, "checkpointing=true", "shard_data=true", pipeline=2, more=ZERO_BUBBLE)),
     "all_to_all of tensor shards": slow(split(2, EXCHANGE, SEQUENCE, "checkpointing=selective", tensor=2, data=2)),
     "real ring": slow(split(3, "shard_data=true", more=["hardware=cpu"])),
