@@ -172,6 +172,7 @@ def test_replacing_a_tensor_of_a_flattened_model_is_refused(attribute, then):
 
 
 @pytest.mark.parametrize(("base", "option"), [(AllReduce, "all_reduce"), (DDP, "ddp")])
+@pytest.mark.filterwarnings("ignore:.*averaged is deprecated:DeprecationWarning")
 def test_a_subclass_trains_with_its_own_average(base, option):
     calls = []
 

@@ -69,6 +69,7 @@ def with_vectors(usual):
 @pytest.mark.parametrize(
     ("algorithm", "optimizer"), [(with_vectors, "adafactor"), (lambda usual: OwnAverage(**vars(usual)), "sgd")]
 )
+@pytest.mark.filterwarnings("ignore:.*averaged is deprecated:DeprecationWarning")
 def test_an_algorithm_written_for_flat_vectors_equals_the_plain_loop(algorithm, optimizer):
     problem = problem_of(Architecture(frozen=0, norm="BatchNorm1d"))
     ((model,),) = restored_models(problem, 0, executed(algorithm, problem, workers=1).observations)
