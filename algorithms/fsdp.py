@@ -24,16 +24,15 @@ from typing import Literal
 
 from typing_extensions import override
 
-from algorithms.base import Axis, Preflight
+from algorithms.base import Axis
 from algorithms.parts.float8.settings import Float8Settings
 from algorithms.parts.fsdp.checkpointing import check_checkpointing
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
-from algorithms.parts.parallelize.checks import check_parallelism
+from algorithms.parts.parallelize.algorithm import ParallelizedAlgorithm
 from algorithms.parts.parallelize.parallelize import parallelize
 from algorithms.parts.parallelize.settings import Parallelism, SplitSettings
 from algorithms.parts.replica.data_parallel import Replicated
-from algorithms.parts.split_models.split_algorithm import SplitAlgorithm
 from algorithms.parts.step.footprint import Footprint
 from harness.core.worker import Worker
 from harness.errors import require
@@ -86,7 +85,7 @@ class FSDPSettings(SplitSettings, Float8Settings):
 
 
 @dataclass(frozen=True)
-class FSDP(FSDPSettings, SplitAlgorithm, Replicated):
+class FSDP(FSDPSettings, ParallelizedAlgorithm, Replicated):
     """Data parallel training in which each worker keeps only a shard of the model.
 
     Args:
@@ -102,10 +101,6 @@ class FSDP(FSDPSettings, SplitAlgorithm, Replicated):
     @override
     def is_sgd(self) -> bool:  # type: ignore[override]
         return self.param_dtype is None and self.reduce_dtype is None and not self.float8
-
-    @override
-    def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        return check_parallelism(self, problem, self.describe_split(num_workers))
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

@@ -15,7 +15,9 @@ from typing_extensions import override
 from algorithms.base import Axis, Preflight
 from algorithms.fsdp import FSDPSettings
 from algorithms.parallel_3d import MeshSettings
+from algorithms.parts.advice.memory import suggest_larger_replicas
 from algorithms.parts.parallelize.checks import check_parallelism
+from algorithms.parts.parallelize.memory import find_split_savings
 from algorithms.parts.parallelize.parallelize import parallelize
 from algorithms.parts.parallelize.settings import Parallelism, SplitSettings
 from algorithms.parts.pipeline.schedules import OneFOneB
@@ -27,6 +29,7 @@ from algorithms.parts.split_models.mesh import Mesh
 from algorithms.parts.split_models.setting_names import INNER_NAMES, SettingNames
 from algorithms.parts.step.gradient import GradientAlgorithm
 from algorithms.parts.worker_mesh import WorkerMesh
+from harness.core.contract.memory_use import MemoryUse, Saving
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
@@ -72,6 +75,16 @@ class Group(Inner, SplitSettings):
         settings = self.describe_split(self.size(worker.num_workers))
         return parallelize(algorithm, problem, worker, settings, mesh=mesh, replica_class=SplitReplica)
 
+    def suggest_savings(self, problem: Problem, num_workers: int, batch_size: int, use: MemoryUse) -> list[Saving]:
+        """Return settings of this inner step that save memory, given the number of all workers."""
+        size = self.size(num_workers)
+        own = find_split_savings(self, problem, size, batch_size, use)
+        found = [each for each in own if self.setting_names.num_workers not in each.typed]
+        settings = self.describe_split(size)
+        if settings.uses_axis("shard") and not settings.shard_size:
+            found += suggest_larger_replicas(num_workers, size, use)
+        return found
+
 
 def _require_settings(*names: str) -> Callable[[_Class], _Class]:
     """Return a decorator that makes inherited optional settings required, and so a part of every run's `pair_id`."""
@@ -92,6 +105,10 @@ class InnerAllReduce(Group):
         mesh = Mesh(data=None, tensor=1, pipeline=1)
         axes = mesh.infer_sizes(num_workers).list_axes()
         return Parallelism(axes=axes, names=self.setting_names, mesh=mesh, pipeline_schedule=OneFOneB())
+
+    @override
+    def suggest_savings(self, problem: Problem, num_workers: int, batch_size: int, use: MemoryUse) -> list[Saving]:
+        return suggest_larger_replicas(num_workers, 1, use, option="algorithm/inner=fsdp")
 
 
 @dataclass(frozen=True)

@@ -12,21 +12,20 @@ from dataclasses import dataclass
 
 from typing_extensions import override
 
-from algorithms.base import Axis, Preflight
+from algorithms.base import Axis
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
-from algorithms.parts.parallelize.checks import check_parallelism
+from algorithms.parts.parallelize.algorithm import ParallelizedAlgorithm
 from algorithms.parts.parallelize.parallelize import parallelize
-from algorithms.parts.parallelize.settings import Parallelism, SplitSettings
+from algorithms.parts.parallelize.settings import Parallelism
 from algorithms.parts.pipeline.balance import Balance
 from algorithms.parts.pipeline.schedules import GPipe
-from algorithms.parts.split_models.split_algorithm import SplitAlgorithm
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 
 
 @dataclass(frozen=True)
-class ModelParallel(SplitAlgorithm, SplitSettings):
+class ModelParallel(ParallelizedAlgorithm):
     """Each worker holds one stage of the model, and only one stage computes at a time.
 
     Args:
@@ -47,10 +46,6 @@ class ModelParallel(SplitAlgorithm, SplitSettings):
             micro_batches=1,
             balance=self.balance,
         )
-
-    @override
-    def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        return check_parallelism(self, problem, self.describe_split(num_workers))
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

@@ -18,19 +18,17 @@ from typing import Literal
 
 from typing_extensions import override
 
-from algorithms.base import Preflight
 from algorithms.parts.experts.split import Dispatch, Skew
 from algorithms.parts.float8.settings import Float8Settings
 from algorithms.parts.fsdp.checkpointing import check_checkpointing
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
-from algorithms.parts.parallelize.checks import check_parallelism
+from algorithms.parts.parallelize.algorithm import ParallelizedAlgorithm
 from algorithms.parts.parallelize.parallelize import parallelize
 from algorithms.parts.parallelize.settings import Parallelism, SplitSettings
 from algorithms.parts.pipeline.balance import Balance
 from algorithms.parts.pipeline.schedules import PipelineSchedule
 from algorithms.parts.split_models.mesh import Mesh
-from algorithms.parts.split_models.split_algorithm import SplitAlgorithm
 from harness.core.worker import Worker
 from harness.errors import require
 from harness.problems.base import Problem
@@ -106,7 +104,7 @@ class MeshSettings(SplitSettings, Float8Settings):
 
 
 @dataclass(frozen=True)
-class Parallel3D(MeshSettings, SplitAlgorithm):
+class Parallel3D(MeshSettings, ParallelizedAlgorithm):
     """Workers in a mesh of data, tensor and pipeline parallelism.
 
     Args:
@@ -129,10 +127,6 @@ class Parallel3D(MeshSettings, SplitAlgorithm):
     @override
     def is_sgd(self) -> bool:  # type: ignore[override]
         return not self.float8
-
-    @override
-    def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        return check_parallelism(self, problem, self.describe_split(num_workers))
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

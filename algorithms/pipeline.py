@@ -16,24 +16,23 @@ from dataclasses import dataclass
 
 from typing_extensions import override
 
-from algorithms.base import Axis, Preflight
+from algorithms.base import Axis
 from algorithms.parts.float8.settings import Float8Settings
 from algorithms.parts.fsdp.checkpointing import check_checkpointing
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
-from algorithms.parts.parallelize.checks import check_parallelism
+from algorithms.parts.parallelize.algorithm import ParallelizedAlgorithm
 from algorithms.parts.parallelize.parallelize import parallelize
-from algorithms.parts.parallelize.settings import Parallelism, SplitSettings
+from algorithms.parts.parallelize.settings import Parallelism
 from algorithms.parts.pipeline.balance import Balance
 from algorithms.parts.pipeline.schedules import PipelineSchedule
-from algorithms.parts.split_models.split_algorithm import SplitAlgorithm
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.rules import Count, optional
 
 
 @dataclass(frozen=True)
-class Pipeline(SplitAlgorithm, SplitSettings, Float8Settings):
+class Pipeline(ParallelizedAlgorithm, Float8Settings):
     """Each worker holds stages of one model, and each batch goes through them in micro-batches.
 
     Args:
@@ -76,10 +75,6 @@ class Pipeline(SplitAlgorithm, SplitSettings, Float8Settings):
             float8=self.float8,
             float8_skip=self.float8_skip,
         )
-
-    @override
-    def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        return check_parallelism(self, problem, self.describe_split(num_workers))
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

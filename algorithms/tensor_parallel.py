@@ -15,22 +15,21 @@ from dataclasses import dataclass
 
 from typing_extensions import override
 
-from algorithms.base import Axis, Preflight
+from algorithms.base import Axis
 from algorithms.parts.float8.settings import Float8Settings
 from algorithms.parts.fsdp.checkpointing import check_checkpointing
 from algorithms.parts.optimizers.built_in import Optimizer
 from algorithms.parts.optimizers.schedules import Schedule
-from algorithms.parts.parallelize.checks import check_parallelism
+from algorithms.parts.parallelize.algorithm import ParallelizedAlgorithm
 from algorithms.parts.parallelize.parallelize import parallelize
-from algorithms.parts.parallelize.settings import Parallelism, SplitSettings
-from algorithms.parts.split_models.split_algorithm import SplitAlgorithm
+from algorithms.parts.parallelize.settings import Parallelism
 from harness.core.worker import Worker
 from harness.problems.base import Problem
 from harness.rules import optional
 
 
 @dataclass(frozen=True)
-class TensorParallel(SplitAlgorithm, SplitSettings, Float8Settings):
+class TensorParallel(ParallelizedAlgorithm, Float8Settings):
     """Split each layer among all workers.
 
     Args:
@@ -67,10 +66,6 @@ class TensorParallel(SplitAlgorithm, SplitSettings, Float8Settings):
             float8=self.float8,
             float8_skip=self.float8_skip,
         )
-
-    @override
-    def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        return check_parallelism(self, problem, self.describe_split(num_workers))
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

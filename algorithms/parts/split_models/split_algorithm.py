@@ -4,6 +4,7 @@ from abc import ABC
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
+from algorithms.base import Algorithm
 from algorithms.parts.step.gradient import GradientAlgorithm
 
 
@@ -11,7 +12,7 @@ from algorithms.parts.step.gradient import GradientAlgorithm
 class SplitAlgorithm(GradientAlgorithm, ABC):
     """An algorithm whose workers each hold a part of one model, and take every optimizer step together.
 
-    A class that derives directly from this one also declares `tracks_state`, `reshards` and `uses_standard_step`,
+    The first subclass that defines `train` also declares `tracks_state`, `reshards` and `uses_standard_step`,
     unless it sets them itself.
     """
 
@@ -21,7 +22,8 @@ class SplitAlgorithm(GradientAlgorithm, ABC):
     observes_optimizer: ClassVar[bool] = True
 
     def __init_subclass__(cls, **options: Any) -> None:
-        if SplitAlgorithm in cls.__bases__:  # `Algorithm` does not let these flags be inherited
+        inherits_train = any("train" in vars(each) for each in cls.__mro__[1:] if each is not Algorithm)
+        if not inherits_train:  # `Algorithm` does not let these flags be inherited
             for flag in ("tracks_state", "reshards", "uses_standard_step"):
                 setattr(cls, flag, vars(cls).get(flag, True))
         super().__init_subclass__(**options)
