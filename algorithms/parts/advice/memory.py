@@ -56,6 +56,3 @@ def suggest_larger_replicas(num_workers: int, shards: int, use: MemoryUse, optio
         return []
     size = next((size for size in sizes if size >= use.sharers(shards) > 0), sizes[-1])
     return [use.kept_less(f"{option} algorithm.inner.num_workers={size}".lstrip(), size / shards)]
-
-
-savings_of = find_common_savings
