@@ -3,7 +3,7 @@
 import re
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import fields, replace
+from dataclasses import fields
 from typing import Any
 
 import torch
@@ -87,13 +87,33 @@ def sharded(self: FSDP, model: nn.Sequential, worker: Worker) -> nn.Module:
     return grouped
 
 
+def _list_later_changes(split: Any) -> list[Callable[[nn.Module, nn.Module | None], None]]:
+    """Return the list of functions that a `LayerSplit` applies to a model and its held modules after splitting it."""
+    if "_then" not in vars(split):
+        split_layers_ = split.split_
+
+        def split_and_change_(model: nn.Module, parameters: Sequence[Any] = (), held: nn.Module | None = None) -> None:
+            split_layers_(model, parameters, held)
+            for change in split._then:
+                change(model, held)
+
+        vars(split).update(_then=[], split_=split_and_change_)
+    return split._then
+
+
+then = property(_list_later_changes)
+
+
 def first_forward(self: Any) -> AbstractContextManager[None]:
     """Return the context in which `ShardedParameters` measure the activations of a batch's first forward pass."""
     return nullcontext() if self._footprint is None else self._footprint.forward(self._root.parameters())
 
 
 def _describe_shape(algorithm: Parallel3D, shape: Shape) -> Parallelism:
-    return replace(MeshSettings.describe_split(algorithm, 1), axes=shape.axes(), mesh=Mesh(**shape.sizes))
+    """Describe an algorithm by its fields alone, since it may be a copy of an earlier `parallel_3d.py`."""
+    names = {each.name for each in fields(MeshSettings)} & {each.name for each in fields(Parallelism)}
+    settings = {name: value for name, value in vars(algorithm).items() if name in names}
+    return Parallelism(axes=shape.axes(), **settings | {"mesh": Mesh(**shape.sizes)})
 
 
 def uses_sequence_parallel(self: Parallel3D, problem: Problem, shape: Shape) -> bool:
