@@ -130,7 +130,7 @@ class Algorithm(Component, ABC):
         cls.reshards = vars(cls).get("reshards", False)  # a subclass may take its steps differently
         nearest = next(each for each in cls.__mro__ if vars(each).keys() & {"train", "uses_standard_step"})
         if "uses_standard_step" not in vars(nearest):
-            cls.uses_standard_step = is_ours(cls.train.__module__)
+            cls.uses_standard_step = False
 
     @property
     def known_settings(self) -> KnownSettings:
@@ -221,6 +221,6 @@ class Algorithm(Component, ABC):
 
     def suggest_savings(self, problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
         """Return settings that save memory: first the algorithm's own, then the ones that most algorithms have."""
-        from algorithms.parts.advice.memory import savings_of  # noqa: PLC0415 - few runs need it
+        from algorithms.parts.advice.memory import find_common_savings  # noqa: PLC0415 - few runs need it
 
-        return savings_of(self, problem, num_workers, use)
+        return find_common_savings(self, problem, num_workers, use)
