@@ -2,6 +2,7 @@
 
 import html
 import inspect
+import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +13,7 @@ from harness.commands.dispatch import COMMANDS
 from harness.commands.run.help_page import description, help_page
 from harness.settings.folders import CONF, GROUPS
 
-EXTENDED = ("hardware.base.Hardware", "algorithms.parts.compression.compressor.LossyCompressor")  # not in `twinclock`
+PUBLIC_API = Path(__file__).parents[2] / "tests/public_api.txt"
 
 
 def commands() -> str:
@@ -40,15 +41,17 @@ def options() -> str:
 
 
 def interface() -> str:
-    """Return autodoc's directives for the public names, and for the other classes that users extend."""
+    """Return autodoc's directives for the public names and their public members."""
+    listed = PUBLIC_API.read_text()
     lines = []
     for name in twinclock.__all__:
         value = getattr(twinclock, name)
         if isinstance(value, type):
-            lines.append(f".. autoclass:: twinclock.{name}\n   :members:\n   :show-inheritance:")
+            members = {each for each in re.findall(rf"^{name}\.(\w+)", listed, re.M) if each in vars(value)}
+            option = f"\n   :members: {', '.join(sorted(members))}" if members else ""
+            lines.append(f".. autoclass:: twinclock.{name}{option}\n   :show-inheritance:")
         elif inspect.isfunction(value):  # the other names are aliases of types, which the page explains
             lines.append(f".. autofunction:: twinclock.{name}")
-    lines += [f".. autoclass:: {name}\n   :members:\n   :show-inheritance:" for name in EXTENDED]
     return "```{eval-rst}\n" + "\n\n".join(lines) + "\n```"
 
 
